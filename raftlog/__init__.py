@@ -44,7 +44,7 @@ from raftlog.machine.calls import (
 from raftlog.machine.checking.check import CheckFailed, check_machine
 from raftlog.machine.contract import AnswerBeside, AnswerLater, Context, StateMachine
 from raftlog.machine.errors import MachineError
-from raftlog.machine.event import Event, Position
+from raftlog.machine.event import EmittedTooMuch, Event, Position
 from raftlog.machine.method import Method, command, query
 from raftlog.machine.protocols import (
     ComparedInParts,
@@ -105,6 +105,7 @@ __all__ = [
     "ComparedInParts",
     "Context",
     "Database",
+    "EmittedTooMuch",
     "Event",
     "ExplainsCommands",
     "FollowsVersion",

@@ -1,13 +1,14 @@
 """Locks with leases and fencing tokens, and resources that refuse writes with an old token."""
 
 from collections.abc import Set
+from contextlib import suppress
 from itertools import islice
 from operator import attrgetter
 from typing import Annotated
 
 import msgspec
 
-from raftlog import Context, Machine, MachineError, command, query
+from raftlog import Context, EmittedTooMuch, Event, Machine, MachineError, command, query
 
 MAX_TTL = 24 * 3600 * 1000
 """Milliseconds of the longest lease."""
@@ -75,6 +76,27 @@ class Resource(msgspec.Struct, frozen=True, array_like=True):
     value: bytes
 
 
+class Holding(msgspec.Struct, frozen=True, array_like=True):
+    """The holder of a lock, and how many clients wait for it."""
+
+    lease: Lease | None
+    """None: the lock is free, or was given to a waiting client that has not asked since."""
+    waiting: int
+
+
+class Offered(Event):
+    """A lock was given to the first client in its queue, which learns that by asking. The key is `holder`."""
+
+    name: str
+    holder: str
+
+
+class HolderChanged(Event):
+    """A client has got a lease with a new token as its answer, or such a lease has ended. The key is `name`."""
+
+    name: str
+
+
 class Held(MachineError):
     """Another client holds the lock; nothing was changed."""
 
@@ -111,7 +133,7 @@ class NeverGiven(MachineError):
     token: int
 
 
-class Locks(Machine):
+class Locks(Machine, emits=[Offered, HolderChanged]):
     """Locks by name. A holder has a lease, which ends by `Context.monotonic`, and a fencing token.
 
     A holder that was paused may not know that its lease has ended and another client holds the lock. No lock can
@@ -267,6 +289,15 @@ class Locks(Machine):
         return Lock(_with_log_time(lock.lease, self.left_out or 0), lock.waiting)
 
     @query
+    def holding(self, name: str) -> Holding:
+        """The client that knows that it holds a lock. Unlike that of `look`, the answer does not grow with the queue."""
+        lock = self._lock_now(name)
+        lease = lock.lease
+        if lease is None or lease != self.locks[name].lease or name in self.untold:
+            return Holding(None, len(lock.waiting) + (lease is not None))
+        return Holding(_with_log_time(lease, self.left_out or 0), len(lock.waiting))
+
+    @query
     def resource(self, name: str) -> Resource | None:
         """The resource that the lock protects, None if it was never written."""
         return self.resources.get(name)
@@ -302,7 +333,9 @@ class Locks(Machine):
     def _grant(self, context: Context, name: str, lock: Lock, issued: int) -> Lease:
         """Store a lock whose holder gets the lease as its answer."""
         self._update(context, name, lock, issued)
-        self.untold.pop(name, None)
+        if name in self.untold:
+            del self.untold[name]
+            _emit(context, HolderChanged(name), name)
         assert lock.lease is not None, f"{name} was granted without a lease"
         return _with_log_time(lock.lease, context.left_out)
 
@@ -321,6 +354,7 @@ class Locks(Machine):
 
     def _store_lock(self, context: Context, name: str, lock: Lock, issued: int) -> None:
         assert lock.lease is None or lock.lease.token <= issued, f"{lock} was given, but {issued} is greatest"
+        self._emit_changes(context, name, lock.lease)
         if lock.lease is None:
             self.untold.pop(name, None)
         elif self._is_unanswered(context, name, lock.lease):
@@ -340,6 +374,16 @@ class Locks(Machine):
             self.locks.pop(name, None)
         else:
             self.locks[name] = lock
+
+    def _emit_changes(self, context: Context, name: str, lease: Lease | None) -> None:
+        """Emit what it means that a lock is about to be stored with this lease."""
+        before = self.locks.get(name, _FREE)
+        if before.lease is None or (lease is not None and lease.token == before.lease.token):
+            return
+        if name not in self.untold:
+            _emit(context, HolderChanged(name), name)
+        if lease is not None and before.waiting:
+            _emit(context, Offered(name, lease.holder), lease.holder)
 
     def _index_queue(self, context: Context, name: str, lock: Lock) -> None:
         """Keep `_queued` in step with a lock."""
@@ -414,6 +458,12 @@ class Locks(Machine):
 
 _FREE = Lock()
 _NONE: Set[int] = frozenset()
+
+
+def _emit(context: Context, event: Event, key: str) -> None:
+    """Events only spare clients the polling: locks that end in masses must not fail a command half-way."""
+    with suppress(EmittedTooMuch):
+        context.emit(event, key)
 
 
 def _with_log_time(lease: Lease, left_out: int) -> Lease:

@@ -359,3 +359,28 @@ def test_fencing_tokens_protect_expiring_leases_on_a_simulated_cluster(
 
     check = partial(check_fenced_lock, leases=ttl < 1000)
     simulate(Locks, workload, seeds=[1, 2], span="6s", record=[], check=check, **options)
+
+
+def test_events_tell_a_waiter_of_its_turn_and_watchers_of_a_holder_that_knows() -> None:
+    locks, context = Locks(), Context()
+
+    def changes() -> tuple[list[Any], str | None, int]:
+        emitted, context.emitted = context.emitted, []
+        holding = locks.holding("a")
+        return emitted, holding.lease and holding.lease.holder, holding.waiting
+
+    changed = lock.HolderChanged("a")
+    token = locks.acquire(context, "a", "ann", 1000).token
+    assert changes() == ([changed], "ann", 0)
+    locks.renew(context, "a", token, 1000)
+    locks.acquire(context, "a", "bob", 1000, wait=True)
+    locks.acquire(context, "a", "eve", 1000, wait=True)
+    assert changes() == ([], "ann", 2)
+    locks.release(context, "a", token)
+    assert changes() == ([changed, lock.Offered("a", "bob")], None, 2)
+    locks.leave(context, "a", "bob")
+    assert changes() == ([lock.Offered("a", "eve")], None, 1)
+    token = locks.acquire(context, "a", "eve", 1000).token
+    assert changes() == ([changed], "eve", 0)
+    locks.release(context, "a", token)
+    assert changes() == ([changed], None, 0)
