@@ -12,6 +12,8 @@ from raftlog.server import BadMachine, load_machine
 from raftlog.worker.origin import import_from, origin_of
 
 DEFAULT_MACHINE = "statemachines.kv:KeyValue"
+SHORT_NAMES = {"locks": "statemachines.lock:Locks"}
+"""What `--machine` takes in the place of `module:Class`."""
 _OWN_PACKAGE = "statemachines."
 
 
@@ -22,6 +24,7 @@ def find_machine(spec: str = DEFAULT_MACHINE) -> type[StateMachine]:
     Raises:
         click.UsageError: there is no such machine.
     """
+    spec = SHORT_NAMES.get(spec, spec)
     here = Path.cwd()
     module = spec.partition(":")[0]
     if spec == DEFAULT_MACHINE or (module.startswith(_OWN_PACKAGE) and not _is_in(here, module)):

@@ -13,7 +13,7 @@ from raftlog.admin import Operator, StatusReply
 from raftlog.cli.commands.status import as_table
 from raftlog.cli.exits import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
-from raftlog.cli.machine import find_machine
+from raftlog.cli.machine import SHORT_NAMES, find_machine
 from raftlog.cli.output import typed_command
 from raftlog.cli.parameters import DIRECTORY
 from raftlog.cli.terminal import busy, remark
@@ -63,6 +63,7 @@ def command(
     With --json, the nodes are printed as one document as soon as they serve.
     """
     if machine is not None:
+        machine = SHORT_NAMES.get(machine, machine)
         find_machine(machine)  # as the nodes do
     flags: list[str] = []
     for flag, value in (("--election-timeout", election_timeout), ("--heartbeat", heartbeat)):
