@@ -13,6 +13,7 @@ from raftlog.admin.values import (
     TakenSnapshot,
 )
 from raftlog.core.change import AddLearner, Change, Demote, Describe, Promote, Remove, Replace
+from raftlog.core.digests import Finding
 from raftlog.core.ids import ClusterId, EntryId, Index, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt, decode_membership, encode_membership
 from raftlog.core.ready import ChangeRefusal, ChangeRefused, Proposed
@@ -37,6 +38,7 @@ _progress = StructCodec(SnapshotProgress, pb.SnapshotReply)
 read_progress = _progress.decode
 _comparisons = StructCodec(StatesOf, pb.CompareStatesReply)
 read_comparison = _comparisons.read
+read_finding = StructCodec(Finding, pb.StateFinding).read
 
 
 def progress_message(progress: SnapshotProgress) -> pb.SnapshotReply:

@@ -73,6 +73,10 @@ class StateVerdict(msgspec.Struct, frozen=True, array_like=True):
     by_quorum: bool
     """A quorum has another state; False: no two voters have the same, and the leader's counts."""
 
+    def about(self, node: NodeId) -> "Finding":
+        """The same, with the follower that it is meant for."""
+        return Finding(Difference(node, self.first, self.last, self.parts), self.by_quorum)
+
 
 class Difference(msgspec.Struct, frozen=True):
     """The state here and that of another node are not the same."""
@@ -90,6 +94,15 @@ class Difference(msgspec.Struct, frozen=True):
         """For a sentence that says who differs."""
         named = f"in {named_parts(self.parts)} " if self.parts else ""
         return f"{named}since some entry of {self.first} to {self.last}"
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """The state of a node was found to be wrong. A `Difference` alone does not say which of two is."""
+
+    difference: Difference
+    """Names that node."""
+    by_quorum: bool
+    """As in `StateVerdict`."""
 
 
 def named_parts(parts: Sequence[str]) -> str:

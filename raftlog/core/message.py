@@ -133,6 +133,8 @@ class HeartbeatAck(Envelope, frozen=True, kw_only=True):
     """Which code made the sender's state."""
     state_digest: StateDigest | None = None
     """That of its whole state, if the leader lacks it."""
+    passed_over: Index = 0
+    """It will have no digest after this entry, which the leader asked for, but can make another now; 0: not so."""
 
 
 class ReadIndexRequest(Envelope, frozen=True, kw_only=True):

@@ -133,7 +133,7 @@ class Raft:
         """Append an entry after which all replicas digest their whole states, if this node leads.
 
         The driver that applies an entry with the payload `COMPARE` or `COMPARE_PARTS` digests the state as it is then,
-        and reports it with `state_digested`. It may leave out any.
+        and reports it with `state_digested`. It may leave out any, and says so with `state_passed_over`.
         """
         self._at(now)
         return self.role.compare_states()
@@ -144,6 +144,10 @@ class Raft:
         if found.index > self.state.fence.restored_at:
             self.state.state_digest = found
             self._transition(self.role.state_digested(found))
+
+    def state_passed_over(self, index: Index) -> None:
+        """The state after this entry was not digested, and another could be now: the leader will ask again."""
+        self.state.passed_over = index
 
     def propose_membership(
         self,

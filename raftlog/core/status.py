@@ -2,7 +2,7 @@
 
 import msgspec
 
-from raftlog.core.digests import Difference, Origin
+from raftlog.core.digests import Difference, Finding, Origin
 from raftlog.core.durable import TermRun
 from raftlog.core.ids import GroupId, Index, NodeId, Term
 from raftlog.core.membership import Membership
@@ -38,7 +38,7 @@ class StatesCompared(msgspec.Struct, frozen=True):
     """The nodes whose digests the leader has."""
     differences: tuple[Difference, ...]
     unfinished: bool
-    """Some digests are still to come, or another comparison follows, such as one that tells in what states differ."""
+    """Some digests are still to come, a wrong state is being replaced, or another comparison follows."""
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
@@ -67,6 +67,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """Why its state is hidden from clients although its log is sound; empty: it is not fenced."""
     differs: tuple[Difference, ...]
     """Nodes known to have another state: of a leader all such followers, of a follower its leader."""
+    findings: tuple[Finding, ...] = ()
+    """States that were wrong, mended or not: its own, and those of its followers while it led."""
     digest: int
     origin: Origin
     """Which code made the state."""

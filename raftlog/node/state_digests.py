@@ -8,7 +8,7 @@ import msgspec
 
 from raftlog.core.digests import StateDigest
 from raftlog.core.entry import COMPARE, COMPARE_PARTS, Entry, EntryKind
-from raftlog.core.ids import GroupId, Micros
+from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
@@ -40,6 +40,8 @@ class StateDigests:
         """There were commands since the last comparison."""
         self._digested: StateMachine | None = None
         """The state that is being digested."""
+        self._passed_over: Index = 0
+        """The last entry that asked for a digest while one was under way."""
 
     def on_applied(self, entry: Entry, applier: Applier, *, recent: bool) -> None:
         """An entry was just applied; `recent`: it was not in the log already when this node started."""
@@ -48,8 +50,12 @@ class StateDigests:
         elif entry.kind is EntryKind.NO_OP and entry.payload in (COMPARE, COMPARE_PARTS):
             self._due = self._context.clock.monotonic() + COMPARISON_INTERVAL
             self._changed = False
-            if recent and self._digested is None:
+            if self._digested is not None:
+                self._passed_over = entry.index
+            elif recent:
                 self._begin(applier, in_parts=entry.payload == COMPARE_PARTS)
+            else:
+                self._raft.state_passed_over(entry.index)
 
     def compare_when_due(self, now: Micros) -> None:
         """Have the group compare its states if that is due."""
@@ -85,6 +91,7 @@ class StateDigests:
             self._report_failure(error)
         finally:
             self._digested = None
+            self._raft.state_passed_over(self._passed_over)
             self._context.schedule_full_turn()
 
     def _report_failure(self, error: Exception) -> None:

@@ -1,13 +1,14 @@
 """Has all replicas of a cluster compare their whole states, and waits for the result (`raftlog compare`)."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
+from raftlog.admin.messages import read_finding
 from raftlog.admin.values import StatesOf
-from raftlog.core.digests import Difference
+from raftlog.core.digests import Difference, Finding
 from raftlog.core.ids import META_GROUP, Index, NodeId
 from raftlog.operations.members import Members, MembersView, Unled
 
@@ -24,20 +25,22 @@ class ComparisonResult:
     same: tuple[NodeId, ...]
     """The nodes that have the leader's state, itself included."""
     differences: tuple[Difference, ...]
-    """Those that were found; a node may have taken the leader's state by now."""
+    """The nodes that were wrong, mended or not, and those that differ from the leader where neither is known to be."""
     missing: tuple[NodeId, ...]
     """Members that did not digest theirs in time."""
     fenced: tuple[str, ...]
     """The messages of nodes that were fenced meanwhile because their state differs, such as the leader."""
+    outvoted: tuple[NodeId, ...] = ()
+    """The nodes of `differences` against which a majority agreed."""
 
     def sentences(self) -> list[str]:
         """The result in words, a line for each fact."""
         same = ", ".join(self.names[node] for node in self.same)
         lines = [f"after entry {self.index} the same state is on: {same}"]
         for each in self.differences:
+            other = "a majority" if each.node in self.outvoted else "the leader"
             mended = "; it has the leader's state now" if each.node in self.same else ""
-            lines.append(f"{self.names[each.node]} differed from the leader {each.where}{mended}")
-        lines += self.fenced
+            lines.append(f"{self.names[each.node]} differed from {other} {each.where}{mended}")
         if self.missing:
             names = ", ".join(self.names[node] for node in self.missing)
             lines.append(f"no digest came from: {names}")
@@ -50,7 +53,10 @@ async def compare(
     timeout: float,
     on_progress: Callable[[int, int], None] = lambda done, of: None,
 ) -> ComparisonResult:
-    """Compare the states of all members after one entry.
+    """Compare the states of all members after one entry, and wait until those that are wrong have been replaced.
+
+    A reply of the leader shows one moment, and that leader may be the one that is wrong. So only the last reply counts.
+    Which states were wrong before is read from the findings that the nodes keep.
 
     Args:
         members: of the cluster.
@@ -61,8 +67,9 @@ async def compare(
         Unreachable, Unled, Refused: there is no leader to compare with.
     """
     ends = asyncio.get_running_loop().time() + timeout
-    view, begin, fenced = await members.view(), True, frozenset[str]()
-    differences: dict[NodeId, Difference] = {}
+    view, begin = await members.view(), True
+    since = view.last + 1
+    findings: list[Finding] = []
     while True:
         over = asyncio.get_running_loop().time() >= ends
         try:
@@ -70,45 +77,51 @@ async def compare(
         except (Unreachable, Refused) as error:
             if over or isinstance(error, Forbidden):
                 raise
-            fenced |= await _divergence_reports(members)  # the leader may have been the one that differs
+            findings += await _findings(members)  # a node forgets them if it restarts
             begin = True
         else:
             begin = False
+            since = min(since, reply.compared.index)  # a comparison may have been under way
             digested = len(reply.compared.digested)
             on_progress(digested, digested + len(reply.missing))
-            differences |= {each.node: each for each in reply.compared.differences}
             if over or not reply.compared.unfinished:
-                return _result(view, reply, tuple(differences.values()), fenced)
+                findings += await _findings(members)
+                return _result(view, reply, _first_of_each_node(findings, since))
         await asyncio.sleep(_POLL)
         if begin:
             with suppress(Unreachable, Unled):
                 view = await members.view()
 
 
-async def _divergence_reports(members: Members) -> frozenset[str]:
-    """The messages of nodes that are fenced because their state differs from the others'."""
+async def _findings(members: Members) -> list[Finding]:
+    """Those of all nodes that answer."""
     answers = (await members.operator.statuses(members.known)).values()
-    return frozenset(
-        f"{answer.name} {problem}"
-        for answer in answers
-        if isinstance(answer, StatusReply)
-        for problem in answer.impairments
-        if problem.startswith("fenced")
-    )
+    groups = (group for answer in answers if isinstance(answer, StatusReply) for group in answer.groups)
+    return [read_finding(each) for group in groups if group.group == META_GROUP for each in group.findings]
 
 
-def _result(
-    view: MembersView, reply: StatesOf, differences: tuple[Difference, ...], fenced: frozenset[str]
-) -> ComparisonResult:
+def _first_of_each_node(findings: Iterable[Finding], since: Index) -> list[Finding]:
+    """The earliest finding from an entry on, by preference one that names parts: a later leader may repeat it."""
+    first: dict[NodeId, Finding] = {}
+    for each in sorted(findings, key=lambda each: (not each.difference.parts, each.difference.last)):
+        if each.difference.last >= since:
+            first.setdefault(each.difference.node, each)
+    return [first[node] for node in sorted(first)]
+
+
+def _result(view: MembersView, reply: StatesOf, findings: Sequence[Finding]) -> ComparisonResult:
     compared = reply.compared
-    differing = (each.node for each in differences)
-    differing_now = {each.node for each in compared.differences}
-    members = {member.id: member.name for member in view.membership.members}
+    differing_now = {each.node: each for each in compared.differences}
+    differences = differing_now | {each.difference.node: each.difference for each in findings}
+    names = {node: f"{node:016x}" for node in (*compared.digested, *reply.missing, *differences)}
+    names |= {member.id: member.name for member in view.membership.members}
+    outvoted = tuple(each.difference.node for each in findings if each.by_quorum)
     return ComparisonResult(
         index=compared.index,
-        names={node: f"{node:016x}" for node in (*compared.digested, *reply.missing, *differing)} | members,
+        names=names,
         same=tuple(node for node in compared.digested if node not in differing_now),
-        differences=differences,
+        differences=tuple(differences.values()),
         missing=reply.missing,
-        fenced=tuple(sorted(fenced)),
+        fenced=tuple(f"{names[node]} was fenced because of its state" for node in outvoted),
+        outvoted=outvoted,
     )

@@ -435,6 +435,7 @@ class GroupStatus(_message.Message):
     DOES_FIELD_NUMBER: _builtins.int
     CODE_FIELD_NUMBER: _builtins.int
     LINEAGE_FIELD_NUMBER: _builtins.int
+    FINDINGS_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     role: _builtins.str
     term: _builtins.int
@@ -472,6 +473,10 @@ class GroupStatus(_message.Message):
     def does(self) -> Global___Can:
         """what is in force: everybody can do it, so it may be written and said"""
 
+    @_builtins.property
+    def findings(self) -> _containers.RepeatedCompositeFieldContainer[Global___StateFinding]:
+        """the latest since the node started: about itself, and its followers while it led"""
+
     def __init__(
         self,
         *,
@@ -499,14 +504,41 @@ class GroupStatus(_message.Message):
         does: Global___Can | None = ...,
         code: _builtins.int = ...,
         lineage: _builtins.int = ...,
+        findings: _abc.Iterable[Global___StateFinding] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["does", b"does"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "code", b"code", "committed", b"committed", "decided_index", b"decided_index", "digest", b"digest", "does", b"does", "durable", b"durable", "first", b"first", "group", b"group", "last", b"last", "leader", b"leader", "learners", b"learners", "lineage", b"lineage", "machine", b"machine", "members", b"members", "membership_index", b"membership_index", "outgoing", b"outgoing", "outsider", b"outsider", "peers", b"peers", "role", b"role", "snapshot", b"snapshot", "term", b"term", "vote", b"vote", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "code", b"code", "committed", b"committed", "decided_index", b"decided_index", "digest", b"digest", "does", b"does", "durable", b"durable", "findings", b"findings", "first", b"first", "group", b"group", "last", b"last", "leader", b"leader", "learners", b"learners", "lineage", b"lineage", "machine", b"machine", "members", b"members", "membership_index", b"membership_index", "outgoing", b"outgoing", "outsider", b"outsider", "peers", b"peers", "role", b"role", "snapshot", b"snapshot", "term", b"term", "vote", b"vote", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GroupStatus: _TypeAlias = GroupStatus  # noqa: Y015
+
+@_typing.final
+class StateFinding(_message.Message):
+    """The state of a node was found to be wrong. It may have been replaced since."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DIFFERENCE_FIELD_NUMBER: _builtins.int
+    BY_QUORUM_FIELD_NUMBER: _builtins.int
+    by_quorum: _builtins.bool
+    """a quorum had another state; false: no two voters had the same, and the leader's counted"""
+    @_builtins.property
+    def difference(self) -> Global___StateDifference: ...
+    def __init__(
+        self,
+        *,
+        difference: Global___StateDifference | None = ...,
+        by_quorum: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["difference", b"difference"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by_quorum", b"by_quorum", "difference", b"difference"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StateFinding: _TypeAlias = StateFinding  # noqa: Y015
 
 @_typing.final
 class PeerProgress(_message.Message):
@@ -833,7 +865,7 @@ class CompareStatesReply(_message.Message):
     index: _builtins.int
     """the entry after which states are compared"""
     unfinished: _builtins.bool
-    """digests are still to come, or another comparison follows"""
+    """digests are still to come, a wrong state is being replaced, or another comparison follows"""
     @_builtins.property
     def digested(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """the nodes whose digests the leader has"""

@@ -889,6 +889,7 @@ class HeartbeatAck(_message.Message):
     VERSIONS_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
     STATE_DIGEST_FIELD_NUMBER: _builtins.int
+    PASSED_OVER_FIELD_NUMBER: _builtins.int
     round: _builtins.int
     applied: _builtins.int
     digest: _builtins.int
@@ -898,6 +899,8 @@ class HeartbeatAck(_message.Message):
     """it has no state that may be used, and needs a snapshot at least this far"""
     unfit: _builtins.bool
     """it would be a poor leader, or none"""
+    passed_over: _builtins.int
+    """it will have no digest after this entry, which the leader asked for, but can make another"""
     @_builtins.property
     def checkpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___Checkpoint]: ...
     @_builtins.property
@@ -925,10 +928,11 @@ class HeartbeatAck(_message.Message):
         versions: Global___Versions | None = ...,
         origin: Global___Origin | None = ...,
         state_digest: Global___StateDigest | None = ...,
+        passed_over: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "origin", b"origin", "state_digest", b"state_digest", "versions", b"versions", "wants", b"wants"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "applied", b"applied", "checkpoints", b"checkpoints", "digest", b"digest", "full", b"full", "origin", b"origin", "round", b"round", "state_digest", b"state_digest", "unfit", b"unfit", "versions", b"versions", "wants", b"wants"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "applied", b"applied", "checkpoints", b"checkpoints", "digest", b"digest", "full", b"full", "origin", b"origin", "passed_over", b"passed_over", "round", b"round", "state_digest", b"state_digest", "unfit", b"unfit", "versions", b"versions", "wants", b"wants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__wants: _TypeAlias = _typing.Literal["wants"]  # noqa: Y015
     _WhichOneofArgType__wants: _TypeAlias = _typing.Literal["_wants", b"_wants"]  # noqa: Y015

@@ -25,7 +25,7 @@ def command(invocation: Invocation, timeout: float) -> None:
     """Have all nodes compare their whole states, as they are after one entry of the log.
 
     They go on with their work meanwhile. A node whose state differs from that of a majority takes over the leader's.
-    Exit code 1: a state differs, or a node has not answered.
+    The command waits for that. Exit code 1: a state differed, or a node has not answered.
     """
     with progress(MofNCompleteColumn(), TimeElapsedColumn()) as bar:
         task = bar.add_task("nodes that have digested their state", total=None)

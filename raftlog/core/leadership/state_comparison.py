@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 
-from raftlog.core.digests import StateDigest
+from raftlog.core.digests import StateDigest, may_compare
 from raftlog.core.entry import COMPARE, COMPARE_PARTS, Entry, EntryKind
 from raftlog.core.ids import EntryId, Micros, NodeId
 from raftlog.core.leadership.progress import Progress
@@ -40,7 +40,7 @@ class StateComparison:
         self._own_time: Micros = 0
         """How long this node took for its last digest."""
         self._unconfirmed = False
-        """A follower has taken another state, and only a comparison shows whether that is right."""
+        """A node has taken another state or passed over the last comparison: only another shows whether it is right."""
 
     def ask(self) -> Proposed:
         """Compare now, or go on with the comparison that is under way."""
@@ -51,6 +51,7 @@ class StateComparison:
 
     def proceed(self) -> None:
         """Begin the comparison that the last one has made necessary."""
+        self._unconfirmed |= self.tally.pass_over(self._state.node, self._state.passed_over)
         if self._under_way:
             return
         if self.tally.wants_parts:
@@ -72,15 +73,23 @@ class StateComparison:
         )
 
     def _answers(self, node: NodeId) -> bool:
+        """Whether a node's digest can be expected.
+
+        A follower's origin is unknown until its first answer, while it restores a state, and at feature level 1.
+        """
         if node == self._state.node:
             return True
-        return self._in_contact(node) and self._progress[node].origin == self._state.origin
+        progress = self._progress[node]
+        if progress.versions is not None and progress.versions.level == 1:
+            return self._in_contact(node) and progress.origin == self._state.origin
+        return self._in_contact(node) and may_compare(progress.origin, self._state.origin)
 
     @property
     def result(self) -> StatesCompared:
         """What is known so far."""
         tally = self.tally
-        unfinished = self._under_way or tally.wants_parts or self._unconfirmed
+        repairing = any(peer in self._progress and self._in_contact(peer) for peer in tally.under_repair)
+        unfinished = self._under_way or tally.wants_parts or self._unconfirmed or repairing
         return StatesCompared(tally.index, tally.digested, tally.differences, unfinished)
 
     def overruled_by(self, message: HeartbeatAck) -> bool:
@@ -90,6 +99,7 @@ class StateComparison:
         self._unconfirmed |= self.tally.has_new_state(
             message.sender, takes_state=message.wants is not None, log_ends_there=log_ends_there
         )
+        self._unconfirmed |= self.tally.pass_over(message.sender, message.passed_over)
         if message.state_digest is None or message.origin != state.origin:
             return False
         return self._add(message.sender, message.state_digest)
@@ -102,6 +112,8 @@ class StateComparison:
     def _add(self, node: NodeId, found: StateDigest) -> bool:
         state, quorum = self._state, self._state.membership.quorum
         self.tally.add(node, found, quorum)
+        for finding in self.tally.findings:
+            state.fence.record(finding)
         if news := self.tally.new_differences():
             state.outbox.events += map(StatesDiffer, news)
             if self.tally.none_right:

@@ -5,7 +5,7 @@
 
 from collections.abc import Collection
 
-from raftlog.core.digests import Difference, StateDigest, StateVerdict
+from raftlog.core.digests import Difference, Finding, StateDigest, StateVerdict
 from raftlog.core.ids import Index, NodeId
 from raftlog.core.quorum import Quorum
 
@@ -41,7 +41,7 @@ class StateTally:
         """Followers whose difference has been reported."""
         self._verdicts: dict[NodeId, StateVerdict] = {}
         self._replaced: set[NodeId] = set()
-        """Followers whose state after `index` is gone."""
+        """Nodes whose state after `index` is gone."""
         self._replacing: set[NodeId] = set()
         """Those that are taking another state."""
         self.taken_over: set[NodeId] = set()
@@ -132,11 +132,28 @@ class StateTally:
             return False
         self._replacing.remove(peer)
         self._replaced.add(peer)
-        missed = self.index > 0 and self._digests.pop(peer, None) is None
+        self._digests.pop(peer, None)
         verdict = self._verdicts.pop(peer, None)
         if verdict is not None and not verdict.by_quorum:
             self.taken_over.add(peer)
-        return log_ends_there or missed or verdict is not None
+        return log_ends_there or self.index > 0
+
+    def pass_over(self, node: NodeId, index: Index) -> bool:
+        """A node will have no digest after an entry; returns whether that was waited for."""
+        awaited = index > 0 and self.lacks(node) == index
+        if awaited:
+            self._replaced.add(node)
+        return awaited
+
+    @property
+    def under_repair(self) -> set[NodeId]:
+        """The followers that are to take another state, or are taking it."""
+        return self._replacing | self._verdicts.keys()
+
+    @property
+    def findings(self) -> tuple[Finding, ...]:
+        """The verdicts, sorted by id."""
+        return tuple(self._verdicts[peer].about(peer) for peer in sorted(self._verdicts))
 
     def new_differences(self) -> tuple[Difference, ...]:
         """The differences that have been found in parts since the last call."""

@@ -328,6 +328,7 @@ def acknowledgement(state: State, message: Heartbeat) -> HeartbeatAck:
         versions=state.versions,
         origin=state.origin,
         state_digest=whole if whole is not None and whole.index == message.wants_state_digest else None,
+        passed_over=state.passed_over if state.passed_over == message.wants_state_digest else 0,
     )
 
 

@@ -188,6 +188,7 @@ class Role:
             slow=state.slow,
             fenced=state.fence.reason,
             differs=self.differs,
+            findings=state.fence.findings,
             digest=state.digest,
             origin=state.origin,
             runs=state.log.runs,

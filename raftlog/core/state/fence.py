@@ -2,8 +2,10 @@
 
 from dataclasses import dataclass
 
-from raftlog.core.digests import Difference
+from raftlog.core.digests import Difference, Finding
 from raftlog.core.ids import Index, Micros
+
+MAX_FINDINGS = 16
 
 
 @dataclass(slots=True)
@@ -38,6 +40,13 @@ class Fence:
     """The state of a snapshot at this index or later is to replace this one; 0: whichever the leader has."""
     ask_at: Micros = 0
     """When to ask for a state again."""
+    findings: tuple[Finding, ...] = ()
+    """The latest ones about this node, and about its followers while it led. They outlast the repair and the term."""
+
+    def record(self, finding: Finding) -> None:
+        """Keep a finding for operators, unless it is known."""
+        if finding not in self.findings:
+            self.findings = (*self.findings, finding)[-MAX_FINDINGS:]
 
     @property
     def active(self) -> bool:

@@ -5,7 +5,7 @@ Followers and leaders do so after comparing digests.
 
 from collections.abc import Sequence
 
-from raftlog.core.digests import StateVerdict, named_parts
+from raftlog.core.digests import Difference, Finding, StateVerdict, named_parts
 from raftlog.core.ids import Index
 from raftlog.core.ready import Fenced, Unfenced
 from raftlog.core.state.state import State
@@ -14,6 +14,8 @@ from raftlog.core.state.state import State
 def fence_state(state: State, first: Index, last: Index, parts: Sequence[str] = ()) -> None:
     """A quorum has another state since some entry of these: hide this one from clients, and replace it."""
     state.fence.wants_state = True
+    if parts or not state.fence.active:
+        state.fence.record(Finding(Difference(state.node, first, last, tuple(parts)), by_quorum=True))
     if not state.fence.active:
         where = f" in {named_parts(parts)}" if parts else ""
         state.fence.reason = (
@@ -31,6 +33,8 @@ def accept_verdict(state: State, verdict: StateVerdict) -> None:
     fence.needs = verdict.last
     if verdict.by_quorum:
         fence_state(state, verdict.first, verdict.last, verdict.parts)
+    else:
+        fence.record(verdict.about(state.node))
 
 
 def unfence(state: State, at: Index) -> None:

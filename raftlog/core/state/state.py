@@ -80,6 +80,8 @@ class State:
         """The known digests of the present state."""
         self.state_digest: StateDigest | None = None
         """The last digest of the whole state."""
+        self.passed_over: Index = 0
+        """The last entry that asked for such a digest and got none; 0: none did."""
         self.fence = Fence(reason=recovered.fenced, wants_state=bool(recovered.fenced))
         self.synced = recovered.hard_state
         """Term and vote as they are on disk."""

@@ -152,7 +152,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
             State,
             "_unwritten_base _was_member _written applied applying calls committed digest fetching group"
             " hole impaired installing lacks log_time may_lead node now origin removed restoring settings snapshot"
-            " state_digest synced term versions vote votes_refused_until wall wall_at",
+            " passed_over state_digest synced term versions vote votes_refused_until wall wall_at",
             disk=_PART,
             digests=_PART,
             fence=_PART,
@@ -170,7 +170,9 @@ PLANS: Final[dict[type, CopyPlan]] = {
             _window=_LIST,
         ),
         CopyPlan(DiskHealth, "_settings lagging room writing_since"),
-        CopyPlan(Fence, "outdated reason wants_state restored_at agreed differs foreign needs ask_at"),
+        CopyPlan(
+            Fence, "outdated reason wants_state restored_at agreed differs foreign needs ask_at findings"
+        ),
         CopyPlan(Digests, "latest", _long=_LOOKUP, _recent=_LOOKUP),
         CopyPlan(DigestComparison, "_node disputed", _followers=_PEERS),
         CopyPlan(PeerDigests, "agreed differs other answer"),
