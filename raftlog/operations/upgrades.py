@@ -86,7 +86,7 @@ def check_upgrade(
             f"{new.__name__} has version {new.version}, and {old.__name__} had {old.version}: no node starts with it"
         )
     if backup is not None:
-        history = _read(Path(backup))
+        history = _read(Path(backup), old.version)
         if commands is not None:
             history.commands += _recorded(old, commands)
         _check(old, new, history)
@@ -237,10 +237,10 @@ def _warn_of_version(old: Declared, new: Declared) -> None:
             return
 
 
-def _read(backup: Path) -> _History:
+def _read(backup: Path, old_version: int) -> _History:
     """What is in a backup or a data directory, of the group that runs the machine."""
     if backup.is_dir():
-        return asyncio.run(_read_directory(backup))
+        return asyncio.run(_read_directory(backup, old_version))
     with backup.open("rb") as source:
         manifest, parts = next(BackupReader(source, str(backup)).groups())
         own = list(islice(parts, len(manifest.own)))
@@ -248,7 +248,7 @@ def _read(backup: Path) -> _History:
         return _History([], [*shared, *own])
 
 
-async def _read_directory(directory: Path) -> _History:
+async def _read_directory(directory: Path, old_version: int) -> _History:
     disk = LocalDisk(directory, read_only=True)
     try:
         offline = await read_offline_node(disk)
@@ -259,4 +259,4 @@ async def _read_directory(directory: Path) -> _History:
     stretches = group.log.stretches(first, group.log.last.index) if first <= group.log.last.index else ()
     in_force: Membership = group.membership.membership
     snapshot = None if group.snapshot is None else list(read_snapshot(directory, group.snapshot))
-    return _History(recorded_commands(directory, META_GROUP, stretches, in_force), snapshot)
+    return _History(recorded_commands(directory, META_GROUP, stretches, in_force, old_version), snapshot)

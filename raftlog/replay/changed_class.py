@@ -12,7 +12,7 @@ from raftlog.machine.upgrades.report import describe
 from raftlog.replay.files import UnusableFile
 from raftlog.replay.kept_code import CodeUnusable
 from raftlog.replay.machine import MachineSpec
-from raftlog.replay.recorded import recorded_commands
+from raftlog.replay.recorded import recorded_commands, versions_up_to
 from raftlog.replay.version_process import VersionProcess, VersionSpec
 from raftlog.storage.segments.group import Stretch
 from raftlog.storage.snapshots import Manifest
@@ -58,9 +58,9 @@ class ChangedClass:
         if self._is_too_large:
             snapshot = None
         self._has_snapshot = snapshot is not None
-        new = VersionSpec(str(directory), snapshot, in_force.versions, machine)
-        self._old = VersionProcess(msgspec.structs.replace(new, kept=str(before)))
-        self._new = VersionProcess(new)
+        self._spec = VersionSpec(str(directory), snapshot, in_force.versions, machine)
+        self._before = before
+        self._old, self._new = VersionProcess(), VersionProcess()
         self._compared: int | None = None
         """How many commands do the same; None until the first ones do."""
         self._is_late = False
@@ -90,8 +90,21 @@ class ChangedClass:
         self._old.stop()
         self._new.stop()
 
+    def _load(self) -> int:
+        """Load both classes; returns the version of the old one.
+
+        The new class runs at that version at most. The group has a later one as soon as its last node has the new
+        class, and from there on the two rightly differ, as by a migration.
+        """
+        self._old.load(msgspec.structs.replace(self._spec, kept=str(self._before)))
+        version = self._old.declared().version
+        versions = versions_up_to(self._spec.versions, version)
+        self._new.load(msgspec.structs.replace(self._spec, versions=versions))
+        return version
+
     def _compare(self) -> Compared:
-        commands = recorded_commands(self._directory, META_GROUP, self._stretches, self._in_force)
+        version = self._load()
+        commands = recorded_commands(self._directory, META_GROUP, self._stretches, self._in_force, version)
         membership, *rest = commands
         for some in (*([membership, *rest[-most:]] for most in _FIRST), commands):
             usable = without_failing(self._old, some, from_snapshot=self._has_snapshot)

@@ -9,7 +9,7 @@ A node keeps them before the class applies anything. Those of the class that ran
 import os
 import shutil
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from difflib import SequenceMatcher
 from importlib.abc import Loader, MetaPathFinder
@@ -146,7 +146,7 @@ def _users_sources(machine: type[StateMachine]) -> list[tuple[ModuleType, str]]:
     return found if any(module.__name__ == machine.__module__ for module, _ in found) else []
 
 
-def load_kept(folder: Path) -> Callable[[], StateMachine]:
+def load_kept(folder: Path) -> type[StateMachine]:
     """Import a kept class, in a process that has not imported its modules otherwise. Returns the class.
 
     What is not kept comes from where it is installed, and may have changed.

@@ -4,9 +4,12 @@ from collections import deque
 from collections.abc import Iterable
 from pathlib import Path
 
+import msgspec
+
 from raftlog.core.entry import EntryKind, decode_commands
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.membership import Membership, encode_membership
+from raftlog.core.versions import Versions
 from raftlog.machine.contract import MACHINE, MISFIT
 from raftlog.machine.upgrades.replay import Recorded
 from raftlog.replay.files import read_entries
@@ -24,11 +27,12 @@ def first_compared(base: Index, last: Index) -> Index:
 
 
 def recorded_commands(
-    directory: Path, group: GroupId, stretches: Iterable[Stretch], in_force: Membership
+    directory: Path, group: GroupId, stretches: Iterable[Stretch], in_force: Membership, old_version: int
 ) -> list[Recorded]:
     """The newest commands, `MOST_COMMANDS` of them, after the membership in force: with it the versions of today hold.
 
-    They need not follow from the state that they will be applied to: both versions get the same.
+    They need not follow from the state that they will be applied to: both versions get the same. Neither they nor the
+    membership go beyond `old_version`, that of the earlier class: from there on the later one may rightly differ.
 
     Raises:
         UnusableFile, OSError: the log cannot be read.
@@ -41,9 +45,17 @@ def recorded_commands(
             found.extend(
                 Recorded(entry.index, ordinal, entry.log_time, each.machine_version, each.body)
                 for ordinal, each in enumerate(decode_commands(entry.payload))
-                if each.machine == MACHINE and each.machine_version != MISFIT
+                if each.machine == MACHINE
+                and each.machine_version != MISFIT
+                and each.machine_version <= old_version
             )
     size = sum(len(each.body) for each in found)
     while size > MOST_BYTES:
         size -= len(found.popleft().body)
-    return [Recorded(0, 0, 0, 0, b"", encode_membership(in_force)), *found]
+    membership = msgspec.structs.replace(in_force, versions=versions_up_to(in_force.versions, old_version))
+    return [Recorded(0, 0, 0, 0, b"", encode_membership(membership)), *found]
+
+
+def versions_up_to(versions: Versions, command_version: int) -> Versions:
+    """The same, with at most this version of the machine."""
+    return Versions(versions.level, min(versions.command_version, command_version))

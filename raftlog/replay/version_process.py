@@ -21,6 +21,7 @@ from raftlog.machine.upgrades.replay import Recording, Replay, Replayer
 from raftlog.replay.files import read_snapshot
 from raftlog.replay.kept_code import CodeUnusable, load_kept
 from raftlog.replay.machine import MachineSpec
+from raftlog.replay.recorded import versions_up_to
 from raftlog.storage.snapshots import Manifest
 from raftlog.text import describe_error
 from raftlog.worker import ParentProcess, Worker, load_machine_factory
@@ -55,8 +56,7 @@ class _Reply(msgspec.Struct, frozen=True):
 class VersionProcess:
     """A `Side` of a comparison. `stop` may be called from another thread; then `WorkerEnded` is raised here."""
 
-    def __init__(self, spec: VersionSpec) -> None:
-        self._spec = spec
+    def __init__(self) -> None:
         self._declared: Declared | None = None
         self._worker = Worker(
             (sys.executable, "-c", f"from {__name__} import main; main()"),
@@ -67,13 +67,16 @@ class VersionProcess:
     def __enter__(self) -> Self:
         """Start it. Raises OSError if there can be no process."""
         self._worker.__enter__()
-        self._worker.send(self._spec)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._worker.__exit__(kind, error, trace)
+
+    def load(self, spec: VersionSpec) -> None:
+        """Have it import the class; once, before anything is asked."""
+        self._worker.send(spec)
 
     def stop(self) -> None:
         """End it."""
@@ -138,13 +141,14 @@ def _scratch(spec: VersionSpec) -> Path | None:
 
 
 def _replayer(spec: VersionSpec, folder: Path) -> Replayer:
-    make = load_kept(Path(spec.kept)) if spec.kept else load_machine_factory(spec.machine)
+    kept = load_kept(Path(spec.kept)) if spec.kept else None
+    make = kept or load_machine_factory(spec.machine)
     if spec.machine.arithmetic is not None:
         setcontext(spec.machine.arithmetic.context())
     manifest = spec.snapshot
     return Replayer(
         make,
-        versions=spec.versions,
+        versions=spec.versions if kept is None else versions_up_to(spec.versions, kept.version),
         snapshot=None if manifest is None else lambda: read_snapshot(Path(spec.directory), manifest),
         folder=folder,
     )

@@ -159,6 +159,32 @@ async def test_what_a_node_missed_is_compared_once_it_has_it(shop: Edit, tmp_pat
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("with_snapshot", [False, True])
+async def test_a_migration_that_has_run_is_no_difference(
+    shop: Edit, tmp_path: Path, with_snapshot: bool
+) -> None:
+    """The last node of an upgrade compares what it missed when the group has the new version already."""
+    data, events, old = tmp_path / "n1", [], shop()
+    async with member(data, old.Shop) as server, Client([str(server.address)]) as client:
+        await client.call(old.Shop.deposit, "ann", 700)
+    new = shop(ALLOWED["a migration"])
+    async with member(data, new.Shop) as server:
+        while server.node.status().membership.versions.command_version < 2:  # noqa: ASYNC110 - no event tells
+            await asyncio.sleep(0.01)
+        if with_snapshot:
+            await snapshot(server)
+    KeptCode(data, new.Shop).forget()
+    async with Server(options(data, new.Shop), on_event=lambda text, fields: events.append((text, fields))):
+        pass
+    compared = [fields["commands"] for text, fields in events if text == "the changed class does the same"]
+    assert compared[:1] == ([] if with_snapshot else [1]), (
+        "the old class cannot restore a snapshot of the new"
+    )
+    if not with_snapshot:
+        await asyncio.to_thread(check_upgrade, old.Shop, new.Shop, backup=data)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["missing", "cut off", "empty folder", "cannot be imported"])
 async def test_a_node_starts_where_nothing_can_be_compared(shop: Edit, tmp_path: Path, damage: str) -> None:
     data, events = tmp_path / "n1", []
