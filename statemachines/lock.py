@@ -290,7 +290,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
 
     @query
     def holding(self, name: str) -> Holding:
-        """The client that knows that it holds a lock. Unlike that of `look`, the answer does not grow with the queue."""
+        """The client that knows that it holds a lock. Unlike `look`, its answer does not grow with the queue."""
         lock = self._lock_now(name)
         lease = lock.lease
         if lease is None or lease != self.locks[name].lease or name in self.untold:
