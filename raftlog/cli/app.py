@@ -33,6 +33,7 @@ _OWN_COMMANDS = {
     "member": "Show, add, remove and replace members of a running cluster.",
     "transfer": "Have the leader hand over to another node.",
     "compare": "Have all nodes compare their states.",
+    "timers": "Show pending timers; let those of a restored cluster run.",
     "snapshot": "Have nodes take a snapshot now.",
     "backup": "Take a backup of a live cluster, or check one.",
     "restore": "Make new nodes from a backup.",

@@ -88,6 +88,7 @@ def leave_joint(membership: Membership) -> Membership:
         members=tuple(member for member in membership.members if member.id in staying),
         versions=membership.versions,
         calls=membership.calls,
+        restored_at=membership.restored_at,
     )
 
 
@@ -114,6 +115,7 @@ def _joint(membership: Membership, wanted: Membership) -> Membership:
         demoted=tuple(node for node in wanted.learners if node in membership.voters),
         versions=membership.versions,
         calls=membership.calls,
+        restored_at=membership.restored_at,
     )
 
 
@@ -137,6 +139,7 @@ class _MembershipDraft:
 
     def __init__(self, membership: Membership) -> None:
         self._versions = membership.versions
+        self._restored_at = membership.restored_at
         self._voters = set(membership.voters)
         self._members = {member.id: member for member in membership.members}
 
@@ -196,7 +199,11 @@ class _MembershipDraft:
         _check_distinct(members)
         learners = tuple(node for node in sorted(self._members) if node not in self._voters)
         return Membership(
-            voters=tuple(sorted(self._voters)), learners=learners, members=members, versions=self._versions
+            voters=tuple(sorted(self._voters)),
+            learners=learners,
+            members=members,
+            versions=self._versions,
+            restored_at=self._restored_at,
         )
 
     def _drop_obsolete_wishes(self, member: Member) -> Member:

@@ -43,6 +43,8 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     """What all members can do. Each membership takes it over from the one before; it never falls along a log."""
     calls: bytes = b""
     """Which calls of the group's machine all members know, encoded by `raftlog.machine`; empty: not recorded."""
+    restored_at: Index = 0
+    """The last entry of the backup that the cluster began with, if that may have timers; else 0. It never changes."""
 
     def __post_init__(self) -> None:
         ids = tuple(member.id for member in self.members)

@@ -11,7 +11,8 @@ Level 2: an ordinary exception of a command is answered as a fault, where level 
 snapshots may name files that they share (`SHARES_FILES`), and results may have objects as keys of dicts. Level 4:
 declared errors and private fields of results are sent whole (`SENDS_WHOLE`), machines have a clock for durations, and
 clients are told that they lost something with a session (`KEEPS_TIME`). SQL scripts run in their order. Level 5: `Sql`
-has transactions that clients keep open (`TRANSACTIONS`). Level 6: a cluster may have many groups (`MANY_GROUPS`).
+has transactions that clients keep open (`TRANSACTIONS`). Level 6: a cluster may have many groups (`MANY_GROUPS`),
+and machines have timers (`HAS_TIMERS`).
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a higher
 level. Code that uses it first checks `Membership.versions`.
@@ -31,6 +32,8 @@ TRANSACTIONS = 5
 """The level from which on `Sql` knows its command `transact`."""
 MANY_GROUPS = 6
 """The level from which on group 0 lists further groups, and one frame may carry the heartbeats of several."""
+HAS_TIMERS = 6
+"""The level from which on commands may set timers."""
 
 SEEDS_BY_TIME = 4
 """The level from which on random numbers of commands depend on log time, too."""

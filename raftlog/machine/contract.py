@@ -2,16 +2,24 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from datetime import datetime, timedelta
 from random import Random
 from typing import Any, ClassVar
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
-from raftlog.core.versions import KEEPS_TIME, LEVEL, SEEDS_BY_TIME
+from raftlog.core.versions import HAS_TIMERS, KEEPS_TIME, LEVEL, SEEDS_BY_TIME
 from raftlog.machine.event import Event, Outlet, check_events
 from raftlog.machine.former_names import inherit_former_names, keep_former_names
 from raftlog.machine.result import Result
 from raftlog.machine.saving.state import ClassState
+from raftlog.machine.timers.changes import (
+    TimerChange,
+    encode_timer_call,
+    microseconds_of_date,
+    microseconds_of_delay,
+    stored_name,
+)
 from raftlog.machine.wire import MachineRefused, as_tuple
 from raftlog.portable import Portable
 from raftlog.text import describe_error
@@ -20,6 +28,8 @@ SESSIONS = 0
 """The number of the session table in every group."""
 MACHINE = 1
 """The number of the user's machine in every group."""
+TIMERS = 3
+"""The number of the timer table in every group."""
 MISFIT = 0
 """The version of a command that fitted no method when it entered the log: it never will, whatever classes come later.
 Its caller has heard that it did not happen."""
@@ -33,7 +43,7 @@ class Context:
 
     __slots__ = (
         "_bind", "_drawn_for", "_outlet", "_random", "_session", "emitted", "group", "index", "left_out", "level",
-        "log_time", "ordinal", "version",
+        "log_time", "ordinal", "timer_changes", "version",
     )  # fmt: skip
 
     def __init__(
@@ -78,6 +88,8 @@ class Context:
         self._outlet = outlet
         self.emitted: list[Event] = []
         """The events emitted with this context, where there is no outlet."""
+        self.timer_changes: list[TimerChange] = []
+        """The timers set and cancelled with this context, until a node takes them."""
 
     @property
     def session(self) -> int:
@@ -138,8 +150,73 @@ class Context:
         else:
             self._outlet.add_event(event, key, self.index, self.ordinal, self.level)
 
+    def call_after(
+        self,
+        delay: Micros | timedelta,
+        method: Callable[..., object] | bytes,
+        /,
+        *args: object,
+        name: str | None = None,
+    ) -> None:
+        """Set a timer: run the command `method(*args)` once, when `delay` microseconds have passed by `monotonic`.
+
+        It never runs early, and may run late. A timer with a `name` replaces the pending one of that name, and can be
+        cancelled. Timers are replicated state: they outlast restarts and leaders. A declared error takes back what its
+        command did to timers, as it does events. Machines that take bytes give the whole command as `method`.
+
+        Raises:
+            TypeError: `method` is no command, the arguments do not fit it, or the time is no whole number.
+            RuntimeError: some members still run a release without timers.
+        """
+        self._set_timer(self.monotonic + microseconds_of_delay(delay), method, args, name)
+
+    def call_at(
+        self,
+        log_time: Micros | datetime,
+        method: Callable[..., object] | bytes,
+        /,
+        *args: object,
+        name: str | None = None,
+        trust_clock: bool = False,
+    ) -> None:
+        """Set a timer for a date: `call_after` with the time that is left until `log_time`.
+
+        So a later leader whose clock is ahead does not run it early, and time without a leader delays it. With
+        `trust_clock` it runs as soon as the log time has come, whatever has made it come.
+        """
+        due = microseconds_of_date(log_time) - (0 if trust_clock else self.left_out)
+        self._set_timer(due, method, args, name, trusts_clock=bool(trust_clock))
+
+    def cancel_timer(self, name: str) -> None:
+        """Cancel the timer of this name, if one is pending: it will not run."""
+        if self.has_timers:
+            self.timer_changes.append(TimerChange(self.ordinal, stored_name(name)))
+
+    @property
+    def has_timers(self) -> bool:
+        """Whether commands may set timers: not while some members run a release from before timers."""
+        return self.level >= HAS_TIMERS
+
+    def _set_timer(
+        self,
+        due: Micros,
+        method: object,
+        args: Sequence[object],
+        name: str | None,
+        *,
+        trusts_clock: bool = False,
+    ) -> None:
+        if not self.has_timers:
+            raise RuntimeError(
+                f"timers need feature level {HAS_TIMERS}, and the cluster is at {self.level}: upgrade all its members"
+            )
+        call, stored = encode_timer_call(method, args), None if name is None else stored_name(name)
+        self.timer_changes.append(TimerChange(self.ordinal, stored, call, due, trusts_clock, self.version))
+
     def begin_again(self) -> None:
-        """The command was undone: take back what it emitted, and let it draw the same random numbers again."""
+        """The command was undone: take back its events and timers, and let it draw the same random numbers again."""
+        while self.timer_changes and self.timer_changes[-1].ordinal == self.ordinal:
+            self.timer_changes.pop()
         self._drawn_for = -1
         self.emitted.clear()
         if self._outlet is not None:

@@ -231,6 +231,8 @@ class Call:
             )
             for wire_id in self.ids
         )
+        self.decode = msgspec.msgpack.Decoder(self.shapes[0]).decode
+        """Decodes a call by its present name."""
         self.skips_unknown = any(skips_unknown(hints[name]) for name in self.names)
         self._objects = ArgumentEncoder(self.shapes[0]) if self.skips_unknown else None
         self._encode = msgspec.msgpack.encode if self._objects is None else self._objects.encode

@@ -29,6 +29,10 @@ class GroupMeasures(msgspec.Struct, frozen=True, kw_only=True):
     """The longest time that a command took lately, by its name."""
     sessions: int
     """Open sessions of clients."""
+    timers: int
+    """Pending timers of the machine."""
+    timers_overdue: Micros
+    """For how long the first of them has been due; 0 unless this node leads."""
     proposed: int
     """Commands that this node has put into the log as the leader and not applied yet."""
     reads: int

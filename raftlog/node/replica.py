@@ -35,6 +35,7 @@ from raftlog.node.calls.overrun import Overrun
 from raftlog.node.calls.proposals import FORWARD_TIMEOUT, ProposalQueue
 from raftlog.node.calls.read_queue import ReadDone, ReadQueue
 from raftlog.node.calls.session_expiry import SessionExpiry
+from raftlog.node.calls.timer_schedule import TimerSchedule
 from raftlog.node.context import NodeContext
 from raftlog.node.counts import GroupCounts
 from raftlog.node.event_log import log_event
@@ -155,6 +156,7 @@ class Replica(ReplicaView):
             counts=self._counts,
         )
         self._expiry = SessionExpiry(self.raft, self.proposals.submit)
+        self._timers = TimerSchedule(context, self.raft, self.apply_queue, self.proposals)
         self._reads = ReadQueue(context.boot, limits.reads, timeout=settings.election_timeout)
         self._overrun = Overrun(
             self.raft, self.apply_queue, self._reads, self.transfer, self._errors.cannot_apply
@@ -219,7 +221,14 @@ class Replica(ReplicaView):
     def deadline(self) -> Micros:
         """When `take_turn` is due at the latest."""
         proposals, transfer = self.proposals.deadline, self.transfer.vacant_until
-        times = (self.raft.deadline, proposals, transfer, self._reads.deadline, self.in_doubt.deadline)
+        times = (
+            self.raft.deadline,
+            proposals,
+            transfer,
+            self._reads.deadline,
+            self.in_doubt.deadline,
+            self._timers.deadline,
+        )
         return min(due for due in times if due is not None)
 
     def take_turn(self, now: Micros, *, full: bool) -> bool:
@@ -239,7 +248,7 @@ class Replica(ReplicaView):
         if self._reads:
             self._ask_for_reads(now)
         self._perform_ready(now)
-        if self._apply(now):
+        if self._apply(now) | self._timers.propose_due(now):
             self.proposals.propose(now)
             self._perform_ready(now)
         if self.in_doubt:

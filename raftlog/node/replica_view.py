@@ -14,6 +14,7 @@ from raftlog.node.applying.doubts import Doubts
 from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.node.calls.proposals import ProposalQueue
 from raftlog.node.calls.read_queue import ReadQueue
+from raftlog.node.calls.timer_schedule import TimerSchedule
 from raftlog.node.context import NodeContext
 from raftlog.node.counts import GroupCounts
 from raftlog.node.event_log import difference_text
@@ -34,6 +35,7 @@ class ReplicaView:
     _context: NodeContext
     _counts: GroupCounts
     _reads: ReadQueue
+    _timers: TimerSchedule
     _replay_to: Index
     """What was committed when it started."""
     _errors: ErrorReplies
@@ -92,6 +94,8 @@ class ReplicaView:
             counts=self._counts,
             longest=applier.longest.values(self._context.clock.monotonic()),
             sessions=applier.sessions.count(),
+            timers=len(applier.timers),
+            timers_overdue=self._timers.overdue,
             proposed=self.proposals.unapplied_commands,
             reads=len(self._reads),
             queues=self.proposals.queues,
@@ -122,6 +126,7 @@ class ReplicaView:
             "outdated": bool(raft.state.lacks),
             "migration_failed": self.applier.failed_migration is not None,
             "sessions_unreleased": bool(self.apply_queue.reports.unreleased),
+            "timers_held": self._timers.are_held,
         }
 
     @property
@@ -150,6 +155,11 @@ class ReplicaView:
             yield f"{failed}; {serves}: {remedy} (docs/changing.md#a-migration-that-fails)"
         if self.apply_queue.reports.unreleased:
             yield self.apply_queue.reports.unreleased
+        if self._timers.are_held:
+            yield (
+                "no timer runs, since those in the backup may have run in the old cluster: list them with `raftlog "
+                "timers list`, and let them run with `raftlog timers resume`"
+            )
 
     def closing(self) -> Result:
         """The error reply while this node shuts down; it names the leader."""

@@ -82,7 +82,9 @@ class Enrolment:
         assert self._runner.node is not None, "an initialised node runs"
         own = self._context.directory.identity.cluster
         known = self._runner.node.status(META_GROUP).membership
-        asked = msgspec.structs.replace(membership, versions=known.versions, calls=known.calls)
+        asked = msgspec.structs.replace(
+            membership, versions=known.versions, calls=known.calls, restored_at=known.restored_at
+        )
         if (cluster, asked) == (own, known):
             return None
         return AlreadyInitialised(

@@ -373,6 +373,10 @@ class Leader(Role):
         """The log time of an entry that is created now."""
         return self._clock.at(self.state.now)
 
+    def log_time_at(self, now: Micros) -> Micros:
+        """See `Role.log_time_at`."""
+        return self._clock.at(now)
+
     def _create(self, kind: EntryKind, payload: bytes) -> Entry:
         entry = self.state.create(kind, payload, self.log_time)
         self._unapplied.append((entry.index, entry.size))

@@ -136,6 +136,10 @@ class Role:
         """The log time of an entry that it would create now; None if it may create none."""
         return None
 
+    def log_time_at(self, now: Micros) -> Micros | None:
+        """The same at a time of the monotonic clock that the core has not been told yet."""
+        return None
+
     @property
     def departing_members(self) -> tuple[Member, ...]:
         """Removed members that have yet to learn of their removal."""

@@ -6,6 +6,7 @@ A node has an `Applier` for each group; the checks of machines and the simulator
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from pathlib import Path
 
 import msgspec
@@ -15,7 +16,7 @@ from raftlog.core.digests import Origin
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
 from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId, Micros
 from raftlog.core.membership import decode_membership
-from raftlog.core.versions import COMPARES_MIGRATIONS, KEEPS_TIME, LEVEL, SHARES_FILES, Versions
+from raftlog.core.versions import COMPARES_MIGRATIONS, HAS_TIMERS, KEEPS_TIME, LEVEL, SHARES_FILES, Versions
 from raftlog.machine.applying.checks import CommandChecks
 from raftlog.machine.applying.faults import LocalFailure, may_be_local
 from raftlog.machine.applying.generations import Generations
@@ -24,8 +25,16 @@ from raftlog.machine.applying.interruption import CallInterrupted
 from raftlog.machine.applying.isolation import Isolation
 from raftlog.machine.applying.parts import digest_of_state, snapshot_version
 from raftlog.machine.applying.reports import FaultReport, Running, SlowCommand
-from raftlog.machine.applying.runner import FAULT, NO_MACHINE, CommandRunner
-from raftlog.machine.contract import MACHINE, SESSIONS, AnswerBeside, AnswerLater, ApplyStopped, StateMachine
+from raftlog.machine.applying.runner import FAULT, NO_MACHINE, TAKES_EFFECT, CommandRunner
+from raftlog.machine.contract import (
+    MACHINE,
+    SESSIONS,
+    TIMERS,
+    AnswerBeside,
+    AnswerLater,
+    ApplyStopped,
+    StateMachine,
+)
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.protocols import KeepsFiles, KeepsTimes, SharesFiles
 from raftlog.machine.result import Kind, Result
@@ -39,10 +48,9 @@ from raftlog.machine.saving.snapshot import (
     write_stream,
 )
 from raftlog.machine.session_table.sessions import SessionLimits, Sessions
+from raftlog.machine.timers.changes import TimerChange
+from raftlog.machine.timers.table import Timers
 from raftlog.text import describe_error
-
-_TAKES_EFFECT = (Kind.OK, Kind.FAULT)
-"""Results of commands whose events are sent: their changes stand."""
 
 _DIGEST_AND_CHECKSUM = struct.Struct("<QQ")
 _encode_results = msgspec.msgpack.Encoder().encode
@@ -208,6 +216,16 @@ class Applier:
         return self._runner.sessions
 
     @property
+    def timers(self) -> Timers:
+        """The timer table, for reading only."""
+        return self._runner.timers
+
+    @property
+    def timer_changes(self) -> Sequence[TimerChange]:
+        """The timers that the last entry has set and cancelled, in order: equal on all replicas."""
+        return self._runner.timer_changes
+
+    @property
     def stopped(self) -> ApplyStopped | None:
         """Why this state is given up, if it is."""
         return self._runner.stopped
@@ -267,6 +285,7 @@ class Applier:
                 runner.machine.shift_times(entry.log_time - self._log_time)
             if self._versions.level >= KEEPS_TIME:
                 self._left_out += entry.log_time - self._log_time
+                runner.timers.left_out = self._left_out
         context.left_out = self._left_out
         context.index = entry.index
         context.log_time = entry.log_time
@@ -281,6 +300,8 @@ class Applier:
             [each.ordinal for each in self.skipped if each.entry == entry.id] if self.skipped else ()
         )
         runner.results = []
+        if runner.timer_changes:
+            runner.timer_changes = []
         if runner.outlet.size:
             runner.outlet.clear()
 
@@ -317,11 +338,11 @@ class Applier:
         self._digest = xxhash.xxh3_64_intdigest(_encode_results(results), seed)
         runner = self._runner
         if rows := runner.outlet.rows:
-            if any(result.kind not in _TAKES_EFFECT for result in results):
-                runner.outlet.rows = rows = [
-                    row for row in rows if results[row.ordinal].kind in _TAKES_EFFECT
-                ]
+            if any(result.kind not in TAKES_EFFECT for result in results):
+                runner.outlet.rows = rows = [row for row in rows if results[row.ordinal].kind in TAKES_EFFECT]
             self._digest = xxhash.xxh3_64_intdigest(_encode_results(rows), self._digest)
+        if runner.timer_changes:
+            self._digest = xxhash.xxh3_64_intdigest(_encode_results(runner.timer_changes), self._digest)
         self.doubtful = runner.doubtful
         if self.doubtful:
             self._digest = digest_of_state(runner.machine, self._digest)
@@ -383,6 +404,8 @@ class Applier:
     def _machine_of(self, number: int) -> StateMachine | None:
         if number == MACHINE:
             return self._runner.machine
+        if number == TIMERS and self._versions.level >= HAS_TIMERS:
+            return self._runner.timers
         return self._runner.sessions if number == SESSIONS else None
 
     def query(self, body: bytes, *, machine: int = MACHINE) -> Result:
@@ -436,13 +459,20 @@ class Applier:
             failed_migration=self.failed_migration,
         )
         return StateView(
-            head, self._runner.sessions.capture(), self._isolation.run(self._runner.machine.capture)
+            head,
+            self._runner.sessions.capture(),
+            self._isolation.run(self._runner.machine.capture),
+            self.timers.capture(),
         )
 
     def write(self, view: StateView) -> Iterator[bytes]:
         """The view as a stream of chunks; may run in another thread, beside `apply`."""
         machine = self._isolation.each(self._runner.machine.write(view.machine))
-        return write_stream(view.head, (self._runner.sessions.write(view.sessions), machine))
+        return write_stream(view.head, (self._write_tables(view), machine))
+
+    def _write_tables(self, view: StateView) -> Iterator[bytes]:
+        """The first part of a snapshot: the session table, and the timers if there are any."""
+        return chain(self.sessions.write(view.sessions), self.timers.write(view.timers))
 
     def share(self, view: StateView) -> Iterator[bytes | SharedFile]:
         """The same with files beside it, if the machine has files to share and all members can read such a stream."""
@@ -451,7 +481,7 @@ class Applier:
             return self.write(view)
         head = msgspec.structs.replace(view.head, format=WITH_FILES)
         pieces = self._isolation.each(machine.write_shared(view.machine))
-        return write_stream(head, (self._runner.sessions.write(view.sessions), pieces))
+        return write_stream(head, (self._write_tables(view), pieces))
 
     def restore(self, chunks: Iterable[bytes | SharedFile]) -> None:
         """Take over the state in a stream that `write` made, or change nothing.
@@ -476,4 +506,5 @@ class Applier:
         self._entry = None
         self.doubtful = False
         self.failed_migration = rebuilt.failed_migration
-        self._runner.replace_state(rebuilt.sessions, rebuilt.machine, rebuilt.versions.level)
+        rebuilt.timers.left_out = rebuilt.left_out
+        self._runner.replace_state(rebuilt.sessions, rebuilt.timers, rebuilt.machine, rebuilt.versions.level)

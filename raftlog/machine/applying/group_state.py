@@ -5,7 +5,7 @@
 
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import xxhash
 
@@ -26,6 +26,7 @@ from raftlog.machine.saving.snapshot import (
     StreamReader,
 )
 from raftlog.machine.session_table.sessions import SessionLimits, Sessions
+from raftlog.machine.timers.table import Timers
 from raftlog.machine.typed import Machine
 from raftlog.text import describe_error
 
@@ -39,6 +40,7 @@ class StateView:
     head: SnapshotHead
     sessions: object
     machine: object
+    timers: object
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +59,7 @@ class RestoredState:
     left_out: Micros = 0
     """See `Context.left_out`."""
     failed_migration: FailedMigration | None = None
+    timers: Timers = field(default_factory=Timers)
 
 
 def rebuild(
@@ -80,7 +83,10 @@ def rebuild(
         raise SnapshotRefused(f"the snapshot holds {had}; this node runs {sessions.name}, {name}")
     written_as = head.machines[1][1]
     machine = generations.new_machine(written_as)
-    _restore_machine(sessions, head.machines[0][1], reader.parts(), sessions.restore)
+    timers = Timers()
+    _restore_machine(
+        sessions, head.machines[0][1], timers.restore_from_among(reader.parts()), sessions.restore
+    )
     if head.format == WITH_FILES:
         if not isinstance(machine, SharesFiles):
             raise SnapshotRefused(f"{name} shares no files with snapshots, and this one has some")
@@ -96,7 +102,16 @@ def rebuild(
     origin = _origin_after(head.origin, generations.code, head.at.index)
     failed = head.failed_migration or generations.failed_migration(machine, versions.command_version)
     return RestoredState(
-        sessions, machine, head.at, head.log_time, head.digest, versions, origin, head.left_out, failed
+        sessions,
+        machine,
+        head.at,
+        head.log_time,
+        head.digest,
+        versions,
+        origin,
+        head.left_out,
+        failed,
+        timers,
     )
 
 

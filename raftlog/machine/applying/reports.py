@@ -18,6 +18,8 @@ class FaultReport:
     cause: BaseException
     has_caller: bool = True
     """Whether a client waits for it: none does for a migration, or for the end of a session."""
+    timer: str = ""
+    """The timer that it ran for, in words; empty: none."""
 
 
 class Running(NamedTuple):

@@ -10,11 +10,13 @@ from raftlog.machine.applying.generations import Generations
 from raftlog.machine.applying.longest_times import LongestTimes
 from raftlog.machine.applying.pace import ClockPacing
 from raftlog.machine.applying.reports import FaultReport, SlowCommand
-from raftlog.machine.contract import MACHINE, MISFIT, SESSIONS, ApplyStopped, Context, StateMachine
+from raftlog.machine.contract import MACHINE, MISFIT, SESSIONS, TIMERS, ApplyStopped, Context, StateMachine
 from raftlog.machine.event import Outlet
 from raftlog.machine.protocols import ExplainsCommands, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.session_table.sessions import Session, Sessions
+from raftlog.machine.timers.changes import TimerChange
+from raftlog.machine.timers.table import Timer, Timers, describe_timer_command
 from raftlog.machine.typed import NOT_FITTING
 
 R = TypeVar("R")
@@ -23,6 +25,8 @@ FAULT = Result(Kind.FAULT)
 SKIPPED = Result(Kind.SKIPPED)
 NO_MACHINE = refusal(Kind.BAD_COMMAND, "no such machine in this group")
 """Its text is replicated and digested: it never changes."""
+TAKES_EFFECT = (Kind.OK, Kind.FAULT)
+"""Results of commands whose events are sent and whose timers are set: their changes stand."""
 
 _ADMITTED_TOGETHER = 512
 """The most commands that are admitted together. Those that the slice has no time for are admitted anew in the next."""
@@ -36,6 +40,7 @@ class CommandRunner:
     """
 
     sessions: Sessions
+    timers: Timers
     machine: StateMachine
     context: Context
     outlet: Outlet
@@ -65,14 +70,17 @@ class CommandRunner:
         self.skips: Sequence[int] = ()
         """Ordinals of its commands that operators have taken out."""
         self.results: list[Result] = []
+        self.timer_changes: list[TimerChange] = []
+        """Those of the entry that have been made in the table."""
         self.doubtful = False
         """See `Applier.doubtful`."""
         self.stopped: ApplyStopped | None = None
         """Why this state is given up, if it is."""
 
-    def replace_state(self, sessions: Sessions, machine: StateMachine, level: int) -> None:
+    def replace_state(self, sessions: Sessions, timers: Timers, machine: StateMachine, level: int) -> None:
         """Go on with another state, of a group at this feature level; no entry is begun on it."""
         self.sessions = sessions
+        self.timers = timers
         self.commands = ()
         self.results = []
         self.doubtful = False
@@ -105,6 +113,8 @@ class CommandRunner:
                 is_over = len(results) == pace.due and pace.is_over(len(results), deadline)
             if session is not None:
                 self.sessions.store_new_answers(session, commands, results, start)
+        if self.context.timer_changes:
+            self._change_timers()
         return len(results) == count
 
     def _admit(self, commands: Sequence[Command], start: int, index: Index) -> tuple[int, Session | None]:
@@ -147,7 +157,9 @@ class CommandRunner:
             results.append(admitted)
             return
         try:
-            if ordinal in self.skips:
+            if command.machine == TIMERS:
+                result = self._run_on_timers(command, ordinal)
+            elif ordinal in self.skips:
                 result = SKIPPED
             elif command.machine == MACHINE and command.machine_version == MISFIT:
                 result = NOT_FITTING
@@ -164,6 +176,43 @@ class CommandRunner:
 
     def _call(self, method: Callable[..., R], *args: object) -> R:
         return method(*args) if self._isolated is None else self._isolated(method, *args)
+
+    def _change_timers(self) -> None:
+        """Set and cancel timers as the commands up to now have asked, but for those that raised a declared error."""
+        context, results = self.context, self.results
+        for change in context.timer_changes:
+            if change.ordinal >= len(results) or results[change.ordinal].kind in TAKES_EFFECT:
+                self.timers.change(change, context.index)
+                self.timer_changes.append(change)
+        context.timer_changes.clear()
+
+    def _run_on_timers(self, command: Command, ordinal: int) -> Result:
+        """A command of the timer table. One that fires a timer has the result of the timer's call."""
+        self._change_timers()
+        result = self.timers.apply(command.body, self.context)
+        if (timer := self.timers.pop_fired()) is None:
+            return result
+        if ordinal in self.skips:  # the timer is removed all the same, or it would be proposed again
+            return SKIPPED
+        self.context.version = timer.version
+        try:
+            result = self._call(self.machine.apply, timer.call, self.context)
+        except BaseException as error:
+            if stops_applying(error, self.context.level):
+                raise
+            self.doubtful |= may_be_local(error)
+            self._report_timer(timer, error)
+            return FAULT
+        if result.kind is Kind.BAD_COMMAND:
+            self._report_timer(timer, TypeError(self.machine.check(timer.call) or "it is no command"))
+        return result
+
+    def _report_timer(self, timer: Timer, error: BaseException) -> None:
+        context, method = self.context, self.machine.method_of(timer.call)
+        which = f"the timer {timer.key!r}" if isinstance(timer.key, str) else "a timer"
+        self._on_fault(
+            FaultReport(context.index, context.ordinal, method, error, has_caller=False, timer=which)
+        )
 
     def _run_on_sessions(self, command: Command) -> Result:
         """Commands for the session table, for no machine, or of a version that this node does not know yet."""
@@ -183,6 +232,7 @@ class CommandRunner:
         result = machine.apply(command.body, self.context)
         for session in self.sessions.pop_ended():
             self._notify_session_ended(session)
+            self._change_timers()  # the next call has the same ordinal, and may be undone
         return result
 
     def _notify_session_ended(self, session: int) -> None:
@@ -232,5 +282,7 @@ class CommandRunner:
         )
 
     def method_of(self, command: Command) -> str:
+        if command.machine == TIMERS:
+            return describe_timer_command(self.machine.name, command.body)
         machine: StateMachine = self.sessions if command.machine == SESSIONS else self.machine
         return machine.method_of(command.body)

@@ -17,6 +17,7 @@ MOST_PARTS: Final = 200
 """Parts that are told apart; all others together make one more."""
 _OTHERS: Final = "others"
 _CLIENTS: Final = "client sessions"
+_TIMERS: Final = "pending timers"
 _OWN_PACKAGES: Final = ("raftlog", "statemachines")
 _LENGTH_AND_SUM = struct.Struct("<QQ")
 
@@ -24,10 +25,13 @@ _LENGTH_AND_SUM = struct.Struct("<QQ")
 def state_digest(applier: Applier, *, in_parts: bool) -> Callable[[], StateDigest]:
     """What digests the present state; it may be called in another thread, beside further commands."""
     index, machine, sessions = applier.applied.index, applier.machine, applier.sessions
-    views = sessions.capture(), machine.capture()
+    timers, has_timers = applier.timers, len(applier.timers) > 0
+    views = sessions.capture(), machine.capture(), timers.capture()
 
     def compute() -> StateDigest:
         parts = {_CLIENTS: _digest(sessions, sessions.write(views[0]))}
+        if has_timers:
+            parts[_TIMERS] = _digest(timers, timers.write(views[2]))
         for name, pieces in state_parts(machine, views[1], "named" if in_parts else "whole"):
             name = name if name in parts or len(parts) < MOST_PARTS else _OTHERS
             parts[name] = _digest(machine, pieces, parts.get(name, 0))

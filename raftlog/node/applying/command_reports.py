@@ -37,6 +37,9 @@ class CommandReports:
     def report_fault(self, fault: FaultReport) -> None:
         what = f"{fault.method} raised {describe_error(fault.cause)} ({error_location(fault.cause)})"
         fields = {"index": fault.index, "ordinal": fault.ordinal}
+        if fault.timer:
+            self._on_event(f"{fault.timer} has failed, and is not run again: {what}", {**fields, **ERROR})
+            return
         if not fault.has_caller:
             if fault.ordinal is not None:
                 self.unreleased = (

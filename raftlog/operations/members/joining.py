@@ -167,4 +167,5 @@ def _remove_node(membership: Membership, node: NodeId) -> Membership:
         demoted=others(membership.demoted),
         versions=membership.versions,
         calls=membership.calls,
+        restored_at=membership.restored_at,
     )

@@ -6,6 +6,7 @@ import msgspec
 
 from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
 from raftlog.core.membership import decode_membership
+from raftlog.machine.contract import SESSIONS, TIMERS
 from raftlog.machine.wire import split_call
 
 _MAX_CHARACTERS = 160
@@ -43,7 +44,7 @@ def _call(command: Command) -> str:
         name, *arguments = split_call(command.body)
     except (ValueError, RecursionError):
         return f"{len(command.body)} bytes"
-    of = "session " if command.machine == 0 else ""
+    of = {SESSIONS: "session ", TIMERS: "timer "}.get(command.machine, "")
     return _shorten(f"{of}{name}({', '.join(map(_argument, arguments))})")
 
 

@@ -102,6 +102,12 @@ _OF_GROUP: Sequence[tuple[str, str, Callable[[GroupMeasures], float]]] = (
     ),
     ("snapshot_bytes", "Bytes of the snapshots on disk.", lambda group: group.snapshots.bytes),
     ("sessions", "Open sessions of clients; the same at all nodes.", lambda group: group.sessions),
+    ("timers", "Pending timers of the machine; the same at all nodes.", lambda group: group.timers),
+    (
+        "timers_overdue_seconds",
+        "For how long the first pending timer has been due, at the leader.",
+        lambda group: group.timers_overdue / 1e6,
+    ),
     (
         "pending_commands",
         "Commands that this leader has proposed and not applied yet.",

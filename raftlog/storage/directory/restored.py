@@ -28,6 +28,7 @@ import msgspec
 from raftlog.core.durable import SnapshotMeta
 from raftlog.core.ids import ClusterId, GroupId, Micros, NodeId
 from raftlog.core.membership import Membership, MembershipAt
+from raftlog.core.versions import HAS_TIMERS
 from raftlog.failpoints import INERT, Failpoints
 from raftlog.storage.damage import StorageRefused
 from raftlog.storage.directory.identity import (
@@ -168,7 +169,8 @@ async def adopt(
         await _check_parts(disk, manifest)
         # What the old cluster did is in the state: no earlier release may be let in.
         versions = manifest.meta.membership.membership.versions
-        members = msgspec.structs.replace(membership, versions=versions)
+        restored_at = manifest.meta.last.index if versions.level >= HAS_TIMERS else 0
+        members = msgspec.structs.replace(membership, versions=versions, restored_at=restored_at)
         meta = msgspec.structs.replace(manifest.meta, membership=MembershipAt(0, members))
         await seal_snapshot(disk, msgspec.structs.replace(manifest, cluster=cluster, meta=meta))
         bases[manifest.group] = meta

@@ -1,0 +1,73 @@
+"""`raftlog timers`: shows the pending timers of a cluster's machine, and lets those of a restored cluster run."""
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+import click
+from rich.table import Table
+from rich.text import Text
+
+from raftlog.cli.exits import CommandFailed
+from raftlog.cli.invocation import Invocation, add_connection_flags
+from raftlog.cli.output import utc_date
+from raftlog.client.blocking import BlockingCalls, BlockingClient
+from raftlog.core.ids import Micros
+from raftlog.machine.calls import BadCommand
+from raftlog.machine.contract import TIMERS
+from raftlog.machine.timers.table import Timers
+from raftlog.text import printable
+
+T = TypeVar("T")
+
+_LAST_DATE: Final[Micros] = 253_402_300_799_000_000
+"""The end of the year 9999."""
+
+
+@click.group("timers")
+def command() -> None:
+    """Show the timers that the machine's commands have set, and let those of a restored cluster run."""
+
+
+@command.command("list")
+@click.option(
+    "--limit", type=click.IntRange(0, 10_000), default=20, show_default=True, help="Timers to show at most."
+)
+@click.pass_obj
+def list_(invocation: Invocation, limit: int) -> None:
+    """Show how many timers are pending, and the first ones to be due."""
+    count, first = _call(invocation, lambda calls: calls.call(Timers.pending, limit))
+    rows = [{"due": _date(each.due), "method": each.method, "name": each.name} for each in first]
+    table = Table("due", "command", "name", box=None, pad_edge=False)
+    for row in rows:
+        table.add_row(*(Text(printable(value or "")) for value in row.values()))
+    invocation.report({"pending": count, "first": rows}, *([table] if rows else []), _pending(count))
+
+
+@command.command()
+@click.pass_obj
+def resume(invocation: Invocation) -> None:
+    """Let the timers of a restored cluster run, the overdue ones at once. Elsewhere it changes nothing.
+
+    They wait for this because they may have run in the old cluster, after the backup was taken.
+    """
+    count = _call(invocation, lambda calls: calls.call(Timers.resume))
+    invocation.report({"pending": count}, f"timers run; {_pending(count)}")
+
+
+def _call(invocation: Invocation, call: Callable[[BlockingCalls], T]) -> T:
+    with BlockingClient(invocation.addresses(), tls=invocation.tls(), deadline=invocation.timeout) as client:
+        try:
+            return call(client.options(machine=TIMERS))
+        except BadCommand as error:
+            raise CommandFailed("the cluster has no timers until all its members are upgraded") from error
+
+
+def _date(log_time: Micros) -> str:
+    return utc_date(min(max(log_time, 0), _LAST_DATE))
+
+
+def _pending(count: int) -> str:
+    return "1 timer is pending" if count == 1 else f"{count:,} timers are pending"
+
+
+add_connection_flags(command)

@@ -1,0 +1,1 @@
+"""Timers of state machines: calls that a command has set for a later time."""

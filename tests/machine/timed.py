@@ -1,0 +1,56 @@
+"""`Alarms`, a machine for tests of timers: it records when each one has run."""
+
+from raftlog import Context, Event, Machine, MachineError, command, query
+
+
+class Rang(Event):
+    name: str
+
+
+class Refused(MachineError):
+    pass
+
+
+class Alarms(Machine, emits=[Rang]):
+    """Invariant, if timers are right: `rung` has each name at most as often as it was set."""
+
+    rung: list[str]
+
+    def __init__(self) -> None:
+        self.rung = []
+
+    @command
+    def set(self, context: Context, name: str, delay: int) -> None:
+        context.call_after(delay, self.ring, name, name=name)
+
+    @command
+    def set_for(self, context: Context, name: str, delay: int, trust_clock: bool = False) -> None:
+        context.call_at(context.log_time + delay, Alarms.ring, name, name=name, trust_clock=trust_clock)
+
+    @command
+    def set_many(self, context: Context, count: int, delay: int) -> None:
+        for number in range(count):
+            context.call_after(delay, Alarms.ring, str(number))
+
+    @command
+    def cancel(self, context: Context, name: str) -> bool:
+        """Returns whether it came in time."""
+        context.cancel_timer(name)
+        return name not in self.rung
+
+    @command(errors=[Refused])
+    def set_and_fail(self, context: Context, name: str, declared: bool) -> None:
+        context.call_after(0, Alarms.ring, name, name=name)
+        context.cancel_timer("other")
+        raise Refused if declared else KeyError(name)
+
+    @command
+    def ring(self, context: Context, name: str) -> None:
+        self.rung.append(name)
+        context.emit(Rang(name))
+        if name == "broken":
+            raise KeyError(name)
+
+    @query
+    def read(self) -> list[str]:
+        return self.rung

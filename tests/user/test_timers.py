@@ -1,0 +1,47 @@
+"""Timers on simulated clusters under faults: each runs once, never early, and not if it was cancelled."""
+
+import asyncio
+import os
+from collections import Counter
+from random import Random
+
+import pytest
+
+from jepsen_like import simulate
+from tests.machine.timed import Alarms
+
+SEEDS = int(os.environ.get("RAFTLOG_TIMER_SEEDS", "3"))
+LONGEST = 4.0
+"""Seconds of a timer."""
+FAULTS = ("wall-jump", "crash", "kill", "stop", "pause", "partition", "transfer", "wipe", "disk-stall")
+"""Without `drift`: a leader whose monotonic clock runs fast measures each duration short by as much."""
+
+
+async def workload(client, random: Random) -> None:
+    due, sure = client.shared.setdefault("due", {}), client.shared.setdefault("sure", {})
+    if (chance := random.random()) < 0.4:
+        name, delay = f"{client.name} {client.time}", random.uniform(0, LONGEST)
+        due[name] = client.time + delay
+        await client.call(random.choice((Alarms.set, Alarms.set_for)), name, round(delay * 1e6))
+        sure[name] = 1
+    elif chance < 0.5 and sure:
+        name = random.choice(list(sure)[-10:])
+        del sure[name]
+        sure[name] = 0 if await client.call(Alarms.cancel, name) else 1
+    else:
+        rung = await client.call(Alarms.read)
+        assert [name for name in rung if due[name] > client.time] == [], "early"
+
+
+async def each_has_run_once(client) -> None:
+    await asyncio.sleep(LONGEST * 1.2)
+    rung, sure = Counter(await client.call(Alarms.read)), client.shared.get("sure", {})
+    assert max(rung.values(), default=1) == 1, "twice"
+    assert {name: rung[name] for name in sure} == sure
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("faults", [FAULTS, ("wall-jump", "transfer", "kill")], ids=["all", "clocks"])
+def test_each_timer_runs_once_and_never_early(faults: tuple[str, ...]) -> None:
+    report = simulate(Alarms, workload, seeds=SEEDS, span="12s", faults=faults, afterwards=each_has_run_once)
+    print(report)
