@@ -17,10 +17,11 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import decode_result
 from raftlog.machine.checking.command_log import START, entry_of
 from raftlog.machine.checking.steps import stepped_factory, users_machine
-from raftlog.machine.checking.text import short
+from raftlog.machine.checking.text import call_text, short
 from raftlog.machine.contract import Context, StateMachine
 from raftlog.machine.method import Method
 from raftlog.machine.result import Result
+from raftlog.machine.timer_table import command_to_fire
 from raftlog.testing.loop import SimLoop, run
 
 Actions: TypeAlias = Sequence[tuple[int, int]]
@@ -30,6 +31,8 @@ _DELAYS = (0.0, 0.0, 0.001, 0.004)
 """Seconds that a call takes on its way there, and back."""
 _GAPS = (0.0, 0.002, 0.05, 1.0)
 """Seconds between the beginnings of two actions."""
+_MOST_TIMERS = 1_000
+"""Timers that run before one call: one may set itself again for ever."""
 
 
 class ScriptResult:
@@ -113,6 +116,7 @@ class _OneMachine:
         """The result of a command or a query, after some time, and its place in the list of calls."""
         chance = self.delays.setdefault(caller.name, Random(0))
         await asyncio.sleep(chance.choice(_DELAYS))
+        self._run_due_timers()
         place = len(self._result.calls)
         self._result.calls.append(f"{caller.name}: {text}")
         if asks:
@@ -126,6 +130,17 @@ class _OneMachine:
                 raise Violation("invariant", problem)
         await asyncio.sleep(chance.choice(_DELAYS))
         return result, place
+
+    def _run_due_timers(self) -> None:
+        """Run them at the times at which they were due, as a leader would have."""
+        applier, self._session = self._applier, 0
+        for _ in range(_MOST_TIMERS):
+            if not (first := applier.timers.due_by(self._now, 1)):
+                return
+            [timer] = first
+            self._result.calls.append(f"timer: {call_text(users_machine(applier), timer.call)}")
+            due = max(applier.timers.log_time_of(timer), applier.log_time)
+            applier.apply(entry_of([], applier.applied.index + 1, due), [command_to_fire(timer)])
 
     @property
     def _now(self) -> Micros:

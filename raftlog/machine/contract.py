@@ -13,7 +13,7 @@ from raftlog.machine.event import Event, Outlet, check_events
 from raftlog.machine.former_names import inherit_former_names, keep_former_names
 from raftlog.machine.result import Result
 from raftlog.machine.saving.state import ClassState
-from raftlog.machine.timers.changes import (
+from raftlog.machine.timer_changes import (
     TimerChange,
     encode_timer_call,
     microseconds_of_date,

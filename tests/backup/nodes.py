@@ -17,7 +17,7 @@ from tests.scenarios import simulated
 from tests.service.operators import operator_service
 from tests.simulation.cluster import add
 from tests.simulation.tally import Tally
-from tests.simulation.world import CLUSTER, Host, World
+from tests.simulation.world import Host, World
 
 NO_SNAPSHOTS = Retention(entries=1 << 40, bytes=1 << 50, age=1 << 60)
 
@@ -82,7 +82,7 @@ class SimNodes:
         status = host.node.status()
         return StatusReply(
             node_id=host.id,
-            cluster_id=CLUSTER,
+            cluster_id=self.world.cluster,
             name=host.name,
             client_address=address,
             serving=host.node.serving,

@@ -4,10 +4,10 @@ import asyncio
 from pathlib import Path
 
 from raftlog import encode_call
-from raftlog.core.change import Remove
+from raftlog.core.change import Demote
 from raftlog.core.ids import META_GROUP, ClusterId
 from raftlog.machine.contract import TIMERS
-from raftlog.machine.timers.table import Timers
+from raftlog.machine.timer_table import Timers
 from raftlog.operations.backup.checking import check_backup
 from raftlog.operations.backup.restoring import restore
 from raftlog.testing.network import NetworkConditions
@@ -59,7 +59,7 @@ async def test_timers_of_a_backup_wait_for_resume_and_keep_their_time(old: World
     began, first = new.loop.time(), leader_of(new)
     raft = node_of(first)._replicas[META_GROUP].raft
     await asyncio.sleep(0.5)
-    raft.propose_membership([Remove(first.id)], new.clock.monotonic())
+    raft.propose_membership([Demote(first.id)], new.clock.monotonic())
     await asyncio.sleep(5)
     leader = leader_of(new)
     assert leader is not first
@@ -74,7 +74,9 @@ async def test_timers_of_a_backup_wait_for_resume_and_keep_their_time(old: World
 
 
 @cluster_test(machine=Alarms)
-async def test_timers_are_held_after_each_restore_of_a_backup_that_has_some(old: World, tmp_path: Path) -> None:
+async def test_timers_are_held_after_each_restore_of_a_backup_that_has_some(
+    old: World, tmp_path: Path
+) -> None:
     new = await restored_a_week_later(old, tmp_path / "first")
     await call(new, encode_call(Alarms.set, "later", 60 * SECOND))
     assert not are_held(new)

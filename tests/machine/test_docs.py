@@ -1,4 +1,4 @@
-"""Runs the examples of docs/machines.md and docs/sql.md: the blocks of a page are one module, with its tests."""
+"""Runs the examples of docs/machines.md, sql.md and timers.md: the blocks of a page are one module, with its tests."""
 
 import importlib
 import pathlib
@@ -9,7 +9,9 @@ import pytest
 from tests.docs.pages import python_blocks
 
 
-@pytest.mark.parametrize("page, blocks_there, tests_there", [("machines", 13, 7), ("sql", 5, 4)])
+@pytest.mark.parametrize(
+    "page, blocks_there, tests_there", [("machines", 13, 7), ("sql", 5, 4), ("timers", 2, 2)]
+)
 def test_every_block_runs(
     page: str, blocks_there: int, tests_there: int, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,7 +13,7 @@ from raftlog.machine.applying.reports import FaultReport
 from raftlog.machine.applying.state_digests import state_digest
 from raftlog.machine.contract import SESSIONS, TIMERS
 from raftlog.machine.session_table.sessions import Sessions
-from raftlog.machine.timers.table import TICK, Timers, command_to_fire
+from raftlog.machine.timer_table import TICK, Timers, command_to_fire
 from tests.machine.logs import Log, feed, open_session, sessionless
 from tests.machine.timed import Alarms
 
@@ -78,7 +78,7 @@ def test_a_leader_whose_clock_is_ahead_runs_only_timers_that_trust_it() -> None:
         assert replica.machine.rung == ["trusting", "duration", "date"]
 
 
-@pytest.mark.parametrize(("declared", "left"), [(True, ["other"]), (False, ["tea"])])
+@pytest.mark.parametrize("declared, left", [(True, ["other"]), (False, ["tea"])])
 def test_a_declared_error_takes_back_changes_of_timers_and_a_fault_does_not(
     declared: bool, left: list[str]
 ) -> None:
@@ -134,7 +134,7 @@ class Silent(Machine):
     rung: tuple[str, ...] = ()
 
 
-@pytest.mark.parametrize(("later", "why"), [(Alarms, "'broken'"), (Silent, "Alarms has no command 'ring'")])
+@pytest.mark.parametrize("later, why", [(Alarms, "'broken'"), (Silent, "Alarms has no command 'ring'")])
 def test_a_timer_that_fails_is_reported_and_not_run_again(later: type[Machine], why: str) -> None:
     log, before, faults = Log(), Applier(Alarms), list[FaultReport]()
     before.apply(log.entry(call(Alarms.set, "broken", 0)))
@@ -206,7 +206,7 @@ def test_dates_and_durations_of_the_standard_library() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "why"),
+    "arguments, why",
     [
         ((1.5, Alarms.ring, "tea"), "whole microseconds or a datetime, not float"),
         ((datetime(2030, 1, 1), Alarms.ring, "tea"), "has no time zone"),  # noqa: DTZ001

@@ -54,3 +54,12 @@ class Alarms(Machine, emits=[Rang]):
     @query
     def read(self) -> list[str]:
         return self.rung
+
+
+class Shuffled(Alarms):
+    """Sets its timers in the order of a set, which differs between processes."""
+
+    @command
+    def set_all(self, context: Context, names: list[str]) -> None:
+        for name in set(names):
+            context.call_after(3_600_000_000, Alarms.ring, name)

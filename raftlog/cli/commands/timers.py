@@ -14,7 +14,7 @@ from raftlog.client.blocking import BlockingCalls, BlockingClient
 from raftlog.core.ids import Micros
 from raftlog.machine.calls import BadCommand
 from raftlog.machine.contract import TIMERS
-from raftlog.machine.timers.table import Timers
+from raftlog.machine.timer_table import Timers
 from raftlog.text import printable
 
 T = TypeVar("T")

@@ -48,8 +48,8 @@ from raftlog.machine.saving.snapshot import (
     write_stream,
 )
 from raftlog.machine.session_table.sessions import SessionLimits, Sessions
-from raftlog.machine.timers.changes import TimerChange
-from raftlog.machine.timers.table import Timers
+from raftlog.machine.timer_changes import TimerChange
+from raftlog.machine.timer_table import Timers
 from raftlog.text import describe_error
 
 _DIGEST_AND_CHECKSUM = struct.Struct("<QQ")

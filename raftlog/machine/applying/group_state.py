@@ -26,7 +26,7 @@ from raftlog.machine.saving.snapshot import (
     StreamReader,
 )
 from raftlog.machine.session_table.sessions import SessionLimits, Sessions
-from raftlog.machine.timers.table import Timers
+from raftlog.machine.timer_table import Timers
 from raftlog.machine.typed import Machine
 from raftlog.text import describe_error
 

@@ -15,8 +15,8 @@ from raftlog.machine.event import Outlet
 from raftlog.machine.protocols import ExplainsCommands, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.session_table.sessions import Session, Sessions
-from raftlog.machine.timers.changes import TimerChange
-from raftlog.machine.timers.table import Timer, Timers, describe_timer_command
+from raftlog.machine.timer_changes import TimerChange
+from raftlog.machine.timer_table import Timer, Timers, describe_timer_command
 from raftlog.machine.typed import NOT_FITTING
 
 R = TypeVar("R")

@@ -117,14 +117,21 @@ class Audit:
         """The effect of every command, for the comparison with another process."""
         self.digests: list[int] = []
         """That of all results and events after each entry."""
+        self.changed_timers: set[int] = set()
+        """The entries that have set or cancelled timers."""
         self.longest: tuple[Micros, str] = 0, ""
         """The longest time of a command, and its name."""
         self.found: Defect | None = None
         """The first defect."""
         self.reasons = Reasons(make, (), probes, self._outside)
 
-    def run(self, log: Sequence[Entry]) -> Defect | None:
-        """Check a whole log, from its first entry; returns the first defect, or None."""
+    def run(
+        self, log: Sequence[Entry], after_entry: Callable[[Applier], None] = lambda applier: None
+    ) -> Defect | None:
+        """Check a whole log, from its first entry; returns the first defect, or None.
+
+        `after_entry` may change the rest of the log.
+        """
         self._log = log
         self.reasons = Reasons(self._make, log, self._probes, self._outside)
         witness = EffectDetector()
@@ -149,6 +156,7 @@ class Audit:
                 self._report("fault", f"{stop}: a node that meets it cannot go on", stop)
             if self.found is not None:
                 return self.found
+            after_entry(lived)
         if self._hashes.every == 1:
             self._restored(lived)
         return self.found
@@ -189,13 +197,15 @@ class Audit:
     def _check_entry(self, lived: Applier, restored: Applier | None, entry: Entry) -> None:
         answers = lived.apply(entry)
         self.digests.append(lived.digest)
+        if lived.timer_changes:
+            self.changed_timers.add(entry.index)
         self._check_view(lived, entry)
         self._check_events(lived, entry)
         self._check_queries(lived)
         if self.found is not None or restored is None:
             return
         others = restored.apply(entry)
-        if (answers, lived.emitted) != (others, restored.emitted) or (
+        if (answers, _effects(lived)) != (others, _effects(restored)) or (
             self._hashes.every == 1 and not _same_state(lived, restored)
         ):
             self._report_restored(lived, restored, entry, answers, others)
@@ -249,7 +259,7 @@ class Audit:
         for each in self._log[: entry.index]:
             third = twin.apply(each)
         machine = users_machine(lived)
-        if (third, twin.emitted) != (answers, lived.emitted) or not _same_state(lived, twin):
+        if (third, _effects(twin)) != (answers, _effects(lived)) or not _same_state(lived, twin):
             text = self._difference(lived, twin, entry, answers, third)
             parted = self.reasons.parting(self.steps, entry.index)
             reason = self.reasons.find(entry.index, text=text, parted=parted, advice=OUTSIDE_ADVICE)
@@ -273,17 +283,26 @@ class Audit:
             what = self._command(lived, entry, len(answers) - 1)
             if lived.emitted != other.emitted:
                 return f"{what} emits other events"
+            if lived.timer_changes != other.timer_changes:
+                return f"{what} sets other timers"
             here, there = encoded_state(lived.machine), encoded_state(other.machine)
             return f"{what} leaves another state{state_difference(machine, here, there)}"
-        body = decode_commands(entry.payload)[unequal[0]].body
+        body = self._body(entry, unequal[0])
         one, two = (result_text(machine, body, kept_result(each[unequal[0]])) for each in (answers, others))
         return f"{self._command(lived, entry, unequal[0])} answers {one}, but {two}"
 
     def _command(self, lived: Applier, entry: Entry, ordinal: int) -> str:
         if entry.kind is not EntryKind.COMMANDS:
             return f"entry {entry.index}"
-        body = decode_commands(entry.payload)[ordinal].body
+        body = self._body(entry, ordinal)
         return f"{call_text(users_machine(lived), body)} ({self._place(entry.index, ordinal)})"
+
+    def _body(self, entry: Entry, ordinal: int) -> bytes:
+        """What the machine got for a command: for one that fires a timer, the timer's call."""
+        ran = (
+            step.body for step in reversed(self.steps) if (step.index, step.ordinal) == (entry.index, ordinal)
+        )
+        return next(ran, decode_commands(entry.payload)[ordinal].body)
 
     # -- command by command
 
@@ -380,6 +399,11 @@ class Audit:
 def _place_in_query(applier: Applier, asked: bytes) -> str:
     found = location_of_return(lambda: applier.query(asked))
     return f", in {found}" if found else ""
+
+
+def _effects(applier: Applier) -> object:
+    """What the last entry has done beside its answers and the machine's state."""
+    return applier.emitted, applier.timer_changes
 
 
 def _same_state(one: Applier, other: Applier) -> bool:

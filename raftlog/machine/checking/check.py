@@ -55,6 +55,7 @@ def check_machine(
       that take no arguments.
     - A command answered with a declared error or BAD_COMMAND leaves the state as it was.
     - Results and errors decode as the methods' annotations promise.
+    - Timers run when they are due, some of them late, and up to 20 after the last command; they are checked alike.
     - Queries, asked after every entry, change nothing.
     - A command that computes for over 1 s causes a `SlowCommandWarning`. One that takes more than `slow` seconds,
       or does not end, fails.

@@ -33,6 +33,10 @@ class CommandLog(msgspec.Struct, frozen=True):
         """The place of a command in the list, for messages."""
         return f"command {next(start for at, (start, _, _) in enumerate(self._spans(), 1) if at == index) + ordinal}"
 
+    def place_of_last(self, index: int) -> str:
+        """The same of the last command of an entry."""
+        return f"command {next(end for at, (_, end, _) in enumerate(self._spans(), 1) if at == index) - 1}"
+
     def _spans(self) -> Iterator[tuple[int, int, Micros]]:
         """Where each entry begins and ends in the list, and its time."""
         start = index = 0

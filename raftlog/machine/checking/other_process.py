@@ -172,7 +172,8 @@ class OtherProcess:
             if one.differs_from(other):
                 return self._difference(log, audit, at, one, other, begins_with)
         if unlike <= len(log):
-            return Defect("determinism", f"events differ {_WHERE}: {audit.reasons.find(unlike)}")
+            what = "timers or events" if unlike in audit.changed_timers else "events"
+            return Defect("determinism", f"{what} differ {_WHERE}: {audit.reasons.find(unlike)}")
         if not begins_with and (found := self._imported_value(log, there)):
             return found
         return None if slow is None else self._slowest(log, there.steps, slow)

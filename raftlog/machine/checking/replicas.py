@@ -18,6 +18,7 @@ from raftlog.machine.checking.outside import OutsideData
 from raftlog.machine.checking.reproduction import Find, as_source, differs_between, shrink
 from raftlog.machine.checking.selects import find_open_select
 from raftlog.machine.checking.source_text import call_source
+from raftlog.machine.checking.timed_log import TimedLog
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.typed import Machine, machine_methods
 
@@ -89,10 +90,10 @@ class Replicas:
         """
         self._more_queries = list(queries)
         self._found_by = self._audit
-        defect, audit, entries = self._run(log)
+        defect, audit, timed = self._run(log)
         self.longest = max(self.longest, audit.longest)
         for other in self._entered() if defect is None else ():
-            if (defect := self._compare(other, log, entries, audit)) is not None:
+            if (defect := self._compare(other, timed, audit)) is not None:
                 alone = differs_between(self._others, self.machine.version)
                 self._found_by = alone if alone(log) else partial(self._audit, other=other)
                 break
@@ -129,30 +130,30 @@ class Replicas:
         return as_source(self.machine, log, options)
 
     def _audit(self, log: CommandLog, other: OtherProcess | None = None) -> Defect | None:
-        defect, audit, entries = self._run(log)
-        return defect if defect or other is None else self._compare(other, log, entries, audit)
+        defect, audit, timed = self._run(log)
+        return defect if defect or other is None else self._compare(other, timed, audit)
 
-    def _compare(
-        self, other: OtherProcess, log: CommandLog, entries: Sequence[Entry], audit: Audit
-    ) -> Defect | None:
-        other.place = log.place
+    def _compare(self, other: OtherProcess, log: TimedLog, audit: Audit) -> Defect | None:
+        other.place, entries = log.place, log.entries
         return other.compare(entries, audit, slow=self._slow) or other.compare(
             entries, audit, begins_with=audit.half_way
         )
 
     def _audit_alone(self, log: CommandLog) -> Defect | None:
-        return self._new_audit(log, alone=True).run(list(log.entries(self.machine.version)))
+        timed = TimedLog(log, self.machine.version)
+        return self._new_audit(timed, alone=True).run(timed.entries, timed.add_due_timer)
 
-    def _run(self, log: CommandLog) -> tuple[Defect | None, Audit, Sequence[Entry]]:
-        audit, entries = self._new_audit(log), list(log.entries(self.machine.version))
-        return audit.run(entries) or self._open_select(entries), audit, entries
+    def _run(self, log: CommandLog) -> tuple[Defect | None, Audit, TimedLog]:
+        timed = TimedLog(log, self.machine.version)
+        audit = self._new_audit(timed)
+        return audit.run(timed.entries, timed.add_due_timer) or self._open_select(timed.entries), audit, timed
 
     def _open_select(self, entries: Sequence[Entry]) -> Defect | None:
         queries = [*self.queries, *self._more_queries]
         problem = find_open_select(self.machine, entries, queries=queries)
         return Defect("determinism", problem) if problem else None
 
-    def _new_audit(self, log: CommandLog, *, alone: bool = False) -> Audit:
+    def _new_audit(self, log: TimedLog, *, alone: bool = False) -> Audit:
         return Audit(
             self.machine,
             allow_faults=self._faults,

@@ -8,6 +8,8 @@
     END       xxh3-64 (u64 little-endian) of every byte before this frame
     FILE      a chunk that is a file beside the stream: its length (u64 little-endian) and its SHA-256. Format 2 only
 
+The first machine is the session table. Chunks of pending timers follow its own, if there are any.
+
 A stream that ends without END is no snapshot. Parts come back to `restore` exactly as `write` made them. Format 2 is
 that of machines which share files with their snapshots, once all members can read it.
 

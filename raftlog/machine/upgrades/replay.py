@@ -17,14 +17,18 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Emitted
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.shared import SharedFile
+from raftlog.machine.timer_table import command_to_fire
 from raftlog.machine.typed import Machine
 from raftlog.machine.upgrades.content import content
 from raftlog.machine.upgrades.declared import Declared, declared
 from raftlog.machine.upgrades.leaves import QUERY, Leaves, leaves
+from raftlog.machine.upgrades.timers import changed_timers, pending_timers
 from raftlog.text import describe_error
 
 _MOST_LEAVES = 50_000
 """Of a state, and of the answer of a query."""
+_MOST_TIMERS = 8
+"""Timers that run after one command, if so many are due."""
 
 
 class Recorded(msgspec.Struct, frozen=True, array_like=True):
@@ -169,11 +173,16 @@ class Replayer:
             return Answer(Kind.OK, {}, "" if failed is None else str(failed))
         self._faults.clear()
         command = Command(0, 0, 0, MACHINE, recorded.version, recorded.body)
-        [result] = applier.apply(entry, (command,))
+        due = map(command_to_fire, applier.timers.due_by(entry.log_time, _MOST_TIMERS))
+        result, *_ = applier.apply(
+            entry, (command, *due)
+        )  # in one entry, so that indexes stay those of the other class
         found = dict(self._result(applier.machine, recorded.body, result))
         for emitted in applier.emitted:
-            found.update(self._event(emitted))
-        fault = self._faults[0] if self._faults else ""
+            if emitted.ordinal == 0:
+                found.update(self._event(emitted))
+        found.update(changed_timers(applier))
+        fault = self._faults[0] if result.kind is Kind.FAULT and self._faults else ""
         if result.kind is Kind.BAD_COMMAND:
             fault = applier.machine.check(recorded.body) or ""
         return Answer(result.kind, found, fault)
@@ -202,6 +211,7 @@ class Replayer:
 
     def _state(self, applier: Applier, queries: Sequence[bytes]) -> Leaves:
         found = dict(islice(content(applier.machine, self._typed_dicts), _MOST_LEAVES))
+        found.update(pending_timers(applier))
         for body in queries:
             found.update(islice(self._query(applier, body), _MOST_LEAVES))
         return found

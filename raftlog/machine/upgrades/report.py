@@ -9,6 +9,7 @@ from raftlog.machine.upgrades.content import COLUMN, COLUMNS
 from raftlog.machine.upgrades.leaves import LENGTH, MEMBER, QUERY
 from raftlog.machine.upgrades.matching import Unlike
 from raftlog.machine.upgrades.replay import Recorded
+from raftlog.machine.upgrades.timers import PENDING
 from raftlog.machine.wire import split_call
 
 _SHOWN = 120
@@ -43,6 +44,11 @@ def describe(comparison: Comparison, finding: Finding, place: Callable[[Recorded
     if finding.what == "stopped":
         return f"{call} cannot be applied any more: {finding.reason}"
     assert finding.unlike is not None, f"{finding} says what differs"
+    if finding.unlike.place.startswith(PENDING):
+        return (
+            f"{finding.unlike.place} would fail: {finding.unlike.now}. Keep the command, or its name as an alias, while"
+            " timers call it"
+        )
     blamed = _blamed(comparison, finding, name)
     found = causes(comparison.old, new, blamed)[:_CAUSES]
     way_out = [] if types_changed(comparison.old, new) else [_way_out(comparison, finding, blamed)]

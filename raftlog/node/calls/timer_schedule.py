@@ -1,14 +1,13 @@
 """Runs a machine's timers by commands in the log, which the leader proposes when they are due."""
 
 from collections.abc import Sequence
-from itertools import islice, takewhile
 from typing import Final
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import Micros
 from raftlog.core.raft import Raft
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.timers.table import TICK, command_to_fire
+from raftlog.machine.timer_table import TICK, command_to_fire
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.calls.proposals import ProposalQueue
 from raftlog.node.context import NodeContext
@@ -75,8 +74,7 @@ class TimerSchedule:
             self.deadline = now + max(wait, _SHORTEST_WAIT)  # log time may run slower: then it waits again
             self._context.schedule_full_turn_at(self.deadline, now)
             return False
-        due = takewhile(lambda timer: timers.log_time_of(timer) <= log_time, timers.in_order())
-        self._propose([command_to_fire(timer) for timer in islice(due, MOST_FIRED)] or [TICK])
+        self._propose([command_to_fire(timer) for timer in timers.due_by(log_time, MOST_FIRED)] or [TICK])
         return True
 
     @property

@@ -11,7 +11,7 @@ import msgspec
 from raftlog.core.ids import Micros
 
 LONGEST_NAME: Final = 256
-"""Characters of a name that are kept. A longer one is stored as its beginning and a hash, for it is put into the log."""
+"""Characters of a name that are kept. A longer one is stored as its beginning and a hash: it goes into the log."""
 _FARTHEST: Final[Micros] = 1 << 58
 """The year 11,000."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)

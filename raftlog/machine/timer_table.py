@@ -5,7 +5,7 @@
 
 import heapq
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
@@ -15,7 +15,7 @@ from raftlog.core.entry import Command
 from raftlog.core.ids import Index, Micros
 from raftlog.machine.contract import TIMERS, Context
 from raftlog.machine.method import command, query
-from raftlog.machine.timers.changes import TimerChange
+from raftlog.machine.timer_changes import TimerChange
 from raftlog.machine.typed import Machine, name_in
 from raftlog.machine.wire import split_call
 
@@ -129,6 +129,11 @@ class Timers(Machine):
         return heapq.merge(
             self._by_monotonic, self._by_log_time, key=lambda timer: (self.log_time_of(timer), timer.number)
         )
+
+    def due_by(self, log_time: Micros, most: int) -> list[Timer]:
+        """The first timers that are due by this time."""
+        due = takewhile(lambda timer: self.log_time_of(timer) <= log_time, self.in_order())
+        return list(islice(due, most))
 
     @property
     def first_by_monotonic(self) -> Timer | None:

@@ -1,0 +1,54 @@
+"""Puts entries that run a machine's timers into the log of a test, as a leader would, while the log is applied."""
+
+from typing import Final
+
+from raftlog.core.entry import Entry, EntryKind, encode_commands, seal
+from raftlog.core.ids import EntryId, Micros
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.checking.command_log import CommandLog
+from raftlog.machine.timer_table import command_to_fire
+
+MOST_IN_A_ROW: Final = 20
+"""Timers that run between two entries of the test, and after the last: one may set itself again for ever."""
+MOST_IN_ALL: Final = 200
+LATE_EVERY: Final = 3
+"""Before every so manyth entry of the test no timer runs: on a cluster, too, a command may overtake one that is due."""
+
+
+class TimedLog:
+    """The entries of a `CommandLog`, and between them one for each timer, at the time at which it is due."""
+
+    def __init__(self, log: CommandLog, version: int) -> None:
+        self._log = log
+        self.entries = list(log.entries(version))
+        """Changes only behind the entry that was applied last."""
+        self._own_indexes = list(range(1, len(self.entries) + 1))
+        """For each entry its index in the test's own log; 0 for that of a timer."""
+        self._in_a_row = self._in_all = 0
+
+    def add_due_timer(self, applier: Applier) -> None:
+        """Have the first timer run next, if it is due before the next entry or there is none."""
+        at, timers = applier.applied.index, applier.timers
+        self._in_a_row = 0 if self._own_indexes[at - 1] else self._in_a_row + 1
+        if not timers or self._in_a_row >= MOST_IN_A_ROW or self._in_all >= MOST_IN_ALL:
+            return
+        timer = next(timers.in_order())
+        due = max(timers.log_time_of(timer), applier.log_time)
+        later = self.entries[at:]
+        if later and (due > later[0].log_time or self._own_indexes[at] % LATE_EVERY == 0):
+            return
+        self._in_all += 1
+        self._own_indexes.insert(at, 0)
+        rest = [(due, encode_commands([command_to_fire(timer)])), *((e.log_time, e.payload) for e in later)]
+        self.entries[at:] = [_entry(applier, index, *each) for index, each in enumerate(rest, at + 1)]
+
+    def place(self, index: int, ordinal: int) -> str:
+        """The place of a command, for messages."""
+        if own := self._own_indexes[index - 1]:
+            return self._log.place(own, ordinal)
+        return f"a timer after {self._log.place_of_last(max(self._own_indexes[:index]))}"
+
+
+def _entry(applier: Applier, index: int, log_time: Micros, payload: bytes) -> Entry:
+    at = EntryId(applier.applied.term, index)
+    return seal(group=applier.group, at=at, kind=EntryKind.COMMANDS, log_time=log_time, payload=payload)

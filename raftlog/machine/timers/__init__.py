@@ -1,1 +1,0 @@
-"""Timers of state machines: calls that a command has set for a later time."""
