@@ -6,7 +6,7 @@ from jepsen_like.sim.invariants.table import INVARIANTS
 from jepsen_like.sim.node import Simulation
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Run, Violation
-from jepsen_like.user.fewest import fewest_calls
+from jepsen_like.user.fewest import commands_of, fewest_calls
 from jepsen_like.user.fewest_actions import fewest_actions
 from jepsen_like.user.probe import BODIES
 from jepsen_like.user.user_code import UserCode
@@ -16,6 +16,7 @@ from raftlog.machine.checking.audit import Audit
 from raftlog.machine.checking.drawn.log import Reached
 from raftlog.machine.checking.other_process import OtherProcess
 from raftlog.machine.checking.outside import OutsideData
+from raftlog.machine.checking.rounding import find_rounding
 from raftlog.machine.checking.text import GENERAL_ADVICE
 from raftlog.testing.sealed import sealed
 
@@ -99,6 +100,8 @@ def _replay(
         found = audit.run(log)
     if found is None and other_process is not None:
         found = other_process.compare(log, audit, slow=slow if run.outcome == "passed" else None)
+    if found is None and not code.draws_calls and isinstance(code.machine, type):
+        found = find_rounding(code.machine, commands_of(log))
     if found is not None:
         return Violation(found.kind, found.problem)
     if run.outcome != "failed" or not _is_raftlogs(run.oracle):

@@ -38,9 +38,9 @@ def fewest_calls(
         slow=slow if found.oracle == "slow" else None,
         longest=_LONGEST,
     ) as replicas:
-        commands = _commands_of(log)
+        commands = commands_of(log)
         try:
-            defect = replicas.check(commands)
+            defect = (replicas.check_rounding if found.oracle == "rounding" else replicas.check)(commands)
         except CannotImport:
             return ""
         if defect is None or defect.kind != found.oracle:
@@ -49,7 +49,8 @@ def fewest_calls(
         return "" if len(fewest.commands) > _MOST_SHOWN else replicas.source(fewest, defect)
 
 
-def _commands_of(log: Sequence[Entry]) -> CommandLog:
+def commands_of(log: Sequence[Entry]) -> CommandLog:
+    """The commands of the user's machine in the log of a run, without their sessions."""
     found = [
         (each.body, entry.log_time - log[0].log_time)
         for entry in log

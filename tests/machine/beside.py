@@ -1,16 +1,23 @@
 """Machines that depend on what is kept or read outside their instance, for `test_reasons`."""
 
+import ctypes
 import itertools
 import locale
 import os
+import sqlite3
 import sys
 import time
+from contextlib import closing
+from pathlib import Path
 
 from raftlog import Machine, command, query
 
 FEES: dict[str, int] = {}
 FEES.update(transfer=len(os.environ.get("UNLIKE_FEE", "xxx")))
 COLORS = itertools.cycle(("red", "green", "blue"))
+STRICT = "--strictly" in sys.argv
+UPLOADS = Path.home() / "uploads"
+GETENV = ctypes.CFUNCTYPE(ctypes.c_char_p, ctypes.c_char_p)(("getenv", ctypes.CDLL(None)))
 
 
 def take_locale() -> None:
@@ -189,3 +196,37 @@ class Bills(Machine):
     def bill(self, cents: int) -> str:
         """The text."""
         return f"{cents / 100:n} EUR"
+
+
+class Strict(Machine):
+    """Goes by the command line of its node."""
+
+    @command
+    def allows(self) -> bool:
+        """As it was at the import."""
+        return not STRICT
+
+    @command
+    def counts(self) -> int:
+        """As it is now."""
+        return len(sys.argv)
+
+
+class Uploads(Machine):
+    """Answers with a path of its node."""
+
+    @command
+    def store(self) -> str:
+        """Where."""
+        return str(UPLOADS / "a")
+
+
+class Tariffs(Machine):
+    """Reads a file by a library that is written in C."""
+
+    @command
+    def price(self, home: bool) -> int:
+        """From the home directory, or the working directory."""
+        folder = GETENV(b"HOME").decode() if home else "."
+        with closing(sqlite3.connect(f"{folder}/tariffs.db")) as database:
+            return int(database.execute("pragma user_version").fetchone()[0])

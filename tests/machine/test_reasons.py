@@ -1,7 +1,9 @@
 """Reports of `check_machine` lead to the user's line, and say what to write there instead."""
 
 import importlib
+import sqlite3
 import warnings
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -83,6 +85,7 @@ HERE: list[tuple[type[Machine], list[bytes], str]] = [
         [encode_call(b.Scores.add, points) for points in (1, 2)],
         r"Scores.best is a query and changed the state, in Scores.best \(beside.py, line \d+\): make it a command",
     ),
+    (b.Strict, [encode_call(b.Strict.counts)], r"Strict.counts \(beside.py, line \d+\) uses sys.argv"),
     (m.Undated, [encode_call(m.Undated.bill)], r"uses time.strftime\(\) without a time: .* context.log_time"),
 ]
 
@@ -142,6 +145,12 @@ THERE: list[tuple[type[Machine], list[bytes], str]] = [
         [encode_call(b.Auction.bid)],
         r"opened is .* it begins as Auction.opened, which is read when",
     ),
+    (
+        b.Strict,
+        [encode_call(b.Strict.allows)],
+        r"depends on STRICT, .*\(beside.py, line \d+, uses sys.argv\)",
+    ),
+    (b.Uploads, [encode_call(b.Uploads.store)], r"Uploads.store\(.* depends on UPLOADS, which is read"),
 ]
 
 
@@ -149,6 +158,21 @@ THERE: list[tuple[type[Machine], list[bytes], str]] = [
 def test_a_reason_is_found_by_another_process(machine: Any, commands: list[bytes], sentence: str) -> None:
     with pytest.raises(CheckFailed, match=sentence):
         check_machine(machine, commands, hash_seeds=(1,))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("which", ["home", "working"])
+def test_another_process_has_other_directories(
+    which: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(sqlite3.connect(tmp_path / "tariffs.db")) as database:
+        database.execute("pragma user_version = 3")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(
+        CheckFailed, match=rf"answers 3 here and 0 .* another {which} directory: .*Tariffs.price \(beside.py"
+    ):
+        check_machine(b.Tariffs, [encode_call(b.Tariffs.price, which == "home")], hash_seeds=(1,))
 
 
 @pytest.mark.parametrize(

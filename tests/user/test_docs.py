@@ -12,7 +12,7 @@ from tests.user.inner import run_pytest
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 BLOCK = re.compile(r"^```(python|text)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 BUGS = {
-    "mistakes.md": "bank board inbox primes tags tasks tickets upgrade visits wallet",
+    "mistakes.md": "bank board inbox payouts primes ranking seats tags tasks tickets upgrade visits wallet",
     "simulate.md": "cell stock",
 }
 

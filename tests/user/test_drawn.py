@@ -10,6 +10,7 @@ from jepsen_like.user.client import SimulatedClient
 from jepsen_like.user.seeds import USUAL_SEEDS, SeedBudget
 from raftlog import Machine, command
 from tests.machine import drawn as m
+from tests.machine.edges import Shares
 
 
 def test_a_mistake_is_found_without_a_workload_and_shown_in_few_calls() -> None:
@@ -55,6 +56,18 @@ def test_what_the_replay_of_a_run_finds_is_shrunk() -> None:
         SimulationFailed, match=r"the fewest calls that show it:\n +check_machine\(Till, \[\n.*\n +\]\)"
     ):
         simulate(m.Till, take_much, seeds=1, span="10s", faults=(), another_process=False)
+
+
+async def share_much(client: SimulatedClient, random: Random) -> None:
+    """A workload with amounts that no float can hold."""
+    await client.call(Shares.third, 10**18 + random.randrange(9))
+
+
+def test_digits_that_a_workload_loses_are_found_and_shrunk() -> None:
+    with pytest.raises(
+        SimulationFailed, match=r"(?s)rounding: Shares.third.*check_machine\(Shares, \[\n[^\n]*\n +\]\)"
+    ):
+        simulate(Shares, share_much, seeds=1, span="1s", faults=(), another_process=False)
 
 
 def test_seeds_end_with_the_time_but_the_first_is_always_run() -> None:

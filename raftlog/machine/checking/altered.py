@@ -7,8 +7,10 @@ import copy
 import datetime as dt
 import inspect
 import sys
+from argparse import Namespace
 from decimal import Decimal
 from enum import Enum
+from pathlib import PurePath
 from types import FunctionType, SimpleNamespace
 from typing import Any, Final
 
@@ -74,6 +76,8 @@ def other_value(value: Any, variant: int, depth: int = _DEPTH) -> Any:
             if value.isdigit():
                 return str(other_value(int(value), variant))
             return f"other {value}" if variant else ""
+        case PurePath():
+            return value.parent / "other" / value.name if variant else value / "other"
         case dt.datetime() | dt.date():
             return value + dt.timedelta(days=400 if variant else -400)
         case dt.tzinfo():
@@ -85,7 +89,7 @@ def other_value(value: Any, variant: int, depth: int = _DEPTH) -> Any:
                 each if other is _MISSING else other
                 for each, other in ((each, other_value(each, variant, depth - 1)) for each in value)
             )
-        case msgspec.Struct() | SimpleNamespace() if depth:
+        case msgspec.Struct() | SimpleNamespace() | Namespace() if depth:
             return _altered_object(value, variant, depth)
         case _ if depth and hasattr(value, "__dataclass_fields__") and not isinstance(value, type):
             return _altered_object(value, variant, depth)

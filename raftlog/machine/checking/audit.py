@@ -47,7 +47,7 @@ class Defect(NamedTuple):
     """What is wrong with a machine."""
 
     kind: str
-    """`determinism`, `restore`, `sealed`, `rollback`, `fault`, `result`, `query`, `invariant` or `slow`."""
+    """`determinism`, `restore`, `sealed`, `rollback`, `fault`, `result`, `rounding`, `query`, `invariant` or `slow`."""
     problem: str
     cause: BaseException | None = None
     is_halfway: bool = False

@@ -56,6 +56,7 @@ def check_machine(
     - A command answered with a declared error or BAD_COMMAND leaves the state as it was.
     - Results and errors decode as the methods' annotations promise.
     - Timers run when they are due, some of them late, and up to 20 after the last command; they are checked alike.
+    - No integer argument above 2**53 becomes a float and an integer again.
     - Queries, asked after every entry, change nothing.
     - A command that computes for over 1 s causes a `SlowCommandWarning`. One that takes more than `slow` seconds,
       or does not end, fails.
@@ -108,7 +109,8 @@ def _check(
     if (useless := _never_runs(replicas.machine, commands)) is not None:
         return useless, ""
     log = CommandLog(commands, times)
-    if (found := replicas.check(log)) is None or len(commands) <= FEW:
+    found = replicas.check(log) or replicas.check_rounding(log)
+    if found is None or len(commands) <= FEW:
         return found, ""
     return found, replicas.source(replicas.shrink(log, found), found)
 

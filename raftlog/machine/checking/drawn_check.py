@@ -8,7 +8,8 @@ from random import Random
 from raftlog.machine.checking.audit import Defect
 from raftlog.machine.checking.command_log import CommandLog
 from raftlog.machine.checking.drawn.calls import CallGenerator
-from raftlog.machine.checking.drawn.log import DrawnLog, draw_log
+from raftlog.machine.checking.drawn.log import LENGTH, DrawnLog, draw_log
+from raftlog.machine.checking.drawn.values import CannotDraw
 from raftlog.machine.checking.replicas import Replicas
 from raftlog.machine.typed import Machine
 
@@ -36,7 +37,20 @@ def check_drawn(
         if (defect := replicas.check(drawn.log, drawn.queries)) is not None:
             fewest = replicas.shrink(drawn.log, defect)
             return replicas.check(fewest, drawn.queries) or defect, fewest
-    return None
+    return _check_wide_numbers(replicas, seeds[0])
+
+
+def _check_wide_numbers(replicas: Replicas, seed: str) -> tuple[Defect, CommandLog] | None:
+    """Check a log with numbers above 2**53, where parameters are meant for such, and only for lost digits."""
+    try:
+        calls = CallGenerator(replicas.machine, Random(seed), wide=True)
+        log = CommandLog([calls.draw() for _ in range(LENGTH)])
+    except CannotDraw:  # a __post_init__ refuses such numbers
+        return None
+    if (defect := replicas.check_rounding(log)) is None:
+        return None
+    fewest = replicas.shrink(log, defect)
+    return replicas.check_rounding(fewest) or defect, fewest
 
 
 def _endless(drawn: DrawnLog) -> Defect:

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from types import CodeType, FrameType, ModuleType
 from typing import Any, Final, TypeVar
 
+from raftlog.machine.checking.command_line import READS_ARGUMENTS, WatchedArguments
 from raftlog.machine.checking.locales import LOCALE_ADVICE, format_by_locale, takes_locale_of_node
 
 T = TypeVar("T")
@@ -67,8 +68,9 @@ _READS: Final[dict[CodeType, str]] = {
     },
     tempfile.gettempdir.__code__: "tempfile.gettempdir()",
     uuid.getnode.__code__: "uuid.getnode()",
+    **dict.fromkeys(READS_ARGUMENTS, "sys.argv"),
 }
-"""Functions that may know the answer from an earlier call."""
+"""Functions that may know the answer from an earlier call, or from the start of the process."""
 EXCUSED = frozenset(("importlib", "logging", "warnings", "traceback", "linecache", "zoneinfo")) | {
     "pdb", "bdb", "cProfile", "coverage", "hypothesis", "pytest", "_pytest", "_strptime",
 }  # fmt: skip
@@ -98,12 +100,14 @@ class EffectDetector:
     def run(self, work: Callable[[], T]) -> T:
         """Do the work, several times slower than without a witness."""
         before, collects = sys.getprofile(), gc.isenabled()
+        arguments, sys.argv = sys.argv, WatchedArguments(sys.argv)
         gc.disable()  # or finalizers of other objects would run here, and be taken for the command's work
         sys.setprofile(self._on_profile_event)
         try:
             return work()
         finally:
             sys.setprofile(before)
+            sys.argv = arguments
             if collects:
                 gc.enable()
 

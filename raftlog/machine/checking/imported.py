@@ -16,6 +16,7 @@ from typing import Any, Self
 
 import msgspec
 
+from raftlog.machine.checking.command_line import READS_ARGUMENTS, WatchedArguments
 from raftlog.machine.checking.effects import EXCUSED, effect_of, is_users, package_of
 
 READ_APART = "every node reads its own; write the value in the class, or let a command set it"
@@ -60,6 +61,7 @@ class ImportWatch:
 
     def __enter__(self) -> Self:
         self._before = sys.getprofile()
+        self._arguments, sys.argv = sys.argv, WatchedArguments(sys.argv)
         sys.setprofile(self._on_profile_event)
         return self
 
@@ -67,11 +69,12 @@ class ImportWatch:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         sys.setprofile(self._before)
+        sys.argv = self._arguments
 
     def _on_profile_event(self, frame: FrameType, event: str, arg: Any) -> None:
         if (effect := effect_of(frame, event, arg)) is None:
             return
-        outer: FrameType | None = frame
+        outer = frame.f_back if frame.f_code in READS_ARGUMENTS else frame
         while outer is not None:
             if package_of(outer) in EXCUSED or package_of(outer) == "raftlog":
                 return

@@ -15,7 +15,8 @@ from raftlog.core.ids import Micros
 from raftlog.machine.checking.altered import VARIANTS
 from raftlog.machine.checking.audit import Audit, Defect, place_in_log
 from raftlog.machine.checking.effects import CHANCE_ADVICE, CLOCK_ADVICE
-from raftlog.machine.checking.executed import called_names
+from raftlog.machine.checking.endless import location_of_work
+from raftlog.machine.checking.executed import called_names, observe_command
 from raftlog.machine.checking.first_unlike import first_unlike
 from raftlog.machine.checking.imported import READ_APART, ImportedValue
 from raftlog.machine.checking.replay_process import ReplayReply, ReplayRequest
@@ -252,10 +253,13 @@ class OtherProcess:
                 took = list(map(min, took, again))
         if max(took, default=0) <= slow:
             return None
+        step = there[took.index(max(took))]
+        line = observe_command(self._make, log, step.index, step.ordinal, self._probes, location_of_work)
         return Defect(
             "slow",
-            f"{self._name(there[took.index(max(took))])} took {max(took) / 1e3:.0f} ms of processor time; beyond "
-            f"{slow / 1e3:g} ms it holds up every other caller: do less at once",
+            f"{self._name(step)} took {max(took) / 1e3:.0f} ms of processor time; beyond "
+            f"{slow / 1e3:g} ms it holds up every other caller: do less at once"
+            + (f"; most of the time goes to {line}" if line else ""),
         )
 
     def _name(self, step: Step) -> str:

@@ -16,6 +16,7 @@ from raftlog.machine.checking.exceptions import describe
 from raftlog.machine.checking.other_process import CannotImport, OtherProcess
 from raftlog.machine.checking.outside import OutsideData
 from raftlog.machine.checking.reproduction import Find, as_source, differs_between, shrink
+from raftlog.machine.checking.rounding import find_rounding
 from raftlog.machine.checking.selects import find_open_select
 from raftlog.machine.checking.source_text import call_source
 from raftlog.machine.checking.timed_log import TimedLog
@@ -98,6 +99,11 @@ class Replicas:
                 self._found_by = alone if alone(log) else partial(self._audit, other=other)
                 break
         return defect
+
+    def check_rounding(self, log: CommandLog) -> Defect | None:
+        """See `find_rounding`. Not for logs that pass any answer on as an argument: a token may become an amount."""
+        self._found_by = partial(find_rounding, self.machine)
+        return self._found_by(log)
 
     def shrink(self, log: CommandLog, defect: Defect) -> CommandLog:
         """The fewest commands of the log checked last that show its defect."""

@@ -1,14 +1,16 @@
-"""Changes the surroundings of a replay, as they differ between nodes: time zone, thread, addresses of objects.
+"""Changes the surroundings of a replay, as they differ between nodes: time zone, thread, addresses, directories.
 
 The process that replays a log for `OtherProcess` does so in a fork of itself.
 """
 
 import builtins
 import os
+import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
+from tempfile import TemporaryDirectory
 from typing import Final, TypeVar
 
 from raftlog.core.entry import Entry
@@ -16,6 +18,7 @@ from raftlog.machine.applying.code import thread_locals
 
 T = TypeVar("T")
 
+_NO_FILES: Final = "every node has its own files and paths: let a command bring what is in them"
 SURROUNDINGS: Final = {
     "zone": (
         "with another time zone",
@@ -29,6 +32,8 @@ SURROUNDINGS: Final = {
         "where objects have other addresses",
         "number the objects in the state instead of using id()",
     ),
+    "home": ("with another home directory", _NO_FILES),
+    "directory": ("with another working directory", _NO_FILES),
 }
 """What a replay changes, how a message says so, and what to do against it."""
 
@@ -52,7 +57,13 @@ def run_in(surroundings: Sequence[str], zone: str, machine: type, work: Callable
     if "addresses" in surroundings:
         address = builtins.id
         builtins.id = lambda value, /: (1 << 62) - address(value)
-    return _in_thread(machine, work) if "thread" in surroundings else work()
+    with TemporaryDirectory(prefix="raftlog-replay-") as empty:
+        if "home" in surroundings:
+            os.environ["HOME"] = empty
+        if "directory" in surroundings:
+            sys.path[:] = map(os.path.abspath, sys.path)  # a command may import a module of the user's
+            os.chdir(empty)
+        return _in_thread(machine, work) if "thread" in surroundings else work()
 
 
 def _in_thread(machine: type, work: Callable[[], T]) -> T:

@@ -38,8 +38,8 @@ class CallGenerator:
     pass on their results with `add_result`: what commands answer, such as ids, is then given to others.
     """
 
-    def __init__(self, machine: type[StateMachine], random: Random) -> None:
-        """Find the methods of the class.
+    def __init__(self, machine: type[StateMachine], random: Random, *, wide: bool = False) -> None:
+        """Find the methods of the class. `wide`: see `ValueGenerator`.
 
         Raises:
             CannotDraw: it has no command, or one whose arguments cannot be drawn; the sentence names the annotation.
@@ -51,7 +51,7 @@ class CallGenerator:
         self._machine, methods = machine(), list(machine_methods(machine).values())
         self._random = random
         self._known = KnownValues(machine, self._machine)
-        self._values = ValueGenerator(random, self._known)
+        self._values = ValueGenerator(random, self._known, wide=wide)
         self.commands: list[Method[..., ..., Any]] = [each for each in methods if not each.call.is_query]
         self.queries: list[Method[..., ..., Any]] = [each for each in methods if each.call.is_query]
         if not self.commands:

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from random import Random
 from typing import Final, NamedTuple
 
@@ -13,6 +14,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.checking.command_log import START, CommandLog, entry_of
 from raftlog.machine.checking.drawn.calls import CallGenerator, decode_call
 from raftlog.machine.checking.drawn.excuses import finds_nothing, is_mistake, may_loop
+from raftlog.machine.checking.drawn.expiry import behaviour_of
 from raftlog.machine.checking.drawn.known import LARGEST, leaves_of
 from raftlog.machine.checking.drawn.times import TimeGenerator
 from raftlog.machine.checking.effects import EffectDetector
@@ -38,6 +40,8 @@ _LONGEST_LOG: Final = 20.0
 """Seconds after which a log is given up."""
 _OTHERS: Final = 6
 """Other arguments that are tried where a command fails because something is empty."""
+_EXPIRIES: Final = 8
+"""Entries of a log that are placed at an expiry. Finding one takes some fifty replays of a command."""
 
 
 class Reached(msgspec.Struct):
@@ -116,6 +120,8 @@ class _Rehearsal:
         """What commands of the present entry raised, by their ordinals."""
         self._answered: set[bytes] = set()
         """The calls that have succeeded at some time."""
+        self._timed = [each for each in self._calls.commands if each.call.takes_context]
+        self._expiries = 0
 
     def draw(self, *, repeats: bool) -> DrawnLog:
         """Draw entries until there are enough commands, and then, if asked for, each command many times."""
@@ -125,6 +131,8 @@ class _Rehearsal:
                 if len(self._drawn.commands) < length:
                     size = self._random.choice((1, 1, 2, 3))
                     self._add_entry([self._calls.draw() for _ in range(size)], self._times.next())
+                    if self._timed and self._expiries < _EXPIRIES and self._random.random() < 0.4:
+                        self._add_entry_at_expiry()
             for method in self._calls.commands if repeats else ():
                 again = self._calls.draw_call(method)
                 for _ in range(REPEATED):
@@ -134,6 +142,35 @@ class _Rehearsal:
         asked = (method for method in self._calls.queries if method.call.required)
         self._drawn.queries = [self._calls.draw_call(method) for method in asked]
         return self._drawn
+
+    def _add_entry_at_expiry(self) -> None:
+        """If a command will do something else from some moment on, apply it at that moment, among others."""
+        if (before := self._snapshot()) is None:
+            return
+        body = self._calls.draw_call(self._random.choice(self._timed))
+        try:
+            time = self._times.at_expiry(partial(self._behaviour, before, body))
+        except Exception:  # noqa: BLE001 - the command fails at some time, which drawn entries may show
+            return
+        if time is not None:
+            self._expiries += 1
+            others = [self._calls.draw_call(self._random.choice(self._timed)) for _ in range(4)]
+            self._add_entry([*others[:2], body, *others[2:]], time)
+
+    def _behaviour(self, snapshot: bytes, body: bytes, time: Micros) -> object:
+        """What a command does at this time.
+
+        Raises:
+            Endless: it takes long, as one does that catches up with each second of a year.
+        """
+        replica = Applier(stepped_factory(type(self._machine), partial(self._run, is_brief=True)))
+        replica.restore([snapshot])
+        entry = entry_of([body], replica.applied.index + 1, START + time, self._machine.version)
+        self._failed.clear()
+        behaviour = behaviour_of(lambda: [_untyped(each) for each in replica.apply(entry)])
+        if isinstance(error := self._failed.pop(0, None), Endless):
+            raise error
+        return behaviour
 
     def _add_entry(self, commands: list[bytes], time: Micros) -> None:
         """Apply an entry; if calls in it have to be left out, go back and apply it without them."""
@@ -194,8 +231,16 @@ class _Rehearsal:
         assert isinstance(machine, Machine), f"draws calls of {machine}"
         return machine
 
-    def _run(self, machine: StateMachine, body: bytes, context: Context, run: Callable[[], Result]) -> Result:
-        longest = _LONGEST_LOOP if has_large_number(split_call(body)) else _LONGEST
+    def _run(
+        self,
+        machine: StateMachine,
+        body: bytes,
+        context: Context,
+        run: Callable[[], Result],
+        *,
+        is_brief: bool = False,
+    ) -> Result:
+        longest = _LONGEST_LOOP if is_brief or has_large_number(split_call(body)) else _LONGEST
         result, failed = outcome_of(lambda: run_limited(lambda: EffectDetector().run(run), longest))
         if failed is not None:
             self._failed[context.ordinal] = failed
@@ -259,6 +304,12 @@ class _IsWrong(Exception):
 def has_large_number(arguments: object) -> bool:
     """Whether a number among them is larger than all that are drawn: another call answered it."""
     return any(isinstance(each, int | float) and abs(each) > LARGEST for each in leaves_of(arguments))
+
+
+def _untyped(result: Result) -> object:
+    with suppress(ValueError):  # such as a dict whose keys are objects
+        return msgspec.msgpack.decode(result.body)
+    return result.body
 
 
 def _count(counts: dict[str, int], name: str) -> None:

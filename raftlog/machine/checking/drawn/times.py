@@ -1,10 +1,11 @@
 """Draws the times of commands: now and then just before, at and after a time that the machine has noted."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from typing import Final
 
 from raftlog.core.ids import Micros
+from raftlog.machine.checking.drawn.expiry import find_expiry
 from raftlog.machine.checking.drawn.known import leaves_of
 
 _GAPS: Final = (0, 1000, 1000, 1000, 1000, 250_000, 1_000_000)
@@ -31,6 +32,16 @@ class TimeGenerator:
             self._now += random.choice(_LONG_GAPS)
         else:
             self._now += random.choice(_GAPS) if jumps else 1000
+        return self._now
+
+    def at_expiry(self, behaviour_at: Callable[[Micros], object]) -> Micros | None:
+        """The time of the next entry: the first microsecond of another behaviour, or the last one of the present.
+
+        None: the behaviour stays.
+        """
+        if (expiry := find_expiry(behaviour_at, self._now, self._now + _FARTHEST)) is None:
+            return None
+        self._now = expiry - self._random.choice((0, 1))
         return self._now
 
     def add_state(self, state: Mapping[str, object], log_time: Micros) -> None:

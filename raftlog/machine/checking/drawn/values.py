@@ -30,6 +30,8 @@ _UNUSUAL: Final = (0.03, 0.06, 0.25)
 
 _LATEST: Final = 0.15
 """The share of values that are the latest answer of their type."""
+_WIDE_UNITS: Final = frozenset(("ns", "nanos", "nanoseconds", "wei"))
+"""In the name of a parameter: usual values have 19 digits."""
 
 
 class CannotDraw(ValueError):
@@ -39,7 +41,9 @@ class CannotDraw(ValueError):
 class ValueGenerator:
     """Draws arguments. Numbers are mostly small and positive; none is so large that a loop over it would take long."""
 
-    def __init__(self, random: Random, known: KnownValues) -> None:
+    def __init__(self, random: Random, known: KnownValues, *, wide: bool = False) -> None:
+        """`wide`: with integers above 2**53, too, where the limit or the name of a parameter says that they occur."""
+        self._wide = wide
         self._random = random
         self._known = known
         self._names = random.sample(_NAMES, 3)
@@ -67,6 +71,10 @@ class ValueGenerator:
                 return random.choice(list(cls))
             case types.LiteralType(values=values):
                 return random.choice(values)
+            case types.IntType() if (
+                self._wide and (most := _wide_limit(node, name)) and random.random() < 0.5
+            ):
+                return self._number(node, int, lambda: most - random.choice(self._small))
             case types.IntType():
                 return self._number(node, int, self._integer)
             case types.FloatType():
@@ -169,3 +177,11 @@ class ValueGenerator:
                 return moment.replace(tzinfo=None)
             case _:
                 return moment
+
+
+def _wide_limit(node: types.IntType, name: str) -> int | None:
+    """The largest value of a parameter that takes integers which no float can hold; None for all others."""
+    most = node.le if node.lt is None else node.lt - 1
+    if most is None:
+        return 2**62 if _WIDE_UNITS.intersection(name.lower().split("_")) else None
+    return most if most > 2**53 else None
