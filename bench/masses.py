@@ -32,6 +32,8 @@ _TOGETHER = 20
 """Subscriptions that are opened at once."""
 _CLAIM_SECONDS = 180
 """Longer than a million claims take."""
+_SECONDS_PER_KEY = 0.000_2
+"""Longer than it takes to put one that expires."""
 
 
 class MassRow(msgspec.Struct, frozen=True):
@@ -200,6 +202,23 @@ async def claims_outage(addresses: Sequence[str], count: int) -> float:
         )
 
 
+async def keys_outage(addresses: Sequence[str], count: int) -> float:
+    """How long a client waits at most while the timers of so many keys run that expire within a second."""
+    due = time.monotonic() + count * _SECONDS_PER_KEY
+    async with Client(addresses) as client:
+
+        async def expire() -> None:
+            while await client.call(KeyValue.count, "key "):  # noqa: ASYNC110 - no event says that none is left
+                await asyncio.sleep(0.5)
+
+        for start in range(0, count, 1_000):
+            ttl = max(1, round(1000 * (due - time.monotonic())))
+            keys = [(f"key {number}", b"", ttl) for number in range(start, start + 1_000)]
+            await _call_all(client, KeyValue.put_with_ttl, keys)
+        await asyncio.sleep(due - time.monotonic())
+        return await _outage(addresses, expire, lambda other: other.call(KeyValue.put, "other", b""))
+
+
 async def measure_watched_puts(nodes: RaftlogNodes, watchers: int) -> tuple[float, float]:
     """Milliseconds of processor time that a put costs all nodes beside so many watchers of other keys, and the share of
     one processor that the nodes use while nothing happens."""
@@ -257,6 +276,7 @@ def measure_on_nodes(home: pathlib.Path, steps: Steps) -> list[MassRow]:
     for what, machine, outage, sizes in (
         ("a session with bound locks ends", "statemachines.lock:Locks", session_outage, (20_000, 200_000)),
         ("claims expire together", "statemachines.queue:Queue", claims_outage, (100_000, 1_000_000)),
+        ("keys expire together", "statemachines.kv:KeyValue", keys_outage, (100_000, 1_000_000)),
     ):
         values = []
         for size in sizes:

@@ -73,6 +73,7 @@ keep_old_paths()
 
 if TYPE_CHECKING:
     from raftlog.cli.invocation import Invocation
+    from raftlog.cli.parameters import Seconds
     from raftlog.cluster.local import LocalCluster
     from raftlog.operations.upgrades import check_upgrade
     from raftlog.server.front_end import OwnNode
@@ -85,6 +86,7 @@ else:  # few programs need them, and importing what they stand on takes long
             "Invocation": "raftlog.cli.invocation",
             "LocalCluster": "raftlog.cluster.local",
             "OwnNode": "raftlog.server.front_end",
+            "Seconds": "raftlog.cli.parameters",
             "check_upgrade": "raftlog.operations.upgrades",
         },
     )
@@ -133,6 +135,7 @@ __all__ = [
     "Portable",
     "Position",
     "Result",
+    "Seconds",
     "SessionExpired",
     "SessionLost",
     "SharedFile",

@@ -1,6 +1,7 @@
 """A key-value store: ordered text keys, byte values, and a version of each value for compare-and-set."""
 
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Annotated, Any
 
 import msgspec
@@ -12,7 +13,10 @@ MAX_KEY = 1024
 """Bytes of a key in UTF-8. Values are bounded by the cluster's limit for one command."""
 PAGE_BYTES = 1 << 20
 """A page of a scan ends after this many bytes of keys and values, whatever its limit."""
+MAX_TTL = 10 * 366 * 24 * 3600 * 1000
+"""Milliseconds for which a key that expires may live."""
 
+Ttl = Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL)]
 Limit = Annotated[int, msgspec.Meta(ge=1, le=10_000)]
 
 
@@ -67,8 +71,11 @@ class Changed(Event, gc=False):
 class KeyValue(Machine, emits=[Changed]):
     """An ordered map from str to bytes, with an event for every change.
 
+    A key may expire: a timer removes it then, as `delete` would, and until that it is there for all commands and
+    queries. Every other write of the key makes it stay. Time without a leader does not count.
+
     Invariants: the index has exactly the keys of the map; `_version` counts the writes and deletions, so no value has
-    a higher version.
+    a higher version; the keys of `_expiring` are in the map, and each has a timer.
     """
 
     version = 1
@@ -77,6 +84,8 @@ class KeyValue(Machine, emits=[Changed]):
         self._items: dict[str, Versioned] = {}
         self._keys: SortedList[str] = SortedList()
         self._version = 0
+        self._expiring: dict[str, tuple[int, int]] = {}
+        """When keys expire: by `Context.monotonic`, and as the log time that this meant when it was set."""
 
     @command(errors=(KeyTooLong,))
     def put(self, context: Context, key: str, value: bytes) -> int:
@@ -88,9 +97,42 @@ class KeyValue(Machine, emits=[Changed]):
         items = self._items
         if key not in items:
             self._keys.add(key)
+        elif self._expiring:
+            self._cancel_expiry(context, key)
         items[key] = Versioned(value, version)
         context.emit(Changed(key, value, version), key)
         return version
+
+    @command(errors=(KeyTooLong, Mismatch))
+    def put_with_ttl(
+        self, context: Context, key: str, value: bytes, ttl: Ttl, if_version: int | None = None
+    ) -> int:
+        """Write a value that is removed after `ttl` milliseconds. Returns its version.
+
+        With `if_version`, only if the key is at that version (0: absent).
+        """
+        _check_key(key)
+        if if_version is not None:
+            self._require_version(key, if_version)
+        self._expire_after(context, key, ttl)  # first: it raises while the cluster has no timers
+        return self._write(context, key, value)
+
+    @command
+    def set_ttl(self, context: Context, key: str, ttl: Ttl | None) -> bool:
+        """Have a key expire `ttl` milliseconds from now, or never. Returns whether it exists. Its version stays."""
+        if key not in self._items:
+            return False
+        if ttl is None:
+            self._cancel_expiry(context, key)
+        else:
+            self._expire_after(context, key, ttl)
+        return True
+
+    @command
+    def remove_expired_key(self, context: Context, key: str) -> None:
+        """Remove a key if its time has come. A timer calls this; clients need not."""
+        if key in self._expiring and context.monotonic >= self._expiring[key][0]:
+            self._remove(context, key)
 
     @command
     def delete(self, context: Context, key: str) -> bool:
@@ -113,16 +155,18 @@ class KeyValue(Machine, emits=[Changed]):
     def set_if_version(self, context: Context, key: str, version: int, value: bytes | None) -> int:
         """Write `value` (None: remove) if the key is at `version` (0: absent). Returns the new version."""
         _check_key(key)
-        found = self._items.get(key)
-        at = found.version if found is not None else 0
-        if at != version:
-            raise Mismatch(at)
+        self._require_version(key, version)
         return self._set(context, key, value)
 
     @query
     def get(self, key: str) -> Versioned | None:
         """The key's value and version, None if it is absent."""
         return self._items.get(key)
+
+    @query
+    def expires_at(self, key: str) -> int | None:
+        """The log time at which the key expires if nothing delays it; None if it is absent or does not expire."""
+        return self._expiring[key][1] if key in self._expiring else None
 
     @query
     def scan(self, prefix: str = "", *, after: str | None = None, limit: Limit = 1000) -> Page:
@@ -152,11 +196,14 @@ class KeyValue(Machine, emits=[Changed]):
 
     def capture(self) -> object:
         """Copies of the index and the map, sharing keys and values: about 50 ms per million keys."""
-        return self._version, list(self._keys), self._items.copy()
+        return self._version, list(self._keys), self._items.copy(), self._expiring.copy()
 
     def write(self, view: Any) -> Iterator[bytes]:
-        """The version, then the items in the order of their keys, in chunks of about 256 KiB."""
-        version, keys, items = view
+        """The version, then the items in the order of their keys, in chunks of about 256 KiB.
+
+        The times of keys that expire follow as maps, if there are any.
+        """
+        version, keys, items, expiring = view
         yield msgspec.msgpack.encode(version)
         chunk: list[tuple[str, bytes, int]] = []
         size = 0
@@ -168,18 +215,39 @@ class KeyValue(Machine, emits=[Changed]):
                 yield msgspec.msgpack.encode(chunk)
                 chunk, size = [], 0
         yield msgspec.msgpack.encode(chunk)
+        times = ((key, expiring[key]) for key in keys if key in expiring)
+        while expiring and (some := dict(islice(times, _TIMES_IN_CHUNK))):
+            yield msgspec.msgpack.encode(some)
 
     def restore(self, chunks: Iterable[bytes], version: int) -> None:
         """See `StateMachine.restore`."""
         parts = iter(chunks)
         self._version = msgspec.msgpack.decode(next(parts), type=int)
-        for part in parts:
-            for key, value, at in _decode_chunk(part):
+        for chunk in map(_decode_chunk, parts):
+            if isinstance(chunk, dict):
+                self._expiring.update(chunk)
+                continue
+            for key, value, at in chunk:
                 self._items[key] = Versioned(value, at)
         self._keys = SortedList(self._items)
 
+    def _require_version(self, key: str, version: int) -> None:
+        found = self._items.get(key)
+        at = found.version if found is not None else 0
+        if at != version:
+            raise Mismatch(at)
+
+    def _expire_after(self, context: Context, key: str, ttl: int) -> None:
+        context.call_after(ttl * 1000, KeyValue.remove_expired_key, key, name=f"KeyValue {key}")
+        self._expiring[key] = context.monotonic + ttl * 1000, context.log_time + ttl * 1000
+
+    def _cancel_expiry(self, context: Context, key: str) -> None:
+        if self._expiring.pop(key, None) is not None:
+            context.cancel_timer(f"KeyValue {key}")
+
     def _set(self, context: Context, key: str, value: bytes | None) -> int:
         if value is not None:
+            self._cancel_expiry(context, key)
             return self._write(context, key, value)
         if key in self._items:
             self._remove(context, key)
@@ -197,6 +265,7 @@ class KeyValue(Machine, emits=[Changed]):
         self._version += 1
         del self._items[key]
         self._keys.remove(key)
+        self._cancel_expiry(context, key)
         context.emit(Changed(key, None, self._version), key)
 
     def _keys_from(self, prefix: str, after: str | None) -> Iterator[str]:
@@ -206,7 +275,8 @@ class KeyValue(Machine, emits=[Changed]):
 
 
 _CHUNK = 1 << 18
-_decode_chunk = msgspec.msgpack.Decoder(list[tuple[str, bytes, int]]).decode
+_TIMES_IN_CHUNK = 4096
+_decode_chunk = msgspec.msgpack.Decoder(list[tuple[str, bytes, int]] | dict[str, tuple[int, int]]).decode
 
 
 _SHORT_KEY = MAX_KEY // 4

@@ -6,14 +6,15 @@ command, prints errors as one sentence, and turns them into exit codes.
 """
 
 import base64
+import math
 import sys
 from typing import BinaryIO
 
 import click
 
-from raftlog import Client, Invocation, Level, Position, printable
+from raftlog import Client, Invocation, Level, Position, Seconds, printable
 from statemachines.arguments import ParsedType, TextCommand, level_option
-from statemachines.kv import KeyValue, Mismatch
+from statemachines.kv import MAX_TTL, KeyValue, Mismatch
 from statemachines.kv_watch import Watch
 
 
@@ -34,6 +35,12 @@ _KEY = ParsedType("text", _checked_key)
 _ONLY_TEXTS = {"ignore_unknown_options": True}
 _MOST_BYTES = 1 << 20
 """Of a value. Of larger files, no more than this is read."""
+_ttl_option = click.option(
+    "--ttl",
+    type=Seconds(0.001, MAX_TTL / 1000),
+    metavar="TIME",
+    help="Remove the key after this time, unless it is written again: 500ms, 10min, 6h, or seconds.",
+)
 
 
 @click.group(cls=_Commands)
@@ -47,8 +54,9 @@ def kv() -> None:
 @click.option(
     "--file", "file", type=click.File("rb"), help="Take the value from a file; - is standard input."
 )
+@_ttl_option
 @click.pass_obj
-def put(raftlog: Invocation, key: str, value: str | None, file: BinaryIO | None) -> None:
+def put(raftlog: Invocation, key: str, value: str | None, file: BinaryIO | None, ttl: float | None) -> None:
     """Write VALUE under KEY."""
     if (value is None) == (file is None):
         raise click.UsageError(
@@ -58,7 +66,10 @@ def put(raftlog: Invocation, key: str, value: str | None, file: BinaryIO | None)
     if len(content) > _MOST_BYTES:
         raise raftlog.refuse("the value is over the limit of 1 MiB for a call; nothing was written")
     with raftlog.connect(KeyValue) as client:
-        version = client.call(KeyValue.put, key, content)
+        if ttl is None:
+            version = client.call(KeyValue.put, key, content)
+        else:
+            version = client.call(KeyValue.put_with_ttl, key, content, _milliseconds(ttl))
     raftlog.answer({"key": key, "version": version}, f"version {version}")
 
 
@@ -96,6 +107,7 @@ def delete(raftlog: Invocation, key: str) -> None:
 @click.option("--if-absent", is_flag=True, help="Only if there is no such key.")
 @click.option("--set", "value", help="Write this value.")
 @click.option("--delete", "remove", is_flag=True, help="Remove the key.")
+@_ttl_option
 @click.pass_obj
 def cas(
     raftlog: Invocation,
@@ -105,17 +117,22 @@ def cas(
     if_absent: bool,
     value: str | None,
     remove: bool,
+    ttl: float | None,
 ) -> None:
     """Change KEY only if it holds what is expected, in one step; exit code 1 when it does not."""
     if (if_value is not None) + (if_version is not None) + if_absent != 1:
         raise click.UsageError("say what is expected with one of --if-value, --if-version and --if-absent")
     if (value is not None) + remove != 1:
         raise click.UsageError("say what to do with one of --set and --delete")
+    if ttl is not None and (remove or if_value is not None):
+        raise click.UsageError("--ttl goes with --set, and with --if-absent or --if-version")
     new = _encoded(value) if value is not None else None
     try:
         with raftlog.connect(KeyValue) as client:
             if if_value is not None:
                 version = client.call(KeyValue.compare_and_set, key, _encoded(if_value), new)
+            elif ttl is not None and new is not None:
+                version = client.call(KeyValue.put_with_ttl, key, new, _milliseconds(ttl), if_version or 0)
             else:
                 version = client.call(KeyValue.set_if_version, key, if_version or 0, new)
     except Mismatch as other:
@@ -185,6 +202,10 @@ def count(raftlog: Invocation, prefix: str, level: Level) -> None:
     with raftlog.connect(KeyValue) as client:
         keys = client.at(level).call(KeyValue.count, prefix)
     raftlog.answer({"prefix": prefix, "count": keys}, str(keys))
+
+
+def _milliseconds(seconds: float) -> int:
+    return math.ceil(round(seconds * 1000, 3))
 
 
 def _encoded(text: str) -> bytes:

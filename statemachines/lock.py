@@ -21,6 +21,8 @@ _PARTIAL_RELEASE_LEVEL = 4
 """The feature level from which on what ends in masses is removed by the commands that follow."""
 _MAX_RELEASED = 32
 """Locks of an ended session that one command releases, and ended leases that it looks for."""
+_RELEASES_BY_TIMER = 8
+"""A timer releases so many times as many."""
 _FEW_LOCKS = 1_000
 """Up to so many locks, ended leases are not looked for."""
 
@@ -140,14 +142,14 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
     prevent this: the protected resource must refuse old tokens, as `use` does. A resource outside of this machine
     must do the same: remember the greatest token seen, and refuse smaller ones.
 
-    The next command on a lock notices that its lease has ended, and gives it to the first client that waits. Locks
-    that were taken with `bound` are free as soon as the client's session ends.
+    When a lease ends, a timer gives the lock to the first client that waits; a command on the lock that comes before
+    the timer does the same. Locks that were taken with `bound` are free as soon as the client's session ends.
 
     Time without a leader does not count, and neither do differences between the clocks of two leaders: no lease ends
-    early, and each change of leaders may prolong it by the time since the last command.
+    early, and each change of leaders may prolong it by the time since the last entry.
 
-    The end of a session takes the same short time however many locks are bound to it. They are free at once; the
-    commands that follow remove some of them each.
+    The end of a session takes the same short time however many locks are bound to it. They are free at once; a
+    timer and the commands that follow remove some of them each.
 
     Invariants: no token above `issued` was given; a token belongs to one lease; the tokens of a lock increase;
     `sessions` has exactly the sessions that are named in some lock, each with the names of those locks, and for ended
@@ -257,6 +259,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
             first, last = next(iter(names.values())), next(reversed(names.values()))
             self._ended_sessions[session] = EndedSession(context.monotonic, self.issued, first)
             self.issued += last - first + 1
+            self._release_later(context)
             return True
         del self.sessions[session]
         sees_ends = context.level < _PARTIAL_RELEASE_LEVEL
@@ -266,6 +269,23 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
             )
             self._store_lock(context, name, lock, issued)
         return True
+
+    @command
+    def end_expired_lease(self, context: Context, name: str) -> None:
+        """Give a lock to the first client in its queue if its lease has ended. A timer calls this; clients need not."""
+        self._update(context, name, *self._lock_at(name, context.monotonic))
+
+    @command
+    def release_ended_locks(self, context: Context) -> None:
+        """Remove some locks of sessions that have ended. A timer calls this until none is left; clients need not."""
+        for _ in range(_RELEASES_BY_TIMER):
+            if self._ended_sessions:
+                self._release_locks(context)
+        self._release_later(context)
+
+    def _release_later(self, context: Context) -> None:
+        if self._ended_sessions and context.has_timers:
+            context.call_after(0, Locks.release_ended_locks, name="Locks")
 
     def shift_times(self, gap: int) -> None:
         """See `KeepsTimes`."""
@@ -282,7 +302,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
 
     @query
     def look(self, name: str) -> Lock:
-        """A lock's holder and queue after the last command on it: the lease may have ended since."""
+        """A lock's holder and queue. The lease may have ended a moment ago, if its timer has not run yet."""
         lock = self._lock_now(name)
         if lock.lease is None:
             return lock
@@ -355,6 +375,8 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
     def _store_lock(self, context: Context, name: str, lock: Lock, issued: int) -> None:
         assert lock.lease is None or lock.lease.token <= issued, f"{lock} was given, but {issued} is greatest"
         self._emit_changes(context, name, lock.lease)
+        if context.has_timers:
+            _set_timer(context, name, lock.lease)
         if lock.lease is None:
             self.untold.pop(name, None)
         elif self._is_unanswered(context, name, lock.lease):
@@ -458,6 +480,16 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
 
 _FREE = Lock()
 _NONE: Set[int] = frozenset()
+
+
+def _set_timer(context: Context, name: str, lease: Lease | None) -> None:
+    """Have a lock's timer run at the end of this lease."""
+    if lease is None:
+        context.cancel_timer(f"Locks {name}")
+    else:
+        context.call_after(
+            lease.ends - context.monotonic, Locks.end_expired_lease, name, name=f"Locks {name}"
+        )
 
 
 def _emit(context: Context, event: Event, key: str) -> None:

@@ -10,12 +10,15 @@ from raftlog import Context, Machine, MachineError, command, query
 
 MAX_TTL = 24 * 3600 * 1000
 """Milliseconds of the longest claim."""
+MAX_DELAY = 366 * MAX_TTL
+"""Milliseconds of the longest delay."""
 MAX_ITEMS = 1_000_000
 
 _BLOCK_BITS = 10
 """Claims are kept in blocks of 1,024 items with consecutive numbers: so many are put back at a time."""
 
 Ttl = Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL)]
+Delay = Annotated[int, msgspec.Meta(ge=0, le=MAX_DELAY)]
 
 
 class Item(msgspec.Struct, frozen=True, array_like=True):
@@ -56,8 +59,11 @@ class Queue(Machine):
     lost too. That is rare, because a client with a session asks again for a lost answer.
 
     `claim` takes an item for a time; `done` removes it. If the claim ends otherwise, the item returns to its place at
-    the front, so it is delivered at least once. The next command notices that a claim has expired. Claims end by
-    `Context.monotonic`, so time without a leader does not count.
+    the front, so it is delivered at least once. A timer notices that a claim has expired, or a command before it.
+    Claims end by `Context.monotonic`, so time without a leader does not count.
+
+    A delayed item is kept as if it were claimed until its time, with its negative number as that of the claim. Then it
+    takes its place by its number, before the items that were added after it.
 
     Many claims may expire together. So a command puts back only those before the item that it returns, and the rest of
     their block. What a snapshot holds does not depend on that.
@@ -84,6 +90,8 @@ class Queue(Machine):
         """Claims that ended by this time count as put back; 0 if all of them are."""
         self._numbers = 0
         self._claimed = 0
+        self._delayed_items = 0
+        """How many of `_claims` are delays."""
 
     @command(errors=(Full,))
     def enqueue(self, value: bytes) -> int:
@@ -93,6 +101,17 @@ class Queue(Machine):
         self._numbers = number = self._numbers + 1
         self._values[number] = value
         heapq.heappush(self._ready, number)
+        return number
+
+    @command(errors=(Full,))
+    def enqueue_later(self, context: Context, value: bytes, delay: Delay) -> int:
+        """Add a value that cannot be taken for `delay` milliseconds. Returns the item's number."""
+        if len(self._values) >= MAX_ITEMS:
+            raise Full(MAX_ITEMS)
+        number = self._numbers + 1
+        self._delay_item(context, number, delay)
+        self._numbers = number
+        self._values[number] = value
         return number
 
     @command
@@ -113,37 +132,50 @@ class Queue(Machine):
         number = heapq.heappop(self._ready)
         self._claimed = claim = self._claimed + 1
         self._claims[claim] = number
-        ends = self._set_end(claim, number, context.monotonic + ttl * 1000)
-        return Claim(number, claim, ends + context.left_out, self._values[number])
+        return Claim(number, claim, self._end_claim_after(context, claim, number, ttl), self._values[number])
 
     @command(errors=(NotClaimed,))
     def done(self, context: Context, claim: int) -> None:
         """Remove a claimed item from the queue."""
         del self._values[self._item_of(claim, context.monotonic)]
-        self._remove(claim)
+        self._end_claim(context, claim)
 
     @command(errors=(NotClaimed,))
     def put_back(self, context: Context, claim: int) -> None:
         """Give up a claim: the next client that asks gets the item."""
         heapq.heappush(self._ready, self._item_of(claim, context.monotonic))
-        self._remove(claim)
+        self._end_claim(context, claim)
+
+    @command(errors=(NotClaimed,))
+    def put_back_later(self, context: Context, claim: int, delay: Delay) -> None:
+        """Give up a claim; the item cannot be taken for `delay` milliseconds, as between two tries of a job."""
+        self._delay_item(context, self._item_of(claim, context.monotonic), delay)
+        self._end_claim(context, claim)
 
     @command(errors=(NotClaimed,))
     def extend(self, context: Context, claim: int, ttl: Ttl) -> int:
         """Extend a claim to `ttl` milliseconds from now. Returns the log time at which it ends."""
-        number = self._item_of(claim, context.monotonic)
-        return self._set_end(claim, number, context.monotonic + ttl * 1000) + context.left_out
+        return self._end_claim_after(context, claim, self._item_of(claim, context.monotonic), ttl)
+
+    @command
+    def return_due_items(self, context: Context) -> None:
+        """Notice the claims and delays that have ended. Timers call this; clients need not."""
+        self._expire_claims(context.monotonic)
 
     @query
     def size(self) -> int:
-        """The number of items, including claimed ones."""
+        """The number of items, including claimed and delayed ones."""
         return len(self._values)
 
     @query
     def claimed(self) -> int:
-        """The number of claimed items, including claims whose end was not noticed yet."""
-        blocks = (self._blocks.get(block, _NO_CLAIMS) for block in set(self._expired))
-        return len(self._claims) - sum(end <= self._as_of for ends in blocks for end in ends.values())
+        """The number of claimed items, including claims that have just ended and whose timer has not run yet."""
+        return len(self._claims) - self._delayed_items - sum(claim > 0 for claim in self._ended_claims())
+
+    @query
+    def delayed(self) -> int:
+        """The number of items whose delay has not ended, in the same way."""
+        return self._delayed_items - sum(claim < 0 for claim in self._ended_claims())
 
     def capture(self) -> object:
         """Copies of the items and claims, sharing the values: about 30 ms per million."""
@@ -174,15 +206,41 @@ class Queue(Machine):
             self._values.update(_decode_items(part))
         for claim, (number, end) in claims:
             self._claims[claim] = number
+            self._delayed_items += claim < 0
             self._set_end(claim, number, end)
         self._ready = sorted(self._values.keys() - set(self._claims.values()))
 
-    def _set_end(self, claim: int, number: int, end: int) -> int:
+    def _ended_claims(self) -> Iterator[int]:
+        """The claims that count as put back, and are still stored."""
+        blocks = (self._blocks.get(block, _NO_CLAIMS) for block in set(self._expired))
+        return (claim for ends in blocks for claim, end in ends.items() if end <= self._as_of)
+
+    def _delay_item(self, context: Context, number: int, delay: int) -> None:
+        """Let an item be taken after so many milliseconds. Changes nothing if the cluster has no timers yet."""
+        if not delay:
+            heapq.heappush(self._ready, number)
+            return
+        context.call_after(delay * 1000, Queue.return_due_items)
+        self._claims[-number] = number
+        self._delayed_items += 1
+        self._set_end(-number, number, context.monotonic + delay * 1000)
+
+    def _end_claim_after(self, context: Context, claim: int, number: int, ttl: int) -> int:
+        """Have a claim end after so many milliseconds; returns the log time of that."""
+        if context.has_timers:
+            context.call_after(ttl * 1000, Queue.return_due_items, name=f"Queue {claim}")
+        self._set_end(claim, number, context.monotonic + ttl * 1000)
+        return context.log_time + ttl * 1000
+
+    def _end_claim(self, context: Context, claim: int) -> None:
+        context.cancel_timer(f"Queue {claim}")
+        self._remove_claim(claim)
+
+    def _set_end(self, claim: int, number: int, end: int) -> None:
         """Have a claim of an item end at this time."""
         block = number >> _BLOCK_BITS
         self._blocks.setdefault(block, {})[claim] = end
         self._schedule_expiry(block, end)
-        return end
 
     def _schedule_expiry(self, block: int, end: int) -> None:
         if end < self._first_end.get(block, end + 1):
@@ -194,13 +252,14 @@ class Queue(Machine):
     def _item_of(self, claim: int, time: int) -> int:
         """The number of a claimed item. Changes nothing, as the claim may have ended."""
         number = self._claims.get(claim)
-        if number is None or time >= self._blocks[number >> _BLOCK_BITS][claim]:
+        if number is None or claim < 0 or time >= self._blocks[number >> _BLOCK_BITS][claim]:
             raise NotClaimed(claim)
         return number
 
-    def _remove(self, claim: int) -> int:
+    def _remove_claim(self, claim: int) -> int:
         """End a claim: the item's number."""
         number = self._claims.pop(claim)
+        self._delayed_items -= claim < 0
         block = self._blocks[number >> _BLOCK_BITS]
         del block[claim]
         if not block:
@@ -222,7 +281,7 @@ class Queue(Machine):
         ends = self._blocks.get(block, _NO_CLAIMS)
         if ends and min(ends.values()) <= time:  # else they were extended
             for claim in [claim for claim, end in ends.items() if end <= time]:
-                heapq.heappush(self._ready, self._remove(claim))
+                heapq.heappush(self._ready, self._remove_claim(claim))
         if ends:
             self._schedule_expiry(block, min(ends.values()))
 

@@ -191,7 +191,7 @@ class Timers(Machine):
     def restore_from_among(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         """Restore the timers in the first part of a snapshot, and yield the other chunks: the session table's."""
         for chunk in chunks:
-            if chunk.startswith(_CHUNK_BEGINS):
+            if is_chunk_of_timers(chunk):
                 self.restore((chunk,), self.version)
             else:
                 yield chunk
@@ -211,6 +211,11 @@ _CHUNK_BEGINS: Final = b"\x94" + msgspec.msgpack.encode("timers")
 
 TICK: Final = Command(0, 0, 0, TIMERS, Timers.version, Timers.tick.call.encode())
 """See `Timers.tick`."""
+
+
+def is_chunk_of_timers(chunk: bytes) -> bool:
+    """Whether a chunk in the first part of a snapshot is of the timer table."""
+    return chunk.startswith(_CHUNK_BEGINS)
 
 
 def command_to_fire(timer: Timer) -> Command:

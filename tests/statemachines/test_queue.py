@@ -14,12 +14,15 @@ from statemachines import queue
 from statemachines.queue import Claim, Full, Item, NotClaimed, Queue
 from tests.statemachines.models import Refused, compare_with_model
 
+DELAYED = None
+"""In the place of a claim's number."""
+
 
 class Model:
     """Items in order, each with the claim it is under: (claim, end) or None."""
 
     def __init__(self) -> None:
-        self.items: list[tuple[int, bytes, tuple[int, int] | None]] = []
+        self.items: list[tuple[int, bytes, tuple[int | None, int] | None]] = []
         self.numbers = 0
         self.claims = 0
 
@@ -45,6 +48,18 @@ class Model:
         self.numbers += 1
         self.items.append((self.numbers, value, None))
         return self.numbers
+
+    def enqueue_later(self, time: int, value: bytes, delay: int) -> int:
+        self.numbers += 1
+        self.items.append((self.numbers, value, (DELAYED, time + delay * 1000) if delay else None))
+        return self.numbers
+
+    def put_back_later(self, time: int, claim: int, delay: int) -> None:
+        place = self.place(time, claim)
+        self.items[place] = (*self.items[place][:2], (DELAYED, time + delay * 1000) if delay else None)
+
+    def return_due_items(self, time: int) -> None:
+        self.notice(time)
 
     def dequeue(self, time: int) -> Item | None:
         self.notice(time)
@@ -77,7 +92,10 @@ class Model:
         return len(self.items)
 
     def claimed(self, time: int) -> int:
-        return sum(claim is not None for _, _, claim in self.items)
+        return sum(claim is not None and claim[0] != DELAYED for _, _, claim in self.items)
+
+    def delayed(self, time: int) -> int:
+        return sum(claim is not None and claim[0] == DELAYED for _, _, claim in self.items)
 
 
 def draw_call(model: Model, random: Random) -> tuple[str, tuple[Any, ...]]:
@@ -93,6 +111,11 @@ def draw_call(model: Model, random: Random) -> tuple[str, tuple[Any, ...]]:
             ("done", (claim,)),
             ("put_back", (claim,)),
             ("extend", (claim, ttl)),
+            ("enqueue_later", (b"later", ttl - 1)),
+            ("put_back_later", (claim, ttl - 1)),
+            ("done", (-model.numbers,)),
+            ("return_due_items", ()),
+            ("delayed", ()),
             ("size", ()),
             ("claimed", ()),
         )

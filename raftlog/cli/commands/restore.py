@@ -76,6 +76,8 @@ def command(
             made = asyncio.run(_restore(file, found, places, read_reporter(bar, "restoring", file)))
             described.write(directory)
             next_step = f"start it with `{typed_command()} cluster --dir {directory}`"
+    if timers_held := any(each.has_timers for each in found.groups):
+        next_step += f". The backup has pending timers: none runs until `{typed_command()} timers resume`"
     header, what = found.header, "a node that waits" if len(made) == 1 else f"{len(made)} nodes that wait"
     invocation.report(
         {
@@ -83,6 +85,7 @@ def command(
             "source": f"{header.cluster:016x}",
             "taken_at": utc_date(header.taken_at),
             "machine": name,
+            "timers_held": timers_held,
             "nodes": [f"{each.node:016x}" for each in made],
             "groups": [
                 {"group": each.group, "index": each.last.index, "term": each.last.term}

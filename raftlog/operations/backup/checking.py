@@ -12,6 +12,7 @@ import msgspec
 from raftlog.core.ids import EntryId, GroupId, Micros
 from raftlog.machine.saving.shared import SharedFile
 from raftlog.machine.saving.snapshot import SnapshotHead, SnapshotRefused, StreamReader
+from raftlog.machine.timer_table import is_chunk_of_timers
 from raftlog.operations.backup.format import BackupDamaged, BackupRefused, Header
 from raftlog.operations.backup.reading import BackupReader
 from raftlog.storage.snapshots import Manifest
@@ -28,6 +29,8 @@ class GroupState(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes of its stream."""
     machines: tuple[tuple[str, int], ...]
     """Name and version of each machine; the session table is the first."""
+    has_timers: bool = False
+    """Whether timers are pending, which a restored cluster holds."""
 
     @property
     def machine(self) -> str:
@@ -76,7 +79,9 @@ def _state(
 
     content = parts_with_progress()
     try:
-        head = _read_stream(StreamReader(chain(_shared_files(manifest), islice(content, len(manifest.own)))))
+        head, has_timers = _read_stream(
+            StreamReader(chain(_shared_files(manifest), islice(content, len(manifest.own))))
+        )
     except SnapshotRefused as error:
         place = f"the state of group {manifest.group}"
         raise BackupDamaged(str(file), place, reader.offset, f"cannot be read: {error}") from None
@@ -91,6 +96,7 @@ def _state(
         log_time=head.log_time,
         size=manifest.size,
         machines=head.machines,
+        has_timers=has_timers,
     )
 
 
@@ -101,10 +107,11 @@ def _shared_files(manifest: Manifest) -> Iterator[SharedFile]:
         yield SharedFile(b"", part.length, part.checksum)
 
 
-def _read_stream(stream: StreamReader) -> SnapshotHead:
-    head = stream.head()
-    for _ in head.machines:
-        for _ in stream.parts_and_files():
-            pass
+def _read_stream(stream: StreamReader) -> tuple[SnapshotHead, bool]:
+    """Its head, and whether it has timers."""
+    head, has_timers = stream.head(), False
+    for number, _ in enumerate(head.machines):
+        for chunk in stream.parts_and_files():
+            has_timers |= number == 0 and isinstance(chunk, bytes) and is_chunk_of_timers(chunk)
     stream.end()
-    return head
+    return head, has_timers

@@ -1,0 +1,136 @@
+"""Leases, claims and keys end by timers, without a further command; not so before all members have timers."""
+
+import asyncio
+
+import pytest
+
+from raftlog import Context, Kind, check_machine, encode_call
+from raftlog.core.versions import HAS_TIMERS, Versions
+from raftlog.machine.applying.applier import Applier
+from statemachines.kv import Changed, KeyValue, Mismatch
+from statemachines.lock import Locks
+from statemachines.queue import Queue
+from tests.machine.logs import Log, sessionless
+from tests.simulation.cluster import client_of, cluster_test, leader_of, machine_of, node_of, until
+from tests.simulation.world import World
+
+DAY = 24 * 3_600_000
+
+
+class All(KeyValue, Locks, Queue):
+    pass
+
+
+def pending_timers(world: World) -> int:
+    return node_of(leader_of(world)).measures().groups[0].timers
+
+
+@cluster_test(machine=Locks)
+async def test_each_waiting_client_gets_the_lock_when_the_lease_before_it_ends(world: World) -> None:
+    async with client_of(world, "client") as client:
+        lease = await client.call(Locks.acquire, "job", "ann", 500)
+        for holder in ("bob", "eve"):
+            await client.call(Locks.acquire, "job", holder, 500, wait=True)
+        await client.call(Locks.renew, "job", lease.token, 1_000)
+        holders = []
+        await asyncio.sleep(0.25)
+        for _ in range(4):
+            await asyncio.sleep(0.5)
+            lease = (await client.call(Locks.look, "job")).lease
+            holders.append(lease and lease.holder)
+    assert holders == ["ann", "bob", "eve", None]
+    assert (machine_of(leader_of(world)).locks, pending_timers(world)) == ({}, 0)
+
+
+@cluster_test(machine=Locks)
+async def test_all_locks_of_an_ended_session_are_removed_without_further_commands(world: World) -> None:
+    async with client_of(world, "client") as client:
+        await client.call_many(Locks.acquire, [(f"lock {n}", "ann", DAY, False, True) for n in range(600)])
+        assert pending_timers(world) == 600
+    await until(lambda: not machine_of(leader_of(world)).locks and not pending_timers(world), 2)
+
+
+@cluster_test(machine=Queue)
+async def test_claims_and_delays_end_on_time(world: World) -> None:
+    async with client_of(world, "client") as client:
+        await client.call(Queue.enqueue_later, b"later", 1_000)
+        await client.call_many(Queue.enqueue, [(b"lost",), (b"done",)])
+        assert (await client.call(Queue.claim, 500)).value == b"lost"
+        await client.call(Queue.done, (await client.call(Queue.claim, DAY)).claim)
+        counts = []
+        for seconds in (0.1, 0.5, 0.5):
+            await asyncio.sleep(seconds)
+            counts.append((await client.call(Queue.claimed), await client.call(Queue.delayed)))
+        assert counts == [(1, 1), (0, 1), (0, 0)]
+        assert pending_timers(world) == 0
+        assert (await client.call(Queue.dequeue)).value == b"later"
+
+
+@cluster_test(machine=KeyValue)
+async def test_watchers_see_a_key_expire_unless_it_was_written_again(world: World) -> None:
+    async with client_of(world, "client") as client:
+        keys = ("put", "swapped", "deleted", "kept", "prolonged", "expires")
+        await client.call_many(KeyValue.put_with_ttl, [(key, b"", 500) for key in keys])
+        await client.call(KeyValue.put, "put", b"")
+        await client.call(KeyValue.compare_and_set, "swapped", b"", b"")
+        await client.call(KeyValue.delete, "deleted")
+        await client.call(KeyValue.put, "deleted", b"")
+        await client.call(KeyValue.set_ttl, "kept", None)
+        await client.call(KeyValue.set_ttl, "prolonged", 1_000)
+        await client.call(KeyValue.remove_expired_key, "expires")
+        assert pending_timers(world) == 2
+        async with client.subscribe(Changed) as changes:
+            seen = aiter(changes)
+            assert [await anext(seen) for _ in range(12)][10:] == [
+                Changed("expires", None, 11),
+                Changed("prolonged", None, 12),
+            ]
+        assert await client.call(KeyValue.count) == 4
+
+
+def test_a_key_is_put_with_a_ttl_only_at_the_expected_version() -> None:
+    store, context = KeyValue(), Context(log_time=7_000, left_out=5_000)
+    assert store.put_with_ttl(context, "leader", b"ann", 3, if_version=0) == 1
+    with pytest.raises(Mismatch):
+        store.put_with_ttl(context, "leader", b"bob", 9, if_version=0)
+    assert (store.expires_at("leader"), store.expires_at("other")) == (10_000, None)
+    assert not store.set_ttl(context, "other", 1)
+
+
+def test_the_ready_made_machines_keep_their_timers_apart_and_in_snapshots() -> None:
+    commands = [
+        encode_call(All.put_with_ttl, "1", b"", 3),
+        encode_call(All.put_with_ttl, "0", b"", 9),
+        encode_call(All.enqueue_later, b"", 1),
+        encode_call(All.acquire, "1", "ann", 3),
+        encode_call(All.claim, 3),
+    ]
+    left: list[tuple[int, ...]] = []
+    check_machine(
+        All,
+        commands,
+        times=[0, 0, 0, 2_000, 2_000],
+        hash_seeds=(),
+        invariant=lambda found: left.append((found[0].count(), len(found[0].locks), found[0].claimed())),
+    )
+    assert (max(left), left[-1]) == ((2, 1, 1), (0, 0, 0))
+
+
+def test_before_all_members_have_timers_none_is_set_and_what_needs_one_changes_nothing() -> None:
+    log, applier = Log(), Applier(All, versions=Versions(HAS_TIMERS - 1))
+    usual = [
+        encode_call(All.acquire, "job", "ann", 1),
+        encode_call(All.enqueue, b""),
+        encode_call(All.claim, 9),
+    ]
+    results = applier.apply(log.entry(*map(sessionless, [*usual, encode_call(All.put, "key", b"")])))
+    assert ({result.kind for result in results}, len(applier.timers)) == ({Kind.OK}, 0)
+    before = list(applier.machine.write(applier.machine.capture()))
+    new = [
+        encode_call(All.put_with_ttl, "other", b"", 1),
+        encode_call(All.set_ttl, "key", 1),
+        encode_call(All.enqueue_later, b"", 1),
+        encode_call(All.put_back_later, 1, 1),
+    ]
+    assert {result.kind for result in applier.apply(log.entry(*map(sessionless, new)))} == {Kind.FAULT}
+    assert list(applier.machine.write(applier.machine.capture())) == before
