@@ -22,7 +22,7 @@ from raftlog.operations.backup import format as backup
 from raftlog.operations.backup.reading import BackupReader
 from raftlog.server.services import Service
 from raftlog.storage import DirectoryIdentity, StorageRefused, Wal, load_or_create
-from raftlog.storage.directory import new_addresses, restored, skipped
+from raftlog.storage.directory import listed, new_addresses, restored, skipped
 from raftlog.storage.segments import format as segments
 from raftlog.storage.snapshots import Snapshots, manifest
 from raftlog.testing.disk import SimDisk
@@ -47,6 +47,7 @@ VERSIONS = {
     "raftlog/storage/directory/restored.py": f"{restored.FORMAT}; 2 with shared parts",
     "raftlog/storage/directory/new_addresses.py": new_addresses.FORMAT,
     "raftlog/storage/directory/skipped.py": skipped.FORMAT,
+    "raftlog/storage/directory/listed.py": listed.FORMAT,
     "raftlog/machine/saving/snapshot.py": f"{stream.FORMAT}; {stream.WITH_FILES} with files beside it",
     "raftlog/operations/backup/format.py": backup.FORMAT,
     "raftlog/client/cluster_file.py": cluster.FORMAT,
@@ -65,10 +66,10 @@ def table() -> dict[str, str]:
 
 
 def test_the_table_of_formats_is_what_the_code_says() -> None:
-    listed = table()
-    for path in listed:
+    rows = table()
+    for path in rows:
         assert (ROOT / path).exists(), f"docs/formats.md names {path}"
-    assert {path: listed.get(path) for path in VERSIONS} == {path: str(v) for path, v in VERSIONS.items()}
+    assert {path: rows.get(path) for path in VERSIONS} == {path: str(v) for path, v in VERSIONS.items()}
 
 
 def test_every_module_with_a_format_is_in_the_table() -> None:

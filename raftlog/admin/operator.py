@@ -22,6 +22,7 @@ from raftlog.admin.messages import (
     read_progress,
 )
 from raftlog.admin.values import (
+    AddedMachine,
     Invitation,
     Joining,
     MembershipAnswer,
@@ -240,6 +241,32 @@ class Operator:
         """
         request = pb.JoinRequest(via=joining.via, learner=joining.learner, replaces=joining.replaces)
         return NodeId(pb.JoinReply.FromString(await self._call(address, "Join", request, _TIMEOUT)).node_id)
+
+    async def add_machine(
+        self, address: str, name: str, spec: str, *, only_check: bool = False
+    ) -> AddedMachine:
+        """Have a node add a machine to its cluster, or only see that it could run it; `raftlog.operations.machines`
+        asks all nodes first, and waits until they run it.
+
+        Raises:
+            Unreachable: no answer came, or the cluster has no leader. It may have happened; the same again is safe.
+            Refused: it cannot be added; nothing was changed.
+        """
+        request = pb.AddMachineRequest(name=name, spec=spec, only_check=only_check)
+        reply = pb.AddMachineReply.FromString(await self._call(address, "AddMachine", request, 10 * _TIMEOUT))
+        listed = reply.machine
+        return AddedMachine(
+            group=GroupId(listed.group),
+            name=listed.name,
+            machine=listed.machine,
+            code=reply.code,
+            releases=dict(reply.releases),
+        )
+
+    async def remove_machine(self, address: str, name: str) -> GroupId:
+        """Have a node remove a machine with all its data; returns the group that it had. Raises as `add_machine`."""
+        answer = await self._call(address, "RemoveMachine", pb.RemoveMachineRequest(name=name), 3 * _TIMEOUT)
+        return GroupId(pb.RemoveMachineReply.FromString(answer).group)
 
     async def _read(self, address: str, request: pb.ReadSnapshotRequest) -> bytes:
         # The node limits the bytes that it sends per second: a piece may have to wait.

@@ -4,7 +4,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from raftlog.core.ids import ClusterId, Index, NodeId, Term
+from raftlog.core.ids import ClusterId, GroupId, Index, NodeId, Term
 from raftlog.core.membership import MembershipAt
 from raftlog.core.ready import ChangeRefused, Proposed
 from raftlog.core.status import StatesCompared
@@ -28,6 +28,20 @@ class Invitation(msgspec.Struct, frozen=True):
     machine: str
     first: MembershipAt
     """The earliest membership that the inviting node's log still has."""
+
+
+class AddedMachine(msgspec.Struct, frozen=True, kw_only=True):
+    """A machine that was added, or that a node could run."""
+
+    group: GroupId
+    """0: it was only checked."""
+    name: str
+    machine: str
+    """The name of its class."""
+    code: int
+    """The fingerprint of the class on the node that was asked."""
+    releases: dict[str, str]
+    """Of that node, by name, as far as the class needs the same on all."""
 
 
 class LeaderAt(msgspec.Struct, frozen=True):

@@ -15,10 +15,10 @@ import click
 
 from raftlog.cli.exits import CommandFailed, Exit, exit_of
 from raftlog.cli.invocation import Invocation, add_connection_flags
-from raftlog.cli.machine import prefer_ours
 from raftlog.cli.output import print_json
 from raftlog.cli.targets import DEFAULT, VARIABLE
 from raftlog.machine.errors import MachineError
+from raftlog.server.machine_spec import prefer_ours
 from raftlog.text import printable
 
 PLUGINS = "raftlog.commands"
@@ -31,6 +31,7 @@ _OWN_COMMANDS = {
     "demo": "See three nodes lose their leader, and no write.",
     "status": "Show every node: role, term, indexes, lag.",
     "member": "Show, add, remove and replace members of a running cluster.",
+    "machine": "Show, add and remove the machines of a running cluster.",
     "transfer": "Have the leader hand over to another node.",
     "compare": "Have all nodes compare their states.",
     "timers": "Show pending timers; let those of a restored cluster run.",

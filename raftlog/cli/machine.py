@@ -1,20 +1,21 @@
-"""Loads the state machine named on the command line: the user's own, or one that comes with raftlog."""
+"""Loads the state machines named on the command line: the user's own, or those that come with raftlog."""
 
 import os
 import sys
-from pathlib import Path
+from collections.abc import Sequence
 
 import click
 
-import raftlog
 from raftlog.machine.contract import StateMachine
+from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
 from raftlog.server import BadMachine, load_machine
-from raftlog.worker.origin import import_from, origin_of
+from raftlog.server.machine_spec import load_further_machine, prefer_ours, prefer_ours_unless_here
 
-DEFAULT_MACHINE = "statemachines.kv:KeyValue"
-SHORT_NAMES = {"locks": "statemachines.lock:Locks"}
-"""What `--machine` takes in the place of `module:Class`."""
-_OWN_PACKAGE = "statemachines."
+DEFAULT_MACHINE = SHORT_NAMES["kv"]
+MACHINES_HELP = (
+    f"A state machine, as module:Class or one of {', '.join(SHORT_NAMES)}; NAME= before it gives it a name. May be "
+    "repeated: the first is the cluster's for good, the others are added if it has never had them."
+)
 
 
 def find_machine(spec: str = DEFAULT_MACHINE) -> type[StateMachine]:
@@ -24,11 +25,8 @@ def find_machine(spec: str = DEFAULT_MACHINE) -> type[StateMachine]:
     Raises:
         click.UsageError: there is no such machine.
     """
-    spec = SHORT_NAMES.get(spec, spec)
-    here = Path.cwd()
-    module = spec.partition(":")[0]
-    if spec == DEFAULT_MACHINE or (module.startswith(_OWN_PACKAGE) and not _is_in(here, module)):
-        prefer_ours(module)
+    spec = MachineFlag.parse(spec).spec
+    (prefer_ours if spec == DEFAULT_MACHINE else prefer_ours_unless_here)(spec.partition(":")[0])
     sys.path.insert(0, os.getcwd())
     try:
         return load_machine(spec)
@@ -36,12 +34,21 @@ def find_machine(spec: str = DEFAULT_MACHINE) -> type[StateMachine]:
         raise click.UsageError(str(error)) from error
 
 
-def prefer_ours(module: str) -> None:
-    """Import a module of `statemachines` from the installation that this `raftlog` is from."""
-    if module.startswith(_OWN_PACKAGE):
-        import_from(origin_of(raftlog.__name__), module)
+def find_machines(flags: Sequence[str]) -> dict[str, type[StateMachine]]:
+    """Import the machines of several flags; returns them by name, in their order.
 
-
-def _is_in(folder: Path, module: str) -> bool:
-    place = folder.joinpath(*module.split("."))
-    return place.is_dir() or place.with_suffix(".py").exists()
+    Raises:
+        click.UsageError: there is no such machine, or two have one name.
+    """
+    found: dict[str, type[StateMachine]] = {}
+    for flag in map(MachineFlag.parse, flags):
+        try:
+            machine = load_further_machine(flag.spec) if found else find_machine(flag.spec)
+        except BadMachine as error:
+            raise click.UsageError(str(error)) from error
+        if (name := flag.name or default_name(machine.name)) in found:
+            raise click.UsageError(
+                f"two machines are called {name}: give one another name, as in other={flag.spec}"
+            )
+        found[name] = machine
+    return found

@@ -5,7 +5,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, cast
+from typing import Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from raftlog.client.addresses import checked_addresses
 from raftlog.client.calls import Calls, Proxy
@@ -16,7 +16,7 @@ from raftlog.client.limits import ClientLimits
 from raftlog.client.outcome import Outcome
 from raftlog.client.pipeline import Pipeline
 from raftlog.client.subscription import Batch, Subscription
-from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
+from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.machine.event import BEGINNING, Event, Position
 from raftlog.machine.method import Method
 from raftlog.machine.result import Result
@@ -80,8 +80,16 @@ class BlockingCalls:
         """See `Calls.call_many`."""
         return self._run(self._calls().call_many(method, arguments))
 
-    def machine(self, machine: type[Machine]) -> "BlockingProxy":
-        """See `Calls.machine`: `client.machine(Counter).add(3)`."""
+    @overload
+    def machine(self, machine: str) -> Self: ...
+    @overload
+    def machine(self, machine: type[Machine]) -> "BlockingProxy": ...
+    def machine(self, machine: str | type[Machine]) -> "Self | BlockingProxy":
+        """See `Calls.machine`: `client.machine("archive").call(...)`, `client.machine(Counter).add(3)`."""
+        if isinstance(machine, str):
+            named = object.__new__(type(self))  # `copy` would pickle
+            vars(named).update(vars(self), _calls=lambda: self._calls().machine(machine))
+            return named
         self._calls().machine(machine)
         return BlockingProxy(self._run, lambda: self._calls().machine(machine))
 
@@ -218,7 +226,8 @@ class BlockingClient(BlockingCalls):
         session: bool = True,
         session_ttl: float = SESSION_TTL,
         follow: bool = True,
-        group: GroupId = META_GROUP,
+        group: GroupId | None = None,
+        machine: str = "",
         cluster_id: ClusterId = ANY_CLUSTER,
         limits: ClientLimits | None = None,
     ) -> None:
@@ -242,6 +251,7 @@ class BlockingClient(BlockingCalls):
             session_ttl=session_ttl,
             follow=follow,
             group=group,
+            machine=machine,
             cluster_id=cluster_id,
             limits=limits,
         )
@@ -276,28 +286,31 @@ class BlockingClient(BlockingCalls):
         self, *kinds: type[Happened], start: Position = BEGINNING, prefix: str = ""
     ) -> BlockingSubscription[Happened]:
         """See `Client.subscribe`."""
-        hosted = self._current()
-        return BlockingSubscription(hosted.run, hosted.client.subscribe(*kinds, start=start, prefix=prefix))
+        subscription = self._client.subscribe(*kinds, start=start, prefix=prefix)
+        return BlockingSubscription(self._current().run, subscription)
 
     def follow(self, make: Callable[[Client], AsyncIterator[T]]) -> BlockingStream[T]:
         """Iterate over what an asyncio class gives: `for change in client.follow(Watch):`."""
-        hosted = self._current()
-        return BlockingStream(hosted.run, make(hosted.client))
+        return BlockingStream(self._current().run, make(self._client))
 
     def pipeline(self) -> BlockingPipeline:
         """See `Client.pipeline`."""
-        hosted = self._current()
-        return BlockingPipeline(hosted.run, hosted.client.pipeline())
+        return BlockingPipeline(self._current().run, self._client.pipeline())
 
     @property
     def applied(self) -> Index:
         """See `Client.applied`."""
-        return self._running().applied
+        return self._client.applied
 
     @property
     def reflected(self) -> Index:
         """See `Client.reflected`."""
-        return self._running().reflected
+        return self._client.reflected
+
+    @property
+    def _client(self) -> Client:
+        """That of this process, for the machine that this one names."""
+        return cast("Client", self._calls())
 
     def _running(self) -> Client:
         return self._current().client

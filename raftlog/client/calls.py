@@ -4,18 +4,21 @@
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, ParamSpec, TypeAlias, TypeVar
+from collections.abc import Awaitable, Callable, Sequence
+from copy import copy
+from typing import Any, ParamSpec, Self, TypeVar, overload
 
 from raftlog.client.engine import Engine
-from raftlog.client.engine.pending import COMMAND, PendingCall
+from raftlog.client.engine.pending import COMMAND
 from raftlog.client.outcome import Ok, Outcome
+from raftlog.client.router import Routes
 from raftlog.machine.calls import CallError, decode_result, encode_call, is_query, no_method, version_of
 from raftlog.machine.errors import MachineError
-from raftlog.machine.event import Position
+from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.method import Call, Method
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.typed import Machine, machine_methods
+from raftlog.transport.clients.client_frames import MISROUTED
 from raftlog.transport.clients.levels import Level
 
 P = ParamSpec("P")
@@ -25,8 +28,7 @@ CALLS_PER_CHUNK = 4_096
 """Calls of one bulk that are encoded and queued at a time."""
 
 
-Submitted: TypeAlias = tuple[Engine, PendingCall, asyncio.Future[Result]]
-"""The engine that queued a call, the call, and the future of its result."""
+USER_MACHINE = 1
 
 
 class Calls:
@@ -37,26 +39,36 @@ class Calls:
     """
 
     def __init__(
-        self, engine: Callable[[], Engine], *, deadline: float, level: Level, machine: int, version: int
+        self,
+        routes: Callable[[], Routes],
+        *,
+        deadline: float,
+        level: Level,
+        machine: int,
+        version: int,
+        name: str = "",
     ) -> None:
+        """`name`: of the cluster's machine that gets all calls; empty: each goes to the one that has its method."""
         if deadline <= 0:
             raise ValueError(f"a deadline of {deadline} s leaves no time for an answer: give more than 0")
-        self._get_engine = engine
+        self._routes = routes
         self._deadline = deadline
         self._level = level
         self._machine = machine
         self._version = version
+        self._name = name
 
     def options(
         self, *, deadline: float | None = None, level: Level | None = None, machine: int | None = None
     ) -> "Calls":
         """The same with another deadline (seconds), level of queries or machine: `options(deadline=2.0)`."""
         return Calls(
-            self._get_engine,
+            self._routes,
             deadline=self._deadline if deadline is None else deadline,
             level=self._level if level is None else level,
             machine=self._machine if machine is None else machine,
             version=self._version,
+            name=self._name,
         )
 
     def at(self, level: Level) -> "Calls":
@@ -78,8 +90,10 @@ class Calls:
             shape = method.call
         except AttributeError:
             raise no_method(method) from None
-        level = self._level if shape.is_query else COMMAND
-        engine, call, answer = self._submit(shape.encode(*args, **kwargs), level, shape.version)
+        body, level = shape.encode(*args, **kwargs), self._query_level() if shape.is_query else COMMAND
+        if (engine := self._routes().engine(self._name, shape.owner)) is None:
+            return decode_result(method, await self._run(body, level, shape))
+        call, answer = engine.queue_call(body, level, self._deadline, self._machine, shape.version)
         call.method = shape
         try:
             result = await answer
@@ -92,6 +106,8 @@ class Calls:
             except ValueError as error:
                 raise shape.wrong_answer(error) from None
             return value
+        if result is MISROUTED:
+            result = await self._run(body, level, shape, call.deadline)
         return decode_result(method, result)
 
     async def call_with_position(
@@ -108,17 +124,20 @@ class Calls:
         body = encode_call(query, *args, **kwargs)
         if not is_query(query):
             raise TypeError(f"{query.name} is a command: only a query's answer has a position")
-        engine = self._get_engine()
-        result, position = await engine.ask_with_position(
-            body, self._level, self._deadline, self._machine, version_of(query)
-        )
+        result, position, ends = MISROUTED, BEGINNING, _now() + self._deadline
+        while result is MISROUTED:
+            if isinstance(engine := await self._engine_for(query.call, ends), Result):
+                return decode_result(query, engine), position
+            result, position = await engine.ask_with_position(
+                body, self._query_level(), ends - _now(), self._machine, version_of(query)
+            )
         return decode_result(query, result), position
 
     async def outcome(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> Outcome[R]:
         """As `call`, with the outcome as a value."""
-        level = self._level if is_query(method) else COMMAND
+        level = self._query_level() if is_query(method) else COMMAND
         body = encode_call(method, *args, **kwargs)
-        return _outcome(method, await self._run(body, level, version_of(method), method.call))
+        return _outcome(method, await self._run(body, level, method.call))
 
     async def call_many(
         self, method: Method[..., ..., R], arguments: Sequence[tuple[Any, ...]]
@@ -132,7 +151,7 @@ class Calls:
             TypeError: arguments do not fit; earlier ones may have been sent.
         """
         outcomes: list[Outcome[R]] = []
-        level = self._level if is_query(method) else COMMAND
+        level = self._query_level() if is_query(method) else COMMAND
         for start in range(0, len(arguments), CALLS_PER_CHUNK):
             bodies = [encode_call(method, *each) for each in arguments[start : start + CALLS_PER_CHUNK]]
             outcomes += [
@@ -140,43 +159,77 @@ class Calls:
             ]
         return outcomes
 
-    def machine(self, machine: type[Machine]) -> "Proxy":
-        """A proxy with the machine's methods: `await client.machine(Counter).add(3)`. Not typed; `call` is."""
-        return Proxy(self, machine)
+    @overload
+    def machine(self, machine: str) -> Self: ...
+    @overload
+    def machine(self, machine: type[Machine]) -> "Proxy": ...
+    def machine(self, machine: str | type[Machine]) -> "Self | Proxy":
+        """With a name, the same calls for the cluster's machine of that name: `client.machine("archive").call(...)`.
+
+        With a class, a proxy with its methods: `await client.machine(Counter).add(3)`. Not typed; `call` is.
+        """
+        if not isinstance(machine, str):
+            return Proxy(self, machine)
+        named = copy(self)
+        named._name = machine
+        return named
 
     async def execute(self, body: bytes) -> Result:
         """Run a command of a raw machine. The result's kind says whether it happened."""
-        return await self._run(body, COMMAND, self._version)
+        return await self._run(body, COMMAND, None)
 
     async def read(self, body: bytes) -> Result:
         """Ask a query of a raw machine."""
-        return await self._run(body, self._level, self._version)
+        return await self._run(body, self._query_level(), None)
+
+    def _query_level(self) -> Level:
+        return self._level
+
+    async def _engine_for(self, method: Call | None, ends: float) -> Engine | Result:
+        routes, owner = self._routes(), method.owner if method and self._machine == USER_MACHINE else ""
+        return routes.engine(self._name, owner) or await routes.find(self._name, owner, ends - _now())
 
     async def _run(
-        self, body: bytes, level: Level | None, version: int, method: Call | None = None
+        self, body: bytes, level: Level | None, method: Call | None, ends: float | None = None
     ) -> Result:
-        engine, call, answer = self._submit(body, level, version)
-        call.method = method
-        try:
-            return await answer
-        except asyncio.CancelledError:
-            engine.abandon(call)
-            raise
+        """The result of one call, which finds its machine, and again if that was the wrong one."""
+        result, ends = MISROUTED, ends or _now() + self._deadline
+        while result is MISROUTED:
+            if isinstance(engine := await self._engine_for(method, ends), Result):
+                return engine
+            version = self._version if method is None else method.version
+            call, answer = engine.queue_call(body, level, ends - _now(), self._machine, version)
+            call.method = method
+            try:
+                result = await answer
+            except asyncio.CancelledError:
+                engine.abandon(call)
+                raise
+        return result
 
-    def _submit(self, body: bytes, level: Level | None, version: int) -> Submitted:
-        engine = self._get_engine()
-        return engine, *engine.queue_call(body, level, self._deadline, self._machine, version)
-
-    async def _run_bulk(self, bodies: Sequence[bytes], level: Level | None, method: Call) -> Iterable[Result]:
-        engine = self._get_engine()
-        bulk = engine.queue_bulk(bodies, level, engine.time + self._deadline, self._machine, method.version)
+    async def _run_bulk(
+        self, bodies: Sequence[bytes], level: Level | None, method: Call, ends: float | None = None
+    ) -> list[Result]:
+        ends = ends or _now() + self._deadline
+        if isinstance(engine := await self._engine_for(method, ends), Result):
+            return [engine] * len(bodies)
+        bulk = engine.queue_bulk(bodies, level, ends, self._machine, method.version)
         for call in bulk.calls:
             call.method = method
         try:
-            return await bulk.answer
+            results = await bulk.answer
         except asyncio.CancelledError:
             engine.abandon(bulk)
             raise
+        if again := [at for at, result in enumerate(results) if result is MISROUTED]:
+            later = await self._run_bulk([bodies[at] for at in again], level, method, ends)
+            for at, result in zip(again, later, strict=True):
+                results[at] = result
+        return results
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
 
 
 class Proxy:

@@ -1,8 +1,9 @@
 """`Client`, the asyncio client of a cluster, which also makes pipelines and subscriptions."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from random import Random
 from types import TracebackType
@@ -10,24 +11,24 @@ from typing import Self
 from weakref import WeakValueDictionary
 
 from raftlog.client.addresses import checked_addresses
-from raftlog.client.calls import Calls
+from raftlog.client.calls import USER_MACHINE, Calls
 from raftlog.client.engine import ANY_CLUSTER, SESSION_TTL, Engine, EngineOptions, OrderedEngine
 from raftlog.client.limits import ClientLimits
 from raftlog.client.pipeline import Pipeline
+from raftlog.client.router import Router
 from raftlog.client.subscription import E, Subscription
 from raftlog.clock import SystemClock
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.machine.event import BEGINNING, Event, Position
 from raftlog.machine.session_table.sessions import LONGEST_TTL, SHORTEST_TTL
 from raftlog.transport.address import check_ports
+from raftlog.transport.clients.client_frames import Routing
 from raftlog.transport.clients.levels import Level
 from raftlog.transport.clients.link import AddressChecker, Dialer, Link, LinkBroken
 from raftlog.transport.forks import check_same_process, fork_count, grpc_works
 from raftlog.transport.relay import RelayDialer
 from raftlog.transport.tls import TlsFiles
 from raftlog.worker import refuse_if_importing
-
-USER_MACHINE = 1
 
 
 class Client(Calls):
@@ -36,8 +37,9 @@ class Client(Calls):
         async with Client(["10.0.0.1:7001", "10.0.0.2:7001"]) as client:
             await client.call(Counter.add, 3)
 
-    One reachable address is enough. The client keeps a stream to one node, follows hints to the leader, and goes to
-    the next node when one fails. With a session (the default) a command whose answer was lost is sent again and still
+    One reachable address is enough. The client finds the machine that has a call's method, follows hints to its
+    leader, and goes to the next node when one fails; it has one stream to a node at most.
+    With a session (the default) a command whose answer was lost is sent again and still
     applied once. Concurrent calls are sent in batches. A client belongs to the event loop it was entered on.
 
     Invariants: one task per link end, all in one TaskGroup that ends with the block; nothing is sent after it.
@@ -55,7 +57,8 @@ class Client(Calls):
         session: bool = True,
         session_ttl: float = SESSION_TTL,
         follow: bool = True,
-        group: GroupId = META_GROUP,
+        group: GroupId | None = None,
+        machine: str = "",
         cluster_id: ClusterId = ANY_CLUSTER,
         limits: ClientLimits | None = None,
     ) -> None:
@@ -68,12 +71,22 @@ class Client(Calls):
         `CallUnknown` at once. `session_ttl`: seconds for which the nodes keep the session of a silent client, 1 to
         86,400. A running client renews its session by itself; when a session expires, machines release what they
         bound to it. `follow=False`: speak to the given addresses only, even if another node leads. `cluster_id`:
-        refuse nodes of any other cluster (0: accept the cluster of the first node that answers).
+        refuse nodes of any other cluster (0: accept the cluster of the first node that answers). `machine`: the name
+        of the cluster's machine that gets all calls; `group`: the same by its number.
 
         Raises:
             ValueError: there is no address, or a malformed one; or `tls` comes with a `dialer`.
         """
-        super().__init__(self._running, deadline=deadline, level=level, machine=USER_MACHINE, version=1)
+        super().__init__(
+            self._running_router,
+            deadline=deadline,
+            level=level,
+            machine=USER_MACHINE,
+            version=1,
+            name=machine,
+        )
+        if machine and group is not None:
+            raise ValueError("a machine has one group: give its name or its number, not both")
         if not SHORTEST_TTL <= session_ttl * 1_000 <= LONGEST_TTL:
             raise ValueError(f"session_ttl is {session_ttl:g} s: a session is kept for 1 to 86,400 s")
         self._addresses = checked_addresses(addresses)
@@ -90,47 +103,45 @@ class Client(Calls):
             session=session,
             session_ttl=session_ttl,
             follow=follow,
-            group=group,
+            group=group or META_GROUP,
+            routing=Routing.ASSUMED if group is None else Routing.GIVEN,
             cluster_id=cluster_id,
             limits=limits or ClientLimits(),
         )
-        self._engine: Engine | None = None
+        self._router: Router | None = None
+        self._root = self
+        """The client that is entered; `machine` makes copies of it."""
         self._tasks = asyncio.TaskGroup()
-        self._runner: asyncio.Task[None] | None = None
         self._subscriptions: WeakValueDictionary[int, Subscription[Event]] = WeakValueDictionary()
         """By their number; the client keeps none alive that its user has dropped."""
-        self._subscribed = 0
+        self._subscribed = count(1)
         self._loop: asyncio.AbstractEventLoop
         self._opened_at = fork_count()
 
     async def __aenter__(self) -> Self:
-        if self._engine is not None:
+        if self._router is not None or self._root is not self:
             raise RuntimeError("a client is entered once: make another")
         refuse_if_importing()
         self._check()
         self._opened_at = fork_count()
         if self._dialer is None:
             self._dialer = self._own_dialer = self._default_dialer()
-        self._engine = Engine(self._addresses, self._dialer, self._random, self._options)
         self._loop = asyncio.get_running_loop()
         await self._tasks.__aenter__()
-        self._runner = self._tasks.create_task(self._engine.run(), name="raftlog client")
+        self._router = Router(self._addresses, self._dialer, self._random, self._options, self._tasks)
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        assert self._engine is not None, "left without being entered"
-        assert self._runner is not None, "left without being entered"
-        finishes = False
+        assert self._router is not None, "left without being entered"
         try:
-            for subscription in list(self._subscriptions.values()):
-                await subscription.close()
-            await self._engine.close()
-            finishes = self._engine.finish()
+            try:
+                for subscription in list(self._subscriptions.values()):
+                    await subscription.close()
+            finally:
+                await self._router.close()
         finally:
-            if not finishes:
-                self._runner.cancel()
             try:
                 # The task group must see a cancellation, which it may have caused. It must not see the block's errors,
                 # or the caller would get them wrapped in an exception group.
@@ -143,11 +154,13 @@ class Client(Calls):
     def pipeline(self) -> Pipeline:
         """Commands in order: `async with client.pipeline() as pipeline:`. It ends before the client does."""
         return Pipeline(
-            self._ordered_engine,
+            self._root._running_router,
+            self._root._ordered_engine,
             self._tasks,
             deadline=self._deadline,
             machine=self._machine,
             version=self._version,
+            name=self._name,
         )
 
     def subscribe(self, *kinds: type[E], start: Position = BEGINNING, prefix: str = "") -> Subscription[E]:
@@ -156,22 +169,22 @@ class Client(Calls):
         `start`: a position from an earlier subscription or from `call_with_position`; by default the first event of
         all. `prefix`: only events whose keys begin with it.
         """
-        self._running()
-        assert self._dialer is not None, "a client that was entered has a dialer"
+        root = self._root
+        root._running_router()
+        assert root._dialer is not None, "a client that was entered has a dialer"
         subscription = Subscription(
-            self._dialer,
+            root._dialer,
             self._addresses,
             Random(self._random.getrandbits(64)),
             kinds,
             start=start,
             prefix=prefix,
-            group=self._options.group,
+            group=self._name if self._name or self._options.routing else self._options.group,
             cluster_id=self._options.cluster_id,
             follow=self._options.follow,
-            abandon=self._abandon,
+            abandon=root._abandon,
         )
-        self._subscribed += 1
-        self._subscriptions[self._subscribed] = subscription
+        self._subscriptions[next(self._subscribed)] = subscription
         return subscription
 
     def _abandon(self, link: Link) -> None:
@@ -189,20 +202,24 @@ class Client(Calls):
 
     @property
     def applied(self) -> Index:
-        """Answers so far reflect the group's log up to here at least."""
-        return self._running().applied
+        """Answers so far reflect the log up to here at least: that of the machine that it names, else of the first."""
+        return 0 if (engine := self._running()) is None else engine.applied
 
     @property
     def reflected(self) -> Index:
         """No answer so far reflects anything later: a read at `Level.at_least(...)` this index sees at least as
         much."""
-        return self._running().reflected
+        return 0 if (engine := self._running()) is None else engine.reflected
 
-    def _running(self) -> Engine:
-        if self._engine is None:
+    def _running(self) -> Engine | None:
+        """The engine of the machine that it names, or of the first; None: that was not called yet."""
+        return self._root._running_router().started_engine(self._name)
+
+    def _running_router(self) -> Router:
+        if self._router is None:
             raise RuntimeError("the client has not been entered: write `async with Client(...) as client:`")
         check_same_process(self._opened_at)
-        return self._engine
+        return self._router
 
     def _check(self) -> None:
         """Refuse malformed addresses now; later they would only show as timeouts. Custom dialers check their own
@@ -212,12 +229,12 @@ class Client(Calls):
         elif isinstance(self._dialer, AddressChecker):
             self._dialer.check(self._addresses)
 
-    def _ordered_engine(self) -> OrderedEngine:
-        self._running()
+    def _ordered_engine(
+        self, options: EngineOptions, on_directory: Callable[[bytes], object]
+    ) -> OrderedEngine:
         assert self._dialer is not None, "a client that was entered has a dialer"
-        return OrderedEngine(
-            self._addresses, self._dialer, Random(self._random.getrandbits(64)), self._options
-        )
+        random = Random(self._random.getrandbits(64))
+        return OrderedEngine(self._addresses, self._dialer, random, options, on_directory)
 
     def _default_dialer(self) -> Dialer:
         if self._tls is not None:

@@ -4,14 +4,20 @@
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from dataclasses import replace
 from types import TracebackType
-from typing import Self
+from typing import Self, TypeAlias
 
-from raftlog.client.calls import Calls, Submitted
-from raftlog.client.engine import Engine
-from raftlog.client.engine.pending import COMMAND
+from raftlog.client.calls import Calls
+from raftlog.client.engine import Engine, EngineOptions, OrderedEngine
+from raftlog.client.router import Router, Routes
+from raftlog.core.ids import GroupId
+from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.result import Kind, Result, refusal
 from raftlog.transport.clients.levels import Level
+
+MakeEngine: TypeAlias = Callable[[EngineOptions, Callable[[bytes], object]], OrderedEngine]
 
 
 class Pipeline(Calls):
@@ -25,55 +31,109 @@ class Pipeline(Calls):
     or its outcome is unknown, every later one that was not applied fails or is unknown too, and the pipeline takes no
     more. A declared error breaks nothing. A cancelled caller's command keeps its place once it was sent.
 
-    A pipeline takes no queries: ask them of the client.
+    A pipeline takes no queries: ask them of the client. All its commands are for one machine, that of the first.
     """
 
     def __init__(
         self,
-        make: Callable[[], Engine],
+        router: Callable[[], Router],
+        make: MakeEngine,
         tasks: asyncio.TaskGroup,
         *,
         deadline: float,
         machine: int,
         version: int,
+        name: str,
     ) -> None:
+        self._route = _PipelineRoute(router, make, tasks)
         super().__init__(
-            self._running, deadline=deadline, level=Level.LINEARIZABLE, machine=machine, version=version
+            self._route.running,
+            deadline=deadline,
+            level=Level.LINEARIZABLE,
+            machine=machine,
+            version=version,
+            name=name,
         )
-        self._make = make
-        self._tasks = tasks
-        self._engine: Engine | None = None
-        self._runner: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
-        if self._engine is not None:
-            raise RuntimeError("a pipeline is entered once: make another")
-        self._engine = self._make()
-        self._runner = self._tasks.create_task(self._engine.run(), name="raftlog pipeline")
+        await self._route.open(self._name, self._deadline)
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        assert self._engine is not None, "left without being entered"
-        assert self._runner is not None, "left without being entered"
-        finishes = False
-        try:
-            await self._engine.close()
-            finishes = self._engine.finish()
-        finally:
-            if not finishes:
-                self._runner.cancel()
-            await asyncio.wait([self._runner])
+        await self._route.close()
 
-    def _submit(self, body: bytes, level: Level | None, version: int) -> Submitted:
-        if level is not COMMAND:
-            raise TypeError("a query has no place in a pipeline: ask it of the client")
-        return super()._submit(body, level, version)
+    def _query_level(self) -> Level:
+        raise TypeError("a query has no place in a pipeline: ask it of the client")
 
-    def _running(self) -> Engine:
-        if self._engine is None:
+
+class _PipelineRoute:
+    """The one engine of a pipeline, made for its first command. No call waits for it, or others would pass."""
+
+    def __init__(self, router: Callable[[], Router], make: MakeEngine, tasks: asyncio.TaskGroup) -> None:
+        self._router = router
+        self._make = make
+        self._tasks = tasks
+        self._entered = self._closed = False
+        self._running: tuple[OrderedEngine, asyncio.Task[None]] | None = None
+        self._called: dict[tuple[str, str], None] = {}
+        """The names of machines and classes that its commands were for."""
+
+    async def open(self, name: str, timeout: float) -> None:
+        if self._entered:
+            raise RuntimeError("a pipeline is entered once: make another")
+        self._entered = True
+        if name or self._router().directory is not None:
+            await self._router().refresh(Level.LOCAL, timeout)  # if that fails, its calls say so
+
+    def running(self) -> Routes:
+        if not self._entered:
             raise RuntimeError(
                 "the pipeline has not been entered: write `async with client.pipeline() as pipeline:`"
             )
-        return self._engine
+        return self
+
+    def engine(self, name: str, owner: str) -> Engine | None:
+        """See `Routes.engine`."""
+        if self._closed:
+            return None
+        if (name, owner) not in self._called:
+            if isinstance(group := self._group([*self._called, (name, owner)]), str):
+                return None
+            self._called[name, owner] = None
+            if self._running is None:
+                engine = self._make(replace(self._router().options, group=group), self._on_directory)
+                self._running = engine, self._tasks.create_task(engine.run(), name="raftlog pipeline")
+        return None if self._running is None else self._running[0]
+
+    async def find(self, name: str, owner: str, timeout: float) -> Result:
+        """See `Routes.find`: why there is no engine."""
+        why = "the pipeline was closed" if self._closed else self._group([*self._called, (name, owner)])
+        return refusal(Kind.FAILED, str(why))
+
+    def _group(self, called: Iterable[tuple[str, str]]) -> GroupId | str:
+        """The one group that these calls are for, or why there is none."""
+        try:
+            first, *others = {self._router().group_of(*each) for each in called}
+        except NoSuchMachine as error:
+            return str(error)
+        return "there is no order between machines: make a pipeline for each" if others else first
+
+    def _on_directory(self, encoded: bytes) -> None:
+        assert self._running is not None, "its engine has heard of it"
+        self._router().learn(encoded)
+        self._running[0].redirect(self._group(self._called))
+
+    async def close(self) -> None:
+        self._closed = True
+        if self._running is None:
+            return
+        (engine, runner), finishes = self._running, False
+        try:
+            await engine.close()
+            finishes = engine.finish()
+        finally:
+            if not finishes:
+                runner.cancel()
+            await asyncio.wait([runner])

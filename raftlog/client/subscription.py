@@ -13,7 +13,8 @@ from typing import Generic, Self, TypeVar
 import msgspec
 
 from raftlog.client.addresses import Addresses
-from raftlog.core.ids import ClusterId, GroupId
+from raftlog.core.ids import META_GROUP, ClusterId, GroupId
+from raftlog.machine.directory import event_name
 from raftlog.machine.event import Emitted, Event, Position
 from raftlog.portable import Portable
 from raftlog.transport.clients.client_frames import encode_rows
@@ -80,12 +81,13 @@ class Subscription(Generic[E]):
         *,
         start: Position,
         prefix: str,
-        group: GroupId,
+        group: GroupId | str,
         cluster_id: ClusterId,
         follow: bool,
         abandon: Callable[[Link], None],
     ) -> None:
-        """Made by `Client.subscribe`. `abandon` closes a link soon, from any thread."""
+        """Made by `Client.subscribe`. `group` may be the name of a machine or, if empty, mean the one that emits these
+        kinds. `abandon` closes a link soon, from any thread."""
         if not kinds:
             raise TypeError("name the kinds of events to subscribe to, such as client.subscribe(Sold)")
         self._dialer = dialer
@@ -96,6 +98,7 @@ class Subscription(Generic[E]):
         }
         self._prefix = prefix
         self._group = group
+        self._kinds = tuple(map(event_name, kinds))
         self._cluster_id = cluster_id
         self._follows = follow
         self.position = start
@@ -213,7 +216,7 @@ class Subscription(Generic[E]):
         if frame.refusal or not self._next <= first <= frame.next:
             await self._leave(frame.next if frame.gone else None)
             return False
-        self._cluster_id = frame.cluster_id  # positions mean nothing in another cluster
+        self._cluster_id, self._group = frame.cluster_id, frame.group  # positions mean nothing in another
         self._failed.clear()
         self._addresses.record_success()
         self._next = frame.next
@@ -227,7 +230,9 @@ class Subscription(Generic[E]):
         if pause:
             await asyncio.sleep(pause)
         asked = SubscribeFrame(
-            group=self._group,
+            group=META_GROUP if isinstance(self._group, str) else self._group,
+            machine=self._group if isinstance(self._group, str) else "",
+            emitter_of=self._kinds if self._group == "" else (),
             cluster_id=self._cluster_id,
             start=self._next,
             prefix=self._prefix,

@@ -20,6 +20,7 @@ from raftlog.cluster.foreign import refuse_foreign_nodes
 from raftlog.cluster.process import NodeProcess
 from raftlog.core.change import Remove
 from raftlog.core.ids import ClusterId, NodeId
+from raftlog.machine.naming import SHORT_NAMES, MachineFlag
 from raftlog.node.membership.removal import EXIT_CODE
 from raftlog.operations.bootstrap import ask_all, plan_bootstrap, write_record
 from raftlog.operations.members import ChangeNotDone, ChangeUnknown, Members, Unled
@@ -78,7 +79,7 @@ class LocalCluster:
         directory: Path,
         *,
         nodes: int | None = None,
-        machine: str | None = None,
+        machine: str | Sequence[str] | None = None,
         flags: Sequence[str] = (),
         front_end_port: int | None = None,
         supervised: bool = False,
@@ -89,7 +90,8 @@ class LocalCluster:
         Args:
             directory: made when it is missing.
             nodes: how many; None: as many as the directory has, or three. A cluster that has more or fewer is changed.
-            machine: `module:Class`; None: what the directory was made with, or the key-value store.
+            machine: `module:Class`, or several, each as `raftlog serve --machine` takes it; None: what the directory
+                was made with, or the key-value store.
             flags: more flags for every `raftlog serve`, such as `("--election-timeout", "300")`, or in tests
                 `("--disk-factory", "module:callable")`, which opens the data directory in place of `LocalDisk`.
             front_end_port: where clients of the machine's front end reach the first node; each later node has the port
@@ -97,13 +99,15 @@ class LocalCluster:
             supervised: start a node again when it ends by itself.
             on_event: called with a sentence for each start and end of a process.
         """
-        if callable(machine):
+        machines = [machine] if isinstance(machine, str) or callable(machine) else list(machine or ())
+        if (given := next(filter(callable, machines), None)) is not None:
             raise TypeError(
-                f"nodes import the class by its name: instead of {machine!r} write 'module:Class' as a text"
+                f"nodes import the class by its name: instead of {given!r} write 'module:Class' as a text"
             )
         self.directory = directory
         self._nodes = nodes
-        self._machine = machine
+        named = [str(MachineFlag.parse(each)) for each in machines]
+        self._machine, self._further_machines = next(iter(named), None), named[1:]
         self._flags = tuple(flags)
         self._front_end_port = front_end_port
         self._supervised = supervised
@@ -371,7 +375,7 @@ class LocalCluster:
         known = ClusterFile.read(self.directory)
         if known is None:
             return self._create()
-        if self._machine not in (None, known.machine):
+        if self._machine not in (None, known.machine or SHORT_NAMES["kv"]):
             if not any((self.directory / entry.name).exists() for entry in known.nodes):
                 # No node has run the other machine yet: its name was probably mistyped.
                 known = msgspec.structs.replace(known, machine=self._machine)
@@ -394,7 +398,7 @@ class LocalCluster:
             others = (other.entry.address for other in self._processes if other is not node)
             flags += [part for address in others for part in ("--join", address)]
         if self._machine is not None:
-            flags += ["--machine", self._machine]
+            flags += [f"--machine={each}" for each in (self._machine, *self._further_machines)]
         if front_end := self._front_end(node.entry):
             flags += ["--front-end", front_end]
         node.start(flags)

@@ -83,11 +83,15 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         """The node's priority to lead; 0 for a non-member."""
         return next((member.priority for member in self.members if member.id == node), 0)
 
-    def outranked(self, node: NodeId, without: NodeId | None) -> bool | None:
-        """Whether another voter than `without` has a higher priority than this one; None: all have the same."""
-        own = self.priority(node)
-        others = [self.priority(voter) for voter in self.voters if voter not in (node, without)]
-        return None if all(other == own for other in others) else max(others) > own
+    def preferred_voter(self, slot: int) -> NodeId | None:
+        """The voter that should lead the group in this slot: those of the highest priority take turns, by name."""
+        highest = max(map(self.priority, self.voters), default=0)
+        best = sorted(
+            (each.name, each.id)
+            for each in self.members
+            if each.id in self.voters and each.priority == highest
+        )
+        return best[slot % len(best)][1] if best else None
 
     def member(self, node: NodeId) -> Member | None:
         """The attributes of a node, or None for a non-member."""

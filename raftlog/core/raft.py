@@ -342,6 +342,17 @@ class Raft:
         if self.state.may_campaign and not isinstance(self.role, Leader):
             self._transition(PreCampaign("was told to campaign"))
 
+    def place(self, slot: int | None, now: Micros) -> None:
+        """The group is one of several in its cluster, each with a slot of its own; None: it is the only one.
+
+        Among the voters of the highest priority, each slot prefers another as its leader. Nodes that disagree about the
+        slot for a while move leadership once more than needed; nothing else depends on it.
+        """
+        self._at(now)
+        self.state.slot = slot
+        if isinstance(self.role, Follower):
+            self.role.on_placed()
+
     def allow_leading(self, allowed: bool, reason: str, now: Micros) -> None:
         """Whether this node may lead. It may not while it cannot apply, since it could not answer commands."""
         self._at(now)

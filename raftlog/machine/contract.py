@@ -28,6 +28,8 @@ SESSIONS = 0
 """The number of the session table in every group."""
 MACHINE = 1
 """The number of the user's machine in every group."""
+GROUPS = 2
+"""The number of the list of groups, which group 0 alone has."""
 TIMERS = 3
 """The number of the timer table in every group."""
 MISFIT = 0

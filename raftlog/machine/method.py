@@ -198,6 +198,8 @@ class Call:
 
     def __init__(self, owner: type[StateMachine], method: Method[..., ..., Any]) -> None:
         self.where = f"{owner.__name__}.{method.name}"
+        self.owner = owner.name
+        """The name of the class that defines it, by which clients find its machine."""
         self.version: int = owner.version
         """The version of the machine that this form of the call belongs to."""
         self.is_query = isinstance(method, QueryMethod)

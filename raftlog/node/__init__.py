@@ -4,7 +4,8 @@ A command's way through it: `Node.submit` queues it; `Replica.take_turn` gathers
 it; the `Ready` that follows goes to the transport and to `LogWriter`, which syncs many Readies at once; when a majority
 has done so, `Ready.apply` names the entry, `ApplyQueue` runs it, and `ProposalQueue` hands each result to its caller.
 
-`node.py` has what a process has once, `replica.py` one group's part. `calls/` has the callers that wait, `applying/`
+`node.py` has what a process has once, `replica.py` one group's part; `turns.py` says which group is next, and
+`machines.py` which groups there are. `calls/` has the callers that wait, `applying/`
 the state machine, `snapshots/` what is taken, fetched and restored, `membership/` the node's place in the cluster.
 """
 

@@ -1,24 +1,29 @@
-"""`NodeContext`: the ports that the parts of a node share, and how they start work and send frames."""
+"""The ports that the parts of a node share, and how they ask for turns, start work and send frames."""
 
+import asyncio
 from collections.abc import Coroutine
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from raftlog.clock import Clock
-from raftlog.core.ids import Boot, Micros, NodeId
+from raftlog.core.ids import Boot, GroupId, Micros, NodeId
 from raftlog.core.message import Message
 from raftlog.failpoints import Failpoints
 from raftlog.node.copies import ProcessCopies
 from raftlog.node.offload import Offload
+from raftlog.node.turns import Turns
 from raftlog.node.writer import LogWriter
 from raftlog.replay import SnapshotBuilder
 from raftlog.storage import Wal
 from raftlog.transport.nodes.bulk import Bulk
 from raftlog.transport.nodes.frames import Forward, ForwardReply
 
+Tasks: TypeAlias = dict[asyncio.Task[object], None]
+"""In the order in which they were started, so that simulated runs repeat."""
+
 
 class NodeContext(Protocol):
-    """The interface of `Node` to its parts."""
+    """The interface of `Node` to the parts that it has once."""
 
     clock: Clock
     wal: Wal
@@ -34,17 +39,12 @@ class NodeContext(Protocol):
     scratch: Path | None
     """Where machines may keep files as long as their instances live; None: there is no such place."""
     failpoints: Failpoints
+    turns: Turns
+    snapshot_turns: asyncio.Semaphore
+    """Held while a snapshot is made, so that the groups do not all make theirs at once."""
 
     def schedule_full_turn(self) -> None:
-        """Have the node take a full turn soon."""
-        ...
-
-    def schedule_turn(self) -> None:
-        """Have the node take a turn soon, for messages, callers and finished writes."""
-        ...
-
-    def schedule_full_turn_at(self, due: Micros, now: Micros) -> None:
-        """Have the node take a full turn at that time, at the latest."""
+        """Have every group take a full turn soon."""
         ...
 
     def send(self, frame: Message | Forward | ForwardReply, to: NodeId) -> bool:
@@ -55,6 +55,57 @@ class NodeContext(Protocol):
         """Run a coroutine as a task of the node; leaving the node waits for it."""
         ...
 
-    def start_aside(self, work: Coroutine[object, object, object]) -> None:
-        """Run a coroutine that may take long: leaving the node cancels it."""
+    def start_aside(self, work: Coroutine[object, object, object], among: Tasks | None = None) -> None:
+        """Run a coroutine that may take long: leaving the node cancels it. Its task is `among` these while it runs."""
         ...
+
+
+class GroupContext:
+    """The node as the parts of one replica see it: turns and tasks are those of their group."""
+
+    def __init__(self, node: NodeContext, group: GroupId) -> None:
+        self._node = node
+        self._group = group
+        self._turns = node.turns
+        self._tasks: Tasks = {}
+        self.clock = node.clock
+        self.wal = node.wal
+        self.boot = node.boot
+        self.level = node.level
+        self.bulk = node.bulk
+        self.offload = node.offload
+        self.snapshot_builder = node.snapshot_builder
+        self.snapshot_turns = node.snapshot_turns
+        self.copies = node.copies
+        self.failpoints = node.failpoints
+        self.send = node.send
+        self.scratch = node.scratch / f"group-{group}" if node.scratch and group else node.scratch
+        """See `NodeContext.scratch`. A further group has a folder of its own there."""
+
+    @property
+    def writer(self) -> LogWriter:
+        """That of the node's log."""
+        return self._node.writer
+
+    def schedule_turn(self) -> None:
+        """Have the group take a turn soon, for messages, callers and finished writes."""
+        self._turns.schedule(self._group)
+
+    def schedule_full_turn(self) -> None:
+        """Have the group take a full turn soon."""
+        self._turns.schedule_full(self._group)
+
+    def schedule_full_turn_at(self, due: Micros, now: Micros) -> None:
+        """Have the group take a full turn at that time, at the latest."""
+        self._turns.schedule_full_at(self._group, due, now)
+
+    def start_aside(self, work: Coroutine[object, object, object]) -> None:
+        """Run a coroutine that may take long: the end of the group cancels it, as leaving the node does."""
+        self._node.start_aside(work, self._tasks)
+
+    async def cancel_tasks(self) -> None:
+        """End the group's tasks, and those that they start meanwhile."""
+        while tasks := list(self._tasks):
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)

@@ -41,12 +41,12 @@ class ForkedCopies:
     """Makes `ProcessCopies` by fork, which copies no memory but what either process writes to afterwards.
 
     A copy has one thread and none of the locks that others held, so it must not touch gRPC, event loops or databases.
-    Linux ends it first if memory runs out. There is one at a time.
+    Linux ends it first if memory runs out. Each group has one at a time.
     """
 
     def __init__(self) -> None:
         self._waiting = one_thread_executor("copy")
-        self._child = 0
+        self._children: set[int] = set()
 
     def begin(self, work: Callable[[], bytes]) -> Awaitable[bytes]:
         """See `ProcessCopies.begin`."""
@@ -64,7 +64,7 @@ class ForkedCopies:
         if child == 0:
             _compute(work, target)
         os.close(target)
-        self._child = child
+        self._children.add(child)
         return loop.run_in_executor(self._waiting, self._result, source, child)
 
     def _result(self, source: int, child: int) -> bytes:
@@ -73,16 +73,16 @@ class ForkedCopies:
             content = answer.read()
         with suppress(ChildProcessError):  # where the program has its children's ends ignored
             os.waitpid(child, 0)
-        self._child = 0
+        self._children.discard(child)
         if content[:1] == _DONE:
             return content[1:]
         raise CopyFailed(content[1:].decode(errors="replace") or "the copy of this process was ended")
 
     def close(self) -> None:
         """See `ProcessCopies.close`."""
-        if self._child:
+        for child in tuple(self._children):
             with suppress(ProcessLookupError):
-                os.kill(self._child, signal.SIGKILL)
+                os.kill(child, signal.SIGKILL)
         self._waiting.shutdown()
 
 

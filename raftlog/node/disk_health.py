@@ -114,7 +114,7 @@ class DiskMonitor:
         later."""
         try:
             while self._context.wal.full:
-                for part in self._parts.values():
+                for part in list(self._parts.values()):
                     await part.snapshot_schedule.free_space()
                 if self._context.failpoints.armed:
                     await self._context.failpoints.hit("writer.before_retry", DiskError)

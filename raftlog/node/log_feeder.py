@@ -10,7 +10,7 @@ from raftlog.core.ids import GroupId, Index
 from raftlog.core.raft import Raft
 from raftlog.core.ready import IndexRange, LoadEntries, Missing
 from raftlog.node.applying.apply_queue import ApplyQueue
-from raftlog.node.context import NodeContext
+from raftlog.node.context import GroupContext
 from raftlog.node.log_reader import LogReader
 from raftlog.node.snapshots.restorer import StateRestorer
 from raftlog.storage import DiskError
@@ -26,7 +26,7 @@ class LogFeeder:
 
     def __init__(
         self,
-        context: NodeContext,
+        context: GroupContext,
         group: GroupId,
         raft: Raft,
         apply_queue: ApplyQueue,

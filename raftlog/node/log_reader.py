@@ -7,7 +7,7 @@ from typing import TypeAlias
 from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.ready import Missing
-from raftlog.node.context import NodeContext
+from raftlog.node.context import GroupContext
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.transport.nodes.events import OnEvent
 
@@ -23,7 +23,7 @@ class LogReader:
     next start."""
 
     def __init__(
-        self, context: NodeContext, group: GroupId, on_event: OnEvent, on_found: Callable[[Index], None]
+        self, context: GroupContext, group: GroupId, on_event: OnEvent, on_found: Callable[[Index], None]
     ) -> None:
         """`on_found` is called once an entry can be read that could not."""
         self._context = context

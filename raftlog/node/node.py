@@ -4,13 +4,16 @@ The server runs one. Embedding programs and simulations do the same with other p
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 from random import Random
 from types import TracebackType
 from typing import Self, TypeVar
+
+import msgspec
 
 from raftlog.clock import Clock
 from raftlog.core.entry import Command, CommandId
@@ -20,30 +23,37 @@ from raftlog.core.raft import Raft
 from raftlog.core.settings import Settings
 from raftlog.core.versions import LEVEL
 from raftlog.failpoints import INERT, FailpointError, Failpoints
-from raftlog.machine.contract import StateMachine
-from raftlog.machine.result import Result
+from raftlog.machine.contract import GROUPS, StateMachine
+from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node.answer import future_of_callback
+from raftlog.node.applying.apply_queue import APPLY_SLICE
 from raftlog.node.applying.queries import deliver_answer
 from raftlog.node.applying.watchdog import Watchdog
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
+from raftlog.node.context import GroupContext, Tasks
 from raftlog.node.copies import ProcessCopies
 from raftlog.node.counts import NodeCounts
 from raftlog.node.disk_health import DiskMonitor
+from raftlog.node.following import MembershipFollower
 from raftlog.node.limits import NodeLimits
+from raftlog.node.machines import LoadMachine, NodeMachines, load_nothing
 from raftlog.node.membership.removal import MembershipWatch
 from raftlog.node.membership.transfer import LeadsOn, TransferEnd
 from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.peers import Peers
 from raftlog.node.replica import Replica
+from raftlog.node.replicas import NoSuchGroup, Replicas
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotAttempts
 from raftlog.node.snapshots.source import SnapshotSource
+from raftlog.node.turns import Turns
 from raftlog.node.view import NodeView
 from raftlog.node.writer import LogWriter
 from raftlog.replay import SnapshotBuilder
 from raftlog.storage import DirectoryIdentity, Wal
 from raftlog.storage.directory.new_addresses import NewAddresses
+from raftlog.transport.clients.client_frames import MISROUTED, Routing
 from raftlog.transport.clients.levels import Level
 from raftlog.transport.nodes.bulk import Bulk, NoBulk
 from raftlog.transport.nodes.codec import encode_frame, lane_of
@@ -55,6 +65,12 @@ T = TypeVar("T")
 Decide = Callable[[Raft, Micros], T]
 """An operator request: calls a group's core, and returns its answer."""
 
+_LONGEST_ROUND: Micros = 2 * APPLY_SLICE
+"""After which the groups that still want a turn wait until the event loop has seen to everything else."""
+_SNAPSHOTS_AT_ONCE = 2
+"""One of a large state may take minutes, and must not keep the logs of the other groups growing."""
+_NOT_FOR_CLIENTS = refusal(Kind.BAD_COMMAND, "operators change the list of machines: see `raftlog machine`")
+_machine_number = attrgetter("machine")
 FULL_TURN_EVERY = 2
 """Heartbeats for which turns that are not full may follow each other. A leader takes a full one with each heartbeat."""
 
@@ -69,9 +85,10 @@ class Node(NodeView):
     Invariants: the core gets each input at once, and nothing is awaited within an input or a turn; commands and reads
     that come between two turns wait in bounded queues.
 
-    An input that has effects causes a turn, which performs them. What depends on time alone, such as timeouts, is seen
-    to in a full turn: at each deadline, after `schedule_full_turn` and a change of leaders, and once in
-    `FULL_TURN_EVERY` heartbeats while there is work. So a call costs nothing but what it needs itself.
+    An input that has effects causes a turn of its group, which performs them. What depends on time alone, such as
+    timeouts, is seen to in a full turn: at each deadline, on request, after a change of leaders, and once in
+    `FULL_TURN_EVERY` heartbeats while there is work. So a call costs nothing but what it needs itself, and a group
+    nothing while another one works.
     """
 
     def __init__(
@@ -98,6 +115,9 @@ class Node(NodeView):
         new_addresses: NewAddresses | None = None,
         level: int = LEVEL,
         skipped: Sequence[CommandId] = (),
+        load_machine: LoadMachine = load_nothing,
+        first_name: str = "",
+        declared: Mapping[str, type[StateMachine]] | None = None,
     ) -> None:
         """Prepare the node; `async with` starts it.
 
@@ -108,7 +128,7 @@ class Node(NodeView):
             transport: carries messages to and from other nodes.
             bulk: carries snapshots; without it, none are exchanged with other nodes.
             clock: time and entropy.
-            machines: creates the state machine of each group; most often the class itself.
+            machines: creates the state machine of group 0, and of others that no list names; most often a class.
             settings: of the algorithm.
             limits: of memory.
             retention: when snapshots are taken, and which entries stay.
@@ -125,6 +145,9 @@ class Node(NodeView):
             new_addresses: members that are at other addresses than the log says.
             level: the feature level; only tests name one, to act as another release.
             skipped: commands that operators have taken out of the log.
+            load_machine: finds the classes of the groups that the cluster's list names.
+            first_name: of the machine of group 0, unless the list has one; empty: by its class.
+            declared: further machines by name, which are added unless the cluster has or had one of that name.
 
         Raises:
             ValueError: the node belongs to no cluster, or the log has a group without a machine.
@@ -132,7 +155,8 @@ class Node(NodeView):
         """
         if identity.cluster is None:
             raise ValueError(f"node {identity.node:016x} waits to be initialised: there is no log to run yet")
-        if missing := [group for group in wal.groups() if group not in machines]:
+        unlisted = (META_GROUP,) if load_machine is not load_nothing or wal.listed.changes else wal.groups()
+        if missing := [group for group in unlisted if group not in machines]:
             raise ValueError(f"no machine was given for the groups {missing} of this log")
         self.boot = boot
         self.level = level
@@ -160,33 +184,26 @@ class Node(NodeView):
         self._transport = transport
         self._on_event = on_event
         self._on_health = on_health
-        self._turn_scheduled = asyncio.Event()
+        self.turns = Turns(clock.monotonic, FULL_TURN_EVERY * self.settings.heartbeat)
+        self.snapshot_turns = asyncio.Semaphore(_SNAPSHOTS_AT_ONCE)
+        self._retention = retention or Retention()
+        self._skipped = skipped
+        self._started = False
         self._on_joined = on_joined
         self._serving = False
         self._draining = False
         self._idle = asyncio.Event()
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_at: Micros = 0
-        self._full_from: Micros = 0
-        """From then on the next turn is a full one."""
+        self._caught_up: set[GroupId] | None = set()
+        """The groups that have caught up since the start; None: all have."""
         self._tasks = asyncio.TaskGroup()
-        self._aside: set[asyncio.Task[object]] = set()
-        self._replicas = {
-            group: Replica(
-                self,
-                node=identity.node,
-                group=group,
-                recovered=wal.recovered(group),
-                machine=machines[group],
-                settings=self.settings,
-                limits=self.limits,
-                retention=retention or Retention(),
-                random=Random(clock.entropy()),
-                on_event=on_event,
-                skipped=skipped if group == META_GROUP else (),
-            )
-            for group in wal.groups()
-        }
+        self._aside: Tasks = {}
+        self._replicas = Replicas()
+        self._followers: dict[GroupId, MembershipFollower] = {}
+        for group in wal.groups():
+            if group in machines:
+                self.open_group(group, machines[group])
+        self.machines = NodeMachines(self, self._replicas, load_machine, first_name, declared or {}, on_event)
+        self.machines.open_known()
         self.snapshot_source = SnapshotSource(wal.snapshots, self.newest_snapshot, clock)
         self.peers = Peers(
             self,
@@ -213,14 +230,13 @@ class Node(NodeView):
         await self._tasks.__aenter__()
         self._transport.bind(self.peers)
         self.bulk.serve(self.snapshot_source)
+        self._started = True
         for replica in self._replicas.values():
-            replica.apply_queue.on_late = self.schedule_turn
-            replica.restorer.begin()
-            if replica.apply_queue.events is not None:
-                self.start_aside(replica.apply_queue.events.run())
+            replica.start()
         self._writing = self._tasks.create_task(self.writer.run(), name="writer")
         self._pumping = self._tasks.create_task(self._run(), name="pump")
-        self.schedule_full_turn()
+        self.start_aside(self.machines.follow())
+        self.start_aside(self.machines.add_declared())
         return self
 
     async def __aexit__(
@@ -240,21 +256,51 @@ class Node(NodeView):
             if self.failpoints.armed:
                 await self.failpoints.hit("node.before_log_close", FailpointError)
         finally:
-            if self._timer is not None:
-                self._timer.cancel()
+            self.turns.close()
             self.offload.close()
             for port in (self.snapshot_builder, self.copies):
                 if port is not None:
                     port.close()
             await self.wal.close()
 
-    @contextmanager
-    def report_long_calls(self) -> Iterator[None]:
-        """Have threads name commands and queries that take long, and end queries that would never."""
-        with ExitStack() as stack:
-            for replica in self._replicas.values():
-                stack.enter_context(Watchdog(replica.applier, self._log_long_call))
-            yield
+    def open_group(self, group: GroupId, machine: Callable[[], StateMachine]) -> None:
+        """Run a group that the log has.
+
+        Raises:
+            OutdatedRelease, LocalFailure, MachineRefused: the machine cannot run here; nothing was changed.
+        """
+        context = GroupContext(self, group)
+        if context.scratch is not None:
+            context.scratch.mkdir(mode=0o700, exist_ok=True)
+        replica = self._replicas[group] = Replica(
+            context,
+            node=self._id,
+            group=group,
+            recovered=self.wal.recovered(group),
+            machine=machine,
+            settings=self.settings,
+            limits=self.limits,
+            retention=self._retention,
+            random=Random(self.clock.entropy()),
+            on_event=self._on_event if group == META_GROUP else partial(self._on_event_of, group),
+            skipped=self._skipped if group == META_GROUP else (),
+        )
+        if self.wal.listed.find(group) is not None:
+            self._followers[group] = MembershipFollower(replica, self._replicas[META_GROUP])
+        if self._started:
+            replica.start()
+
+    async def close_group(self, group: GroupId) -> None:
+        """Cease to run a group that has ended."""
+        self._followers.pop(group, None)
+        await self._replicas.pop(group).end()
+
+    def _on_event_of(self, group: GroupId, text: str, fields: Mapping[str, object]) -> None:
+        self._on_event(text, {"group": group, **fields})
+
+    def report_long_calls(self) -> AbstractContextManager[object]:
+        """Have a thread name commands and queries that take long."""
+        return Watchdog(lambda: [each.applier for each in list(self._replicas.values())], self._log_long_call)
 
     def _log_long_call(self, what: str, seconds: float) -> None:
         self._on_event(f"{what} has been running for {seconds:g} s, and all calls wait for it", {})
@@ -280,17 +326,22 @@ class Node(NodeView):
 
         It does not wait for a new leader: the target may be about to stop as well.
         """
+        async with asyncio.TaskGroup() as tasks:
+            for replica in self._replicas.values():
+                if replica.raft.leads:
+                    tasks.create_task(self._hand_over(replica))
+
+    async def _hand_over(self, replica: Replica) -> None:
         timeout = 2 * self.settings.election_timeout / 1e6
-        for group, replica in self._replicas.items():
-            for _ in replica.membership.voters[1:]:
-                if not replica.raft.leads:
-                    break
-                end: TransferEnd | None = None
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(timeout):
-                        end = await self.transfer(group, None)
-                if isinstance(end, LeadsOn):
-                    self._on_event(f"did not hand over: {end.says}", {"group": group})
+        for _ in replica.membership.voters[1:]:
+            if not replica.raft.leads or not self.serves(replica.group):
+                break
+            end: TransferEnd | None = None
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout):
+                    end = await self.transfer(replica.group, None)
+            if isinstance(end, LeadsOn):
+                self._on_event(f"did not hand over: {end.says}", {"group": replica.group})
 
     def _refuse_new_calls(self) -> None:
         self._draining = True
@@ -302,44 +353,79 @@ class Node(NodeView):
     def refusals(self, group: GroupId, commands: Sequence[Command]) -> Mapping[int, Result]:
         """The error replies to those commands that must not enter the log, by position."""
         refused = self._replicas[group].command_versions.refusals(commands)
+        if group == META_GROUP and GROUPS in map(_machine_number, commands):
+            refused = {
+                **refused,
+                **{at: _NOT_FOR_CLIENTS for at, each in enumerate(commands) if each.machine == GROUPS},
+            }
         if refused:
             self.counts.commands.add(tuple(refused.values()))
         return refused
 
     def check(self, group: GroupId, command: Command) -> Result | None:
         """Why a command can never succeed, or None. Too slow to be called for every command."""
-        return self._replicas[group].applier.checks.why_refused(command)
+        replica = self._replicas.get(group)
+        return None if replica is None else replica.applier.checks.why_refused(command)
 
     def submit(self, group: GroupId, commands: Sequence[Command], done: Done) -> None:
         """Propose or forward the commands as one batch; `done` gets one result per command, once."""
         done = self.counts.commands.with_counting(done)
-        if self._draining:
-            done([self._replicas[group].closing()] * len(commands))
+        replica = self._replicas.get(group)
+        if replica is None or self._draining:
+            done([self.no_group(group) if replica is None else replica.closing()] * len(commands))
             return
-        self._replicas[group].proposals.submit(
-            tuple(commands), done
-        )  # theirs to change again once this returns
-        self.schedule_turn()
+        replica.proposals.submit(tuple(commands), done)  # theirs to change again once this returns
+        self.turns.schedule(group)
 
     def read(self, group: GroupId, level: Level, done: ReadDone) -> None:
         """Call `done` once local state may answer queries of this level, or with the error reply."""
         done = self.counts.queries.with_counting_refusals(done)
-        if level == Level.LOCAL:
+        if (replica := self._replicas.get(group)) is None:
+            done(self.no_group(group))
+        elif level == Level.LOCAL:
             done(None)
         elif self._draining:
-            done(self._replicas[group].closing())
+            done(replica.closing())
         else:
-            self._replicas[group].read(level, done)
-            self.schedule_turn()
+            replica.read(level, done)
+            self.turns.schedule(group)
 
     def query(self, group: GroupId, machine: int, body: bytes) -> "Result | asyncio.Future[Result]":
         """Answer one query from local state; a long one beside the event loop."""
-        replica, ask_again = self._replicas[group], partial(self.query, group, machine, body)
+        if (replica := self._replicas.get(group)) is None:
+            return self.no_group(group)
+        if machine == GROUPS:
+            return self._directory_reply()
+        ask_again = partial(self.query, group, machine, body)
         if replica.apply_queue.running and not replica.apply_queue.overruns(self.clock.monotonic()):
             return replica.query_later(ask_again)
         answer = replica.query(machine, body, ask_again)
         deliver_answer(answer, self.counts.queries.add_one)
         return replica.answer_when_certain(answer) if replica.in_doubt else answer
+
+    def no_group(self, group: GroupId, *, expected: bool = False) -> Result:
+        """The error reply to a call for a group that this node does not have. `expected`: another node has named it."""
+        listed = self.machines.listed
+        if listed.has_ended(group):
+            return refusal(Kind.FAILED, f"the machine of group {group} was removed from the cluster")
+        may_come = expected or listed.find(group) is not None
+        return refusal(Kind.FAILED, str(NoSuchGroup(group)), retry_after=self.settings.heartbeat * may_come)
+
+    def routing_refusal(self, group: GroupId, routing: int) -> Result | None:
+        """The error reply to calls for which a client has chosen the group by what it knew; None: it was right."""
+        machines = self.machines
+        if routing != Routing.ASSUMED:
+            return MISROUTED if machines.listed.has_ended(group) else None
+        if machines.awaited:
+            return self._directory_reply()
+        return MISROUTED if machines.listed.changes else None
+
+    def _directory_reply(self) -> Result:
+        """The answer to a query of machine 2. It needs no state of group 0, which may be busy."""
+        if awaited := self.machines.awaited:
+            reason = f"the cluster is just adding the machines {', '.join(awaited)}"
+            return refusal(Kind.FAILED, reason, retry_after=self.settings.heartbeat)
+        return Result(Kind.OK, msgspec.msgpack.encode(self.machines.directory))
 
     # -- what operators ask
 
@@ -347,7 +433,7 @@ class Node(NodeView):
         """Carry out an operator request to a group's core, an input like any other; the future has its answer."""
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         answer.set_result(decide(self._replicas[group].raft, self.clock.monotonic()))
-        self.schedule_full_turn()
+        self.turns.schedule_full(group)
         return answer
 
     def snapshot_soon(self, group: GroupId, covers: Index) -> SnapshotAttempts:
@@ -355,7 +441,7 @@ class Node(NodeView):
         schedule, newest = self._replicas[group].snapshot_schedule, self.newest_snapshot(group)
         if (newest is None or newest.meta.last.index < covers) and not schedule.progress.writing:
             schedule.request()
-            self.schedule_full_turn()
+            self.turns.schedule_full(group)
         return schedule.progress
 
     async def transfer(self, group: GroupId, target: NodeId | None) -> TransferEnd:
@@ -364,28 +450,15 @@ class Node(NodeView):
             return LeadsOn("this node is shutting down")
         ask, now = self._replicas[group].transfer.ask, self.clock.monotonic()
         answer: asyncio.Future[TransferEnd] = future_of_callback(lambda done: ask(target, done, now))
-        self.schedule_full_turn()
+        self.turns.schedule_full(group)
         return await answer
 
-    # -- what replicas ask
+    # -- what its parts ask
 
     def schedule_full_turn(self) -> None:
-        """Schedule a full turn, after everything else that is ready now."""
-        self._full_from = 0
-        self._turn_scheduled.set()
-
-    def schedule_turn(self) -> None:
-        """Schedule a turn for messages, callers and finished writes, after everything else that is ready now."""
-        self._turn_scheduled.set()
-
-    def schedule_full_turn_at(self, due: Micros, now: Micros) -> None:
-        """Schedule a full turn for that time at the latest; one that comes too early does no harm."""
-        if self._timer is not None:
-            if now < self._timer_at <= due:
-                return
-            self._timer.cancel()
-        self._timer_at = max(due, now)
-        self._timer = asyncio.get_running_loop().call_later((self._timer_at - now) / 1e6, self._due)
+        """Schedule a full turn of every group, after everything else that is ready now."""
+        for group in self._replicas:
+            self.turns.schedule_full(group)
 
     def send(self, frame: Message | Forward | ForwardReply, to: NodeId) -> bool:
         """Encode and queue a frame; False when it was dropped."""
@@ -397,57 +470,81 @@ class Node(NodeView):
         """Run a coroutine as a task of this node: if it fails, so does the node."""
         self._tasks.create_task(work)
 
-    def start_aside(self, work: Coroutine[object, object, object]) -> None:
-        """Run a coroutine that may take long: leaving the node cancels it."""
+    def start_aside(self, work: Coroutine[object, object, object], among: Tasks | None = None) -> None:
+        """Run a coroutine that may take long: leaving the node cancels it. Its task is `among` these while it runs."""
         task = self._tasks.create_task(work)
-        self._aside.add(task)
-        task.add_done_callback(self._aside.discard)
+        for tasks in (self._aside,) if among is None else (self._aside, among):
+            tasks[task] = None
+            task.add_done_callback(tasks.pop)
 
     # -- turns
 
     async def _run(self) -> None:
         if self.failpoints.armed:
             await self.failpoints.hit("node.before_first_pump", FailpointError)
+        wanted = self.turns.wanted
         while True:
-            await self._turn_scheduled.wait()
-            self._turn_scheduled.clear()
+            await wanted.wait()
+            wanted.clear()
             self._take_turn()
-            if self._turn_scheduled.is_set():
+            if self.turns:
+                wanted.set()
                 await asyncio.sleep(0)  # waiting for an event that is set lets no other task run
 
     def _take_turn(self) -> None:
-        now = self.clock.monotonic()
+        """Give each group that wants a turn one, with a slice of its own."""
+        begun = now = self.clock.monotonic()
         self.peers.frames_processed()
-        full = now >= self._full_from or self._draining or self.wal.full
-        if full:
-            self._full_from = now + FULL_TURN_EVERY * self.settings.heartbeat
-            self.disk.check_disk(now)
-        for replica in self._replicas.values():
-            full = replica.take_turn(now, full=full)
-        if full:
+        always_full, any_full = self._draining or self.wal.full, False
+        for left in range(len(self.turns), 0, -1):
+            group, full = self.turns.pop(now)
+            if (replica := self._replicas.get(group)) is not None:
+                full = full or always_full
+                if full and not any_full:
+                    self.disk.check_disk(now)
+                if replica.take_turn(now, full=full):
+                    any_full = True
+                    self._end_full_turn(replica, now)
+            if left > 1 and (now := self.clock.monotonic()) - begun >= _LONGEST_ROUND:
+                break
+        self.machines.note_applied()
+        if any_full:
             self._maintain(now)
 
+    def _end_full_turn(self, replica: Replica, now: Micros) -> None:
+        if (follower := self._followers.get(replica.group)) is not None:
+            follower.follow(now)
+        self.turns.schedule_full_at(replica.group, replica.deadline, now)
+
     def _maintain(self, now: Micros) -> None:
-        """See to what concerns the whole node, and to when the next turn is due without an input."""
+        """See to what concerns the whole node."""
         self.peers.connect(now)
-        if self.membership_watch.check_membership(now):
+        if self.membership_watch.check_membership(now, self._still_votes):
             self._on_joined()
-        due = min(replica.deadline for replica in self._replicas.values())
         if self.membership_watch.deadline is not None:
-            due = min(due, self.membership_watch.deadline)
-        self.schedule_full_turn_at(due, now)
+            self.turns.schedule_full_at(META_GROUP, self.membership_watch.deadline, now)
         self._report_health()
 
-    def _due(self) -> None:
-        # A timer may fire a little early (uvloop counts in milliseconds): the next call must arm a new one.
-        self._timer = None
-        self.schedule_full_turn()
+    def _still_votes(self) -> bool:
+        """Whether this node is a voter of a further group that has a leader."""
+        rafts = (self._replicas[group].raft for group in self._followers)
+        return any(each.leader is not None and each.state.membership.may_vote(self._id) for each in rafts)
 
     def _report_health(self) -> None:
-        up = not self._draining and not self.disk.hangs
-        serving = up and all(replica.serving for replica in self._replicas.values())
+        up = not self._draining and not self.disk.hangs and self._has_started()
+        serving = up and self._replicas[META_GROUP].serving
         if serving != self._serving:
             self._serving = serving
             self._on_health(serving)
         if self._draining and all(replica.idle for replica in self._replicas.values()):
             self._idle.set()
+
+    def _has_started(self) -> bool:
+        """Whether all groups that there were by then have once caught up and known a leader."""
+        if self._caught_up is not None:
+            self._caught_up.update(group for group, replica in self._replicas.items() if replica.serving)
+            known = {*self._replicas, *(each.id for each in self.machines.listed.groups)}
+            if self.machines.awaited or not known <= self._caught_up:
+                return False
+            self._caught_up = None
+        return True

@@ -6,6 +6,7 @@ import msgspec
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
+from raftlog.core.membership import Member
 from raftlog.core.message import AppendRequest, Heartbeat
 from raftlog.core.settings import Settings
 from raftlog.failpoints import FailpointCrash
@@ -64,7 +65,7 @@ class Peers:
         try:
             if self._context.failpoints.armed and self._context.failpoints.fails("node.before_receive"):
                 return
-            changes = self._deliver(peer, frame)
+            changed = self._deliver(peer, frame)
         except FailpointCrash as crash:
             self._context.start(_raise(crash))  # the transport is not to blame: the node ends
             return
@@ -73,14 +74,14 @@ class Peers:
             return
         if self._joining_nodes:
             self._joining_nodes.frame_received(peer, self._context.clock.monotonic())
-        if changes:
+        if changed is not None:
             self._waiting_bytes[lane] += len(frame)
-            self._context.schedule_turn()
+            changed.context.schedule_turn()
 
     def non_member_refused(self, node: NodeId, address: str) -> None:
         """A node of this cluster that is no peer tries to connect: accept it for now, since it may be needed."""
         self._joining_nodes.non_member_refused(node, address, self._context.clock.monotonic())
-        self._context.schedule_full_turn()
+        self._context.turns.schedule_full(META_GROUP)
 
     def copy_refused(self, node: NodeId, address: str) -> None:
         """A copy of a peer's data directory runs at `address`."""
@@ -92,12 +93,12 @@ class Peers:
         names = {member.id: member.name for member in self._replicas[META_GROUP].raft.contacts}
         return tuple(self._copies.sentences(names, self._context.clock.monotonic()))
 
-    def _deliver(self, peer: NodeId, encoded: bytes) -> bool:
-        """Returns whether it changes anything."""
+    def _deliver(self, peer: NodeId, encoded: bytes) -> Replica | None:
+        """Returns the replica that has something to do then."""
         frame = decode_frame(encoded)
         replica = self._replicas.get(frame.group)
         if replica is None:
-            raise BadFrame(f"this node has no group {frame.group}")
+            return None  # nodes hear at different times that a group is born, or has ended
         match frame:
             case Forward():
                 refused = replica.closing() if self._draining() else None
@@ -109,17 +110,17 @@ class Peers:
             case _:
                 if isinstance(frame, AppendRequest | Heartbeat) and frame.group == META_GROUP:
                     self._leader_address.leader_message_received(peer)
-                return replica.receive(frame)
-        return True
+                return replica if replica.receive(frame) else None
+        return replica
 
     def frames_processed(self) -> None:
         """The replicas are about to process the received frames: there is room for more."""
         self._waiting_bytes[Lane.URGENT] = self._waiting_bytes[Lane.BULK] = 0
 
     def connect(self, now: Micros) -> None:
-        """Stay connected to the members of group 0, which has those of every other group, and to joining nodes."""
+        """Stay connected to the members of group 0, to those that other groups still have, and to joining nodes."""
         raft = self._replicas[META_GROUP].raft
-        contacts = raft.contacts
+        contacts = raft.contacts if len(self._replicas) == 1 else self._all_contacts()
         joining = (
             self._joining_nodes.present([member.id for member in contacts], now)
             if self._joining_nodes
@@ -135,7 +136,19 @@ class Peers:
             self._context.bulk.connect(addresses)
         for node in self._joining_nodes.due_notices(now):
             raft.non_member_connected(node, now)
-            self._context.schedule_full_turn()
+            self._context.turns.schedule_full(META_GROUP)
+
+    def _all_contacts(self) -> tuple[Member, ...]:
+        """Addresses are those of group 0. A group that does not name this node yet may know an earlier cluster's."""
+        first = self._replicas[META_GROUP].raft
+        found = {member.id: member for member in first.contacts}
+        known = {first.state.node, *found}
+        for replica in self._replicas.values():
+            state = replica.raft.state
+            settled = state.memberships[-1].index <= state.committed
+            if not (settled and known.issuperset(state.membership.ids)) and state.is_member:
+                found = {member.id: member for member in replica.raft.contacts} | found
+        return tuple(found[node] for node in sorted(found))
 
 
 async def _raise(error: BaseException) -> None:

@@ -36,7 +36,7 @@ from raftlog.node.calls.proposals import FORWARD_TIMEOUT, ProposalQueue
 from raftlog.node.calls.read_queue import ReadDone, ReadQueue
 from raftlog.node.calls.session_expiry import SessionExpiry
 from raftlog.node.calls.timer_schedule import TimerSchedule
-from raftlog.node.context import NodeContext
+from raftlog.node.context import GroupContext
 from raftlog.node.counts import GroupCounts
 from raftlog.node.event_log import log_event
 from raftlog.node.limits import NodeLimits
@@ -64,7 +64,7 @@ class Replica(ReplicaView):
 
     def __init__(
         self,
-        context: NodeContext,
+        context: GroupContext,
         *,
         node: NodeId,
         group: GroupId,
@@ -79,7 +79,7 @@ class Replica(ReplicaView):
     ) -> None:
         now = context.clock.monotonic()
         self.group = group
-        self._context = context
+        self.context = context
         self._failpoints = context.failpoints
         self._node = node
         self._settings = settings
@@ -96,6 +96,7 @@ class Replica(ReplicaView):
             skipped=skipped,
             folder=context.scratch,
         )
+        self.apply_queue.on_late = context.schedule_turn
         self.applier = self.apply_queue.applier
         newest = self.applier.generations
         if newest.emits:
@@ -171,13 +172,28 @@ class Replica(ReplicaView):
         self._leadership = self.raft.leadership
         """That of the last turn."""
 
+    def start(self) -> None:
+        """Restore its state, and take a first turn."""
+        self.restorer.begin()
+        if self.apply_queue.events is not None:
+            self.context.start_aside(self.apply_queue.events.run())
+        self.context.schedule_full_turn()
+
+    async def end(self) -> None:
+        """The group has ended: answer all callers, and wait until nothing of it reads or writes files any more."""
+        self.close("its machine was removed from the cluster")
+        self.context.writer.discard(self.group)
+        await self.snapshot_schedule.end()
+        await self.context.cancel_tasks()
+        await self._fetcher.drop_incomplete()
+
     # -- inputs: each goes to the core when it comes, and the next turn performs what follows
 
     def receive(self, message: Message) -> bool:
         """Hand a message to the core; returns whether a turn has something to do then."""
         if self._failpoints.armed and self._failpoints.fails("replica.before_step"):
             return False
-        self.raft.step(message, self._context.clock.monotonic())
+        self.raft.step(message, self.context.clock.monotonic())
         if self.apply_queue.lost is not None and self.raft.state.hole is None:
             self.apply_queue.on_entry_readable(
                 self.apply_queue.lost
@@ -189,7 +205,7 @@ class Replica(ReplicaView):
         if self._reads.full:
             done(self._errors.busy("too many reads wait here already"))
         else:
-            self._reads.add_read(level, done, self._context.clock.monotonic())
+            self._reads.add_read(level, done, self.context.clock.monotonic())
 
     def query(self, machine: int, body: bytes, ask_again: Callable[[], Answer] | None = None) -> Answer:
         """Answer a query from the present state; refused while that is incomplete or being rebuilt."""
@@ -238,7 +254,7 @@ class Replica(ReplicaView):
         """
         raft = self.raft
         if now >= raft.deadline:
-            raft.tick(now, self._context.clock.wall())
+            raft.tick(now, self.context.clock.wall())
             full = True
         if raft.leadership is not self._leadership:
             self._leadership, full = raft.leadership, True
@@ -285,8 +301,8 @@ class Replica(ReplicaView):
             if self._failpoints.armed:
                 self._failpoints.hit_now("reads.before_ask")
             # A read may have come since this turn began, and a lease ended: what time it is must be looked up again.
-            self.raft.read_index(request.id, self._context.clock.monotonic(), lease=request.lease)
-            self._context.schedule_full_turn_at(self.raft.deadline, now)  # when the core gives up an answer
+            self.raft.read_index(request.id, self.context.clock.monotonic(), lease=request.lease)
+            self.context.schedule_full_turn_at(self.raft.deadline, now)  # when the core gives up an answer
 
     def _end_full_turn(self, now: Micros) -> None:
         """See to what is due once everything is performed: a snapshot, and callers who have waited for too long."""
@@ -301,27 +317,26 @@ class Replica(ReplicaView):
         if self._failpoints.armed and ready.messages_after_sync:
             self._failpoints.hit_now("replica.before_acknowledge")
         for message in ready.messages_after_sync:
-            self._context.send(message, message.to)
+            self.context.send(message, message.to)
         if ready.writes:
             if self._failpoints.armed:
                 self._failpoints.hit_now("replica.before_storage_done")
             last = ready.entries[-1].id if ready.entries else None
-            self.raft.storage_done(ready.hard_state, last, self._context.clock.monotonic())
+            self.raft.storage_done(ready.hard_state, last, self.context.clock.monotonic())
         if self.raft.has_ready or self.proposals.has_queued or not self.raft.leads:
-            self._context.schedule_turn()  # a follower has left applying until now
+            self.context.schedule_turn()  # a follower has left applying until now
 
     def on_hard_state_durable(self, ready: Ready) -> None:
         """See `DurabilityListener.on_hard_state_durable`."""
         for message in ready.messages_after_sync:
-            self._context.send(message, message.to)
+            self.context.send(message, message.to)
         if ready.hard_state is not None:
-            self.raft.hard_state_done(ready.hard_state, self._context.clock.monotonic())
-        self._context.schedule_turn()
+            self.raft.hard_state_done(ready.hard_state, self.context.clock.monotonic())
+        self.context.schedule_turn()
 
-    def close(self) -> None:
+    def close(self, reason: str = "this node is shutting down") -> None:
         """Answer all callers that still wait."""
         self.apply_queue.close()
-        reason = "this node is shutting down"
         self.proposals.close(reason)
         self.transfer.close()
         self.in_doubt.close()
@@ -338,15 +353,15 @@ class Replica(ReplicaView):
         if self._failpoints.armed:
             self._failpoints.hit_now("replica.before_perform")
         for message in ready.messages:
-            if not self._context.send(message, message.to) and isinstance(message, TimeoutNow):
+            if not self.context.send(message, message.to) and isinstance(message, TimeoutNow):
                 self.raft.timeout_now_dropped(message.to, now)
-                self._context.schedule_full_turn()
+                self.context.schedule_full_turn()
         if ready.writes or ready.marks or ready.messages_after_sync:
             if self._failpoints.armed:
                 self._failpoints.hit_now("replica.before_submit")
-            self._context.writer.submit(self, ready)
+            self.context.writer.submit(self, ready)
         for load in ready.loads:
-            self._context.start_aside(self._feeder.load(load))
+            self.context.start_aside(self._feeder.load(load))
         if ready.install is not None:
             fetched = self._fetcher.last_fetched
             assert fetched is not None, "nothing was fetched, so nothing can be installed"
@@ -378,7 +393,7 @@ class Replica(ReplicaView):
                 self.snapshot_schedule.trust_no_replay()
             log_event(event, self.group, self._on_event)
         if ready.events:
-            self._context.schedule_full_turn()
+            self.context.schedule_full_turn()
 
     def _release(self, read: ReadReleased) -> None:
         if self._failpoints.armed and self._failpoints.fails("reads.before_release"):
@@ -403,7 +418,7 @@ class Replica(ReplicaView):
             if self.apply_queue.queries.waiting and not self.apply_queue.running:
                 self.apply_queue.queries.ask_waiting()
             self._feeder.feed_apply_queue()
-            if self._context.clock.monotonic() >= deadline:
+            if self.context.clock.monotonic() >= deadline:
                 break
         if self.apply_queue.queries.waiting and not self.apply_queue.running:
             self.apply_queue.queries.ask_waiting()  # a query has ended
@@ -414,7 +429,7 @@ class Replica(ReplicaView):
             self._stepped_down = False
             self.raft.allow_leading(True, "", now)
         if self.apply_queue.busy:
-            self._context.schedule_turn()
+            self.context.schedule_turn()
         if (done or self._reads) and self.apply_queue.presentable:
             if self._failpoints.armed and self._reads:
                 self._failpoints.hit_now("reads.before_answer")
@@ -428,7 +443,7 @@ class Replica(ReplicaView):
 
         The end of the write causes the next turn. With much to apply, or reads waiting for it, it applies at once.
         """
-        if self.raft.leads or self._reads or not self._context.writer.busy:
+        if self.raft.leads or self._reads or not self.context.writer.is_writing(self.group):
             return False
         return self.apply_queue.wanted - self.applier.applied.index <= MAX_DEFERRED_ENTRIES
 
@@ -447,7 +462,7 @@ class Replica(ReplicaView):
         entry = applied.entry
         self.snapshot_schedule.count_entry(entry.size)
         if not self._restoring:
-            self._counts.count_applied(entry.index, len(applied.results), self._context.clock.monotonic())
+            self._counts.count_applied(entry.index, len(applied.results), self.context.clock.monotonic())
         if applied.doubtful:
             self.in_doubt.add_doubt(entry.index, now)
         if entry.index > self.raft.state.applied:
@@ -463,4 +478,4 @@ class Replica(ReplicaView):
         if trusted and self.snapshot_schedule.due(now) and self.apply_queue.can_capture:
             work = self.snapshot_schedule.begin_snapshot(self.applier, now)
             if work is not None:
-                self._context.start_aside(work)
+                self.context.start_aside(work)

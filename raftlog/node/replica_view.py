@@ -15,7 +15,7 @@ from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.node.calls.proposals import ProposalQueue
 from raftlog.node.calls.read_queue import ReadQueue
 from raftlog.node.calls.timer_schedule import TimerSchedule
-from raftlog.node.context import NodeContext
+from raftlog.node.context import GroupContext
 from raftlog.node.counts import GroupCounts
 from raftlog.node.event_log import difference_text
 from raftlog.node.measures import GroupMeasures, SnapshotMeasures
@@ -32,7 +32,7 @@ class ReplicaView:
     in_doubt: Doubts
     snapshot_schedule: SnapshotSchedule
     proposals: ProposalQueue
-    _context: NodeContext
+    context: GroupContext
     _counts: GroupCounts
     _reads: ReadQueue
     _timers: TimerSchedule
@@ -88,11 +88,11 @@ class ReplicaView:
     def measures(self) -> GroupMeasures:
         """See `GroupMeasures`."""
         applier, making = self.applier, self.snapshot_schedule.progress
-        kept = self._context.wal.snapshots.all(self.group)
+        kept = self.context.wal.snapshots.all(self.group)
         return GroupMeasures(
             status=self.status(),
             counts=self._counts,
-            longest=applier.longest.values(self._context.clock.monotonic()),
+            longest=applier.longest.values(self.context.clock.monotonic()),
             sessions=applier.sessions.count(),
             timers=len(applier.timers),
             timers_overdue=self._timers.overdue,
@@ -122,7 +122,7 @@ class ReplicaView:
             "snapshots_fail": self.snapshot_schedule.trouble is not None,
             "fenced": bool(raft.state.fence.reason),
             "states_differ": bool(raft.role.differs),
-            "log_incomplete": bool(self._context.wal.impairment(self.group)),
+            "log_incomplete": bool(self.context.wal.impairment(self.group)),
             "outdated": bool(raft.state.lacks),
             "migration_failed": self.applier.failed_migration is not None,
             "sessions_unreleased": bool(self.apply_queue.reports.unreleased),

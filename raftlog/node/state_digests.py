@@ -14,7 +14,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.protocols import KeepsFiles
-from raftlog.node.context import NodeContext
+from raftlog.node.context import GroupContext
 from raftlog.node.copies import CopyFailed
 from raftlog.text import describe_error
 from raftlog.transport.nodes.events import OnEvent
@@ -30,7 +30,7 @@ class StateDigests:
     A state that is captured in no time is digested by a thread, any other in a copy of this process.
     """
 
-    def __init__(self, context: NodeContext, group: GroupId, raft: Raft, on_event: OnEvent) -> None:
+    def __init__(self, context: GroupContext, group: GroupId, raft: Raft, on_event: OnEvent) -> None:
         self._context = context
         self._group = group
         self._raft = raft

@@ -1,6 +1,6 @@
 """`NodeView`: the part of `Node` that only reads, for the server's services, operators and metrics."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Sequence
 
 from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
@@ -8,10 +8,11 @@ from raftlog.core.status import Status
 from raftlog.node.applying.events import EventStream
 from raftlog.node.counts import NodeCounts
 from raftlog.node.disk_health import DiskMonitor
+from raftlog.node.machines import NodeMachines
 from raftlog.node.measures import NodeMeasures
 from raftlog.node.membership.removal import MembershipWatch
 from raftlog.node.peers import Peers
-from raftlog.node.replica import Replica
+from raftlog.node.replicas import Replicas
 from raftlog.node.writer import LogWriter
 from raftlog.storage import Wal
 from raftlog.storage.snapshots import Manifest
@@ -28,7 +29,8 @@ class NodeView:
     membership_watch: MembershipWatch
     peers: Peers
     _cluster_id: ClusterId
-    _replicas: Mapping[GroupId, Replica]
+    machines: NodeMachines
+    _replicas: Replicas
     _serving: bool
 
     @property
@@ -93,23 +95,29 @@ class NodeView:
         return self._replicas[group].apply_queue.events
 
     def doubtful(self, group: GroupId) -> bool:
-        """Whether the group's state here may be wrong."""
-        return self._replicas[group].raft.state.fence.active
+        """Whether the group's state here may be wrong, or is gone."""
+        return group not in self._replicas or self._replicas[group].raft.state.fence.active
 
     def in_touch(self, group: GroupId) -> bool:
         """Whether the group has caught up here and follows a leader."""
         return self._replicas[group].serving
 
+    @property
+    def knows_all_machines(self) -> bool:
+        """Whether it is up to date, and runs every machine: else another node may find one that this does not."""
+        return self._serving and all(each.id in self._replicas for each in self.machines.listed.groups)
+
     # -- for operators
 
     @property
     def serving(self) -> bool:
-        """Whether every group has applied what was committed at the start and knows a leader."""
+        """Whether group 0 has applied what was committed at the start and knows a leader, and each other group has
+        come that far once. An election in one of many groups is no reason to send clients elsewhere."""
         return self._serving
 
     def groups(self) -> tuple[GroupId, ...]:
         """Every group, sorted."""
-        return tuple(self._replicas)
+        return tuple(sorted(self._replicas))
 
     def status(self, group: GroupId = META_GROUP) -> Status:
         """Everything an outside checker needs about one group."""
@@ -119,17 +127,33 @@ class NodeView:
     def impairments(self) -> tuple[str, ...]:
         """The problems that keep this node from writing, applying or reading its log, one sentence each."""
         holes = tuple(f"the log has a hole: {hole}" for hole in self.wal.holes)
-        troubles = (replica.apply_queue.trouble for replica in self._replicas.values())
-        states = (replica.snapshot_schedule.trouble for replica in self._replicas.values())
-        doubts = (doubt for replica in self._replicas.values() for doubt in replica.doubts)
-        of_state = (trouble for trouble in (*troubles, *states) if trouble is not None)
         outside = filter(None, [self.membership_watch.sentence])
-        return (*outside, *self.peers.copies, *holes, *self.disk.sentences, *of_state, *doubts)
+        of_groups = (
+            self._with_machine(group, each) for group in self.groups() for each in self._problems(group)
+        )
+        return (
+            *outside,
+            *self.peers.copies,
+            *holes,
+            *self.disk.sentences,
+            *self.machines.problems,
+            *of_groups,
+        )
+
+    def _problems(self, group: GroupId) -> Iterator[str]:
+        replica = self._replicas[group]
+        return filter(None, (replica.apply_queue.trouble, replica.snapshot_schedule.trouble, *replica.doubts))
+
+    def _with_machine(self, group: GroupId, sentence: str) -> str:
+        """A sentence about a group, with the name of its machine where there are several."""
+        machine = self.machines.directory.of_group(group) if len(self._replicas) > 1 else None
+        return sentence if machine is None else f"{sentence} (machine {machine.name})"
 
     def measures(self) -> NodeMeasures:
         """See `NodeMeasures`."""
         problems = self.disk.problems | {
             "log_damaged": bool(self.wal.holes),
+            "machine_missing": any(self.machines.problems),
             "copied_directory": bool(self.peers.copies),
         }
         for replica in self._replicas.values():
@@ -137,7 +161,7 @@ class NodeView:
                 problems[name] = problems.get(name, False) or holds
         return NodeMeasures(
             counts=self.counts,
-            groups=[replica.measures() for replica in self._replicas.values()],
+            groups=[self._replicas[group].measures() for group in self.groups()],
             syncs=self.writer.syncs,
             unwritten=self.writer.unwritten_bytes,
             log_bytes=self.wal.size,

@@ -4,8 +4,8 @@ A Ready is what the Raft core hands out after an input: entries and term to writ
 the writer."""
 
 import asyncio
-from collections import deque
-from collections.abc import Sequence
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -47,7 +47,7 @@ class DurabilityListener(Protocol):
         ...
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Job:
     """A Ready on its way to the disk."""
 
@@ -60,7 +60,7 @@ class _Job:
 
 
 class LogWriter:
-    """Writes Readies in the order they came, many at a time. One task runs `run`.
+    """Writes the Readies of each group in the order they came, many at a time. One task runs `run`.
 
     A failed write ends that task, and with it the node. Nothing after it may be acknowledged, and a retry could succeed
     on pages that the kernel has dropped. A full disk is different: nothing was written. Entries wait for space; term,
@@ -86,19 +86,35 @@ class LogWriter:
         """How long writes took, each with its sync."""
         self._wake = asyncio.Event()
         self._closing = False
-        self._in_flight = 0
+        self._unwritten: Counter[GroupId] = Counter()
+        """How many Readies of each group are under way or wait."""
+        self._errands: deque[tuple[Callable[[], Awaitable[None]], asyncio.Future[DiskFull | None]]] = deque()
 
-    @property
-    def busy(self) -> bool:
-        """Whether a write is under way or queued."""
-        return self._in_flight > 0 or bool(self._queue)
+    def is_writing(self, group: GroupId) -> bool:
+        """Whether a write of the group is under way or queued: its replica will hear of the end."""
+        return self._unwritten[group] > 0
 
     def submit(self, replica: DurabilityListener, ready: Ready) -> None:
         """Queue a Ready behind all earlier ones."""
         disk_bytes = sum(map(room_for, ready.entries)) + ENTRY_ROOM
         self._queue.append(_Job(replica, ready, disk_bytes))
         self.unwritten_bytes += disk_bytes
+        self._unwritten[replica.group] += 1
         self._wake.set()
+
+    def discard(self, group: GroupId) -> None:
+        """Write nothing more of a group that has ended; what is under way is completed."""
+        for job in [job for job in self._queue if job.replica.group == group]:
+            self._queue.remove(job)
+            self._count_out(job)
+
+    def between_writes(self, work: Callable[[], Awaitable[None]]) -> "asyncio.Future[DiskFull | None]":
+        """Do other work on the log once no write is under way. The future says whether it found the disk full; any
+        other error ends the writer."""
+        done: asyncio.Future[DiskFull | None] = asyncio.get_running_loop().create_future()
+        self._errands.append((work, done))
+        self._wake.set()
+        return done
 
     def close(self) -> None:
         """Let `run` end once the queue is empty."""
@@ -111,17 +127,30 @@ class LogWriter:
         If closed while the disk is full, it ends with Readies that are not written: none of them was acknowledged.
         """
         while True:
-            while self._queue:
+            while self._queue or self._errands:
+                if self._errands:
+                    await self._run_errand()
+                    continue
                 if not await self._write():
                     return
             if self._closing:
                 return
             self._wake.clear()
             await self._woken_within(IDLE_BEFORE_MARK)
-            if not self._queue and not self._closing:
+            if not (self._queue or self._errands or self._closing):
                 self._wake.clear()
                 await self._wal.mark_synced()
                 await self._wake.wait()
+
+    async def _run_errand(self) -> None:
+        work, done = self._errands.popleft()
+        full: DiskFull | None = None
+        try:
+            await work()
+        except DiskFull as error:
+            full = error
+        if not done.done():
+            done.set_result(full)
 
     async def _woken_within(self, seconds: float) -> None:
         """Wait for work, at most that long."""
@@ -131,19 +160,17 @@ class LogWriter:
 
     async def _write(self) -> bool:
         batch = self._next_jobs()
-        self._in_flight = len(batch)
         if self._failpoints.armed:
             await self._failpoints.hit("writer.before_append", DiskError)
         if not await self._append(batch):
             return False
         if self._failpoints.armed:
             await self._failpoints.hit("writer.after_append", DiskError)
-        self._in_flight = 0
         purges = False
         for job in batch:
             if self._failpoints.armed:
                 self._failpoints.hit_now("writer.before_deliver")
-            self.unwritten_bytes -= job.disk_bytes
+            self._count_out(job)
             purges |= job.ready.base is not None
             unsent = (
                 job.ready if not job.ahead else msgspec.structs.replace(job.ready, messages_after_sync=())
@@ -152,6 +179,10 @@ class LogWriter:
         if purges:
             await self._wal.purge()
         return True
+
+    def _count_out(self, job: _Job) -> None:
+        self.unwritten_bytes -= job.disk_bytes
+        self._unwritten[job.replica.group] -= 1
 
     async def _append(self, batch: Sequence[_Job]) -> bool:
         """Append; on a full disk, wait for space and retry, which is safe since nothing was written.
@@ -238,9 +269,18 @@ class LogWriter:
             await self._wal.purge()
 
     def _next_jobs(self) -> list[_Job]:
-        taken = [self._queue.popleft()]
+        """Those of one write. Beyond its size each further group still gets one in, so that a busy one delays none."""
+        queue = self._queue
+        taken = [queue.popleft()]
         size = taken[0].disk_bytes
-        while self._queue and size < self._max_bytes:
-            taken.append(self._queue.popleft())
+        while queue and size < self._max_bytes:
+            taken.append(queue.popleft())
             size += taken[-1].disk_bytes
+        groups = {job.replica.group for job in taken} if queue else set()
+        for job in tuple(queue):
+            if job.replica.group not in groups and size < 2 * self._max_bytes:
+                groups.add(job.replica.group)
+                queue.remove(job)
+                taken.append(job)
+                size += job.disk_bytes
         return taken

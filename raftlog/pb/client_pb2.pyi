@@ -58,6 +58,7 @@ class ClientFrame(_message.Message):
     COMMANDS_FIELD_NUMBER: _builtins.int
     QUERIES_FIELD_NUMBER: _builtins.int
     FIRST_CALL_FIELD_NUMBER: _builtins.int
+    ROUTING_FIELD_NUMBER: _builtins.int
     protocol_version: _builtins.int
     group: _builtins.int
     cluster_id: _builtins.int
@@ -68,6 +69,10 @@ class ClientFrame(_message.Message):
     """MessagePack: array of [level, machine, machine_version, body, bound]; the bound may be left out"""
     first_call: _builtins.int
     """The number of the first command on this stream; the other commands, then the queries, are numbered on from it."""
+    routing: _builtins.int
+    """How the client has chosen the group. 0: it was told to; 1: it assumes that the cluster has one machine; 2: by the
+    cluster's directory of machines. With 1 and 2, a node that knows better refuses the calls and sends the directory.
+    """
     def __init__(
         self,
         *,
@@ -77,10 +82,11 @@ class ClientFrame(_message.Message):
         commands: _builtins.bytes = ...,
         queries: _builtins.bytes = ...,
         first_call: _builtins.int = ...,
+        routing: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "commands", b"commands", "first_call", b"first_call", "group", b"group", "protocol_version", b"protocol_version", "queries", b"queries"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "commands", b"commands", "first_call", b"first_call", "group", b"group", "protocol_version", b"protocol_version", "queries", b"queries", "routing", b"routing"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -99,6 +105,7 @@ class NodeFrame(_message.Message):
     REFLECTED_FIELD_NUMBER: _builtins.int
     MEMBERS_FIELD_NUMBER: _builtins.int
     HELD_UP_BY_FIELD_NUMBER: _builtins.int
+    MACHINES_FIELD_NUMBER: _builtins.int
     replies: _builtins.bytes
     """MessagePack: array of [first_call, [[kind, body], ...]]: the answers of consecutive calls"""
     applied: _builtins.int
@@ -116,6 +123,8 @@ class NodeFrame(_message.Message):
     """no answer in this frame reflects anything later in the group's log"""
     held_up_by: _builtins.str
     """what calls that are not answered yet wait for, if that takes long"""
+    machines: _builtins.bytes
+    """MessagePack: the directory of machines, with the first answers after calls were misrouted"""
     @_builtins.property
     def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Client addresses of all members, in the first frame of a stream and after each change."""
@@ -132,10 +141,11 @@ class NodeFrame(_message.Message):
         reflected: _builtins.int = ...,
         members: _abc.Iterable[_builtins.str] | None = ...,
         held_up_by: _builtins.str = ...,
+        machines: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "begun", b"begun", "cluster_id", b"cluster_id", "group", b"group", "held_up_by", b"held_up_by", "leader", b"leader", "members", b"members", "reflected", b"reflected", "replies", b"replies"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "begun", b"begun", "cluster_id", b"cluster_id", "group", b"group", "held_up_by", b"held_up_by", "leader", b"leader", "machines", b"machines", "members", b"members", "reflected", b"reflected", "replies", b"replies"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -154,6 +164,8 @@ class SubscribeFrame(_message.Message):
     PREFIX_FIELD_NUMBER: _builtins.int
     KINDS_FIELD_NUMBER: _builtins.int
     SILENCE_MS_FIELD_NUMBER: _builtins.int
+    MACHINE_FIELD_NUMBER: _builtins.int
+    EMITTER_OF_FIELD_NUMBER: _builtins.int
     protocol_version: _builtins.int
     group: _builtins.int
     cluster_id: _builtins.int
@@ -168,6 +180,10 @@ class SubscribeFrame(_message.Message):
     """MessagePack: array of names; empty: all"""
     silence_ms: _builtins.int
     """for so long the client does without a frame; then some of the empty ones are left out"""
+    machine: _builtins.str
+    """In the place of `group`: the machine of this name or, without one, that which emits these kinds (`module.Class`)."""
+    @_builtins.property
+    def emitter_of(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -180,10 +196,12 @@ class SubscribeFrame(_message.Message):
         prefix: _builtins.str = ...,
         kinds: _builtins.bytes = ...,
         silence_ms: _builtins.int = ...,
+        machine: _builtins.str = ...,
+        emitter_of: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "group", b"group", "index", b"index", "kinds", b"kinds", "n", b"n", "ordinal", b"ordinal", "prefix", b"prefix", "protocol_version", b"protocol_version", "silence_ms", b"silence_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "emitter_of", b"emitter_of", "group", b"group", "index", b"index", "kinds", b"kinds", "machine", b"machine", "n", b"n", "ordinal", b"ordinal", "prefix", b"prefix", "protocol_version", b"protocol_version", "silence_ms", b"silence_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -202,6 +220,7 @@ class EventsFrame(_message.Message):
     REFUSAL_FIELD_NUMBER: _builtins.int
     ELSEWHERE_FIELD_NUMBER: _builtins.int
     MEMBERS_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
     events: _builtins.bytes
     """MessagePack: array of [index, ordinal, n, kind, key, event]; what one command emitted is never parted"""
     index: _builtins.int
@@ -214,6 +233,8 @@ class EventsFrame(_message.Message):
     """a sentence, when nothing more comes"""
     elsewhere: _builtins.bool
     """with a refusal: ask another node"""
+    group: _builtins.int
+    """whose events these are"""
     @_builtins.property
     def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """client addresses of all members, in the first frame of a stream and after each change"""
@@ -230,10 +251,11 @@ class EventsFrame(_message.Message):
         refusal: _builtins.str = ...,
         elsewhere: _builtins.bool = ...,
         members: _abc.Iterable[_builtins.str] | None = ...,
+        group: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "elsewhere", b"elsewhere", "events", b"events", "gone", b"gone", "index", b"index", "members", b"members", "n", b"n", "ordinal", b"ordinal", "refusal", b"refusal"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "elsewhere", b"elsewhere", "events", b"events", "gone", b"gone", "group", b"group", "index", b"index", "members", b"members", "n", b"n", "ordinal", b"ordinal", "refusal", b"refusal"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

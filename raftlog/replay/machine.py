@@ -34,4 +34,4 @@ def spec_of(make: Callable[[], StateMachine]) -> MachineSpec:
     if found.module == "__main__":
         name = f"{found.module}.{found.path}"
         raise NotImportable(f"{name} lives in the program that was started: move it to a module of its own")
-    return MachineSpec(**msgspec.structs.asdict(found), arithmetic=Arithmetic.present())
+    return MachineSpec(**msgspec.structs.asdict(found), arithmetic=Arithmetic.of(found.module))

@@ -81,12 +81,11 @@ class DataDirectory:
             repair=True,
             on_read=on_read,
         )
-        for group in wal.groups():
-            if lacks := self._options.can.lack(wal.recovered(group).versions):
-                await wal.close()
-                raise CannotServe(
-                    f"node {self.node:016x} ({self._options.display_name}) was not started: {lacks}"
-                )
+        if lacks := self._options.can.lack(wal.recovered(META_GROUP).versions):
+            await wal.close()
+            raise CannotServe(
+                f"node {self.node:016x} ({self._options.display_name}) was not started: {lacks}"
+            )
         return wal
 
     def snapshot_builder(self) -> SnapshotBuilder | None:

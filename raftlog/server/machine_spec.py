@@ -2,17 +2,47 @@
 
 import importlib
 import inspect
+import sys
+from pathlib import Path
 
+from raftlog.machine.applying.isolation import importing_apart
 from raftlog.machine.applying.readback import check_restorable
 from raftlog.machine.contract import StateMachine
+from raftlog.machine.naming import SHORT_NAMES
 from raftlog.machine.typed import Machine
 from raftlog.machine.wire import MachineRefused
 from raftlog.text import describe_error
 from raftlog.worker import importing_machine
+from raftlog.worker.origin import import_from, origin_of
+
+_OWN_PACKAGE = "statemachines."
 
 
 class BadMachine(ValueError):
     """The text names no state machine that can be served; the sentence says what is wrong and what to write."""
+
+
+def load_further_machine(spec: str) -> type[StateMachine]:
+    """The same as `load_machine` for one that runs beside others, whose arithmetic its module must not change."""
+    module = spec.partition(":")[0]
+    prefer_ours_unless_here(module)
+    with importing_apart(module):
+        return load_machine(spec)
+
+
+def prefer_ours(module: str) -> None:
+    """Import a module of `statemachines` from the installation that this `raftlog` is from."""
+    if module.startswith(_OWN_PACKAGE):
+        import_from(origin_of("raftlog"), module)
+
+
+def prefer_ours_unless_here(module: str) -> None:
+    """Modules in the working directory take precedence, but a folder `statemachines` there hides none of ours."""
+    if not module.startswith(_OWN_PACKAGE):
+        return
+    place = Path.cwd().joinpath(*module.split("."))
+    if "statemachines" not in sys.modules and not (place.is_dir() or place.with_suffix(".py").exists()):
+        prefer_ours(module)
 
 
 def load_machine(spec: str) -> type[StateMachine]:
@@ -24,7 +54,8 @@ def load_machine(spec: str) -> type[StateMachine]:
     module_name, colon, class_name = spec.partition(":")
     if not (colon and module_name and class_name):
         raise BadMachine(
-            f"machine {spec!r} is not written as module:Class, such as statemachines.kv:KeyValue"
+            f"machine {spec!r} is not written as module:Class, such as statemachines.kv:KeyValue, and is none of "
+            f"{', '.join(SHORT_NAMES)}"
         )
     if "/" in module_name or module_name.endswith(".py"):
         name = module_name.removesuffix(".py").strip("./").replace("/", ".")
@@ -37,6 +68,7 @@ def load_machine(spec: str) -> type[StateMachine]:
 def _module(spec: str, name: str) -> object:
     try:
         with importing_machine():
+            importlib.invalidate_caches()  # the file may have come since the node was started
             return importlib.import_module(name)
     except ModuleNotFoundError as error:
         if error.name is not None and (name == error.name or name.startswith(error.name + ".")):

@@ -6,16 +6,19 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from raftlog.admin.values import Joining
+from raftlog.core.group_list import ListedGroup
 from raftlog.core.settings import Settings
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.failpoints import INERT, Failpoints
 from raftlog.machine.applying.readback import check_restorable
 from raftlog.machine.contract import StateMachine
+from raftlog.machine.naming import name_objection
 from raftlog.machine.wire import MachineRefused
 from raftlog.node.snapshots.retention import Retention
 from raftlog.operations.discovery import InitialCluster
 from raftlog.server.access import Access
 from raftlog.server.address import Address
+from raftlog.server.machine_spec import BadMachine, load_further_machine
 from raftlog.storage.directory.identity import LONGEST_NAME
 from raftlog.storage.disk import Disk
 from raftlog.storage.local import LocalDisk
@@ -64,6 +67,12 @@ class ServeOptions:
     name: str = ""
     """Shown to operators; empty: the data directory's name."""
     machine: type[StateMachine]
+    """That of group 0, the cluster's for good."""
+    machine_name: str = ""
+    """What it is called once there are others; empty: by its class."""
+    further_machines: Mapping[str, type[StateMachine]] = field(default_factory=dict)
+    """By name. Each is added unless the cluster has or had a machine of its name, and runs in the place of the class
+    that was named when that was added."""
     join: Joining | None = None
     """A fresh directory joins the running cluster of these nodes instead of waiting for `raftlog init`."""
     initial: InitialCluster | None = None
@@ -114,10 +123,14 @@ class ServeOptions:
             )
         if self.advertise is not None and (self.advertise.wildcard or self.advertise.port == 0):
             raise BadOptions(f"{self.advertise} cannot be dialed: advertise an address that others reach")
-        try:
-            check_restorable(self.machine)
-        except MachineRefused as error:
-            raise BadOptions(f"{self.machine.__name__} cannot be served: {error}") from error
+        for machine in (self.machine, *self.further_machines.values()):
+            try:
+                check_restorable(machine)
+            except MachineRefused as error:
+                raise BadOptions(f"{machine.__name__} cannot be served: {error}") from error
+        for name in filter(None, (self.machine_name, *self.further_machines)):
+            if objection := name_objection(name):
+                raise BadOptions(objection)
         if len(self.machine.name.encode()) > LONGEST_NAME:
             raise BadOptions(
                 f"the machine's name {self.machine.name[:40]}... is longer than {LONGEST_NAME} bytes: shorten it"
@@ -131,6 +144,20 @@ class ServeOptions:
             raise BadOptions(
                 f"{listen} cannot be dialed: say with --advertise-front-end where clients reach it"
             )
+
+    def class_of(self, listed: ListedGroup) -> type[StateMachine]:
+        """The class that runs a further group on this node.
+
+        Raises:
+            BadMachine: it cannot be loaded, or is another one than the cluster has.
+        """
+        machine = self.further_machines.get(listed.name) or load_further_machine(listed.spec)
+        if machine.name != listed.machine:
+            raise BadMachine(
+                f"its log is that of the class {listed.machine!r}, and this node has {machine.name!r} for it (a class "
+                f"that was only renamed keeps its old name with `name = {listed.machine!r}`)"
+            )
+        return machine
 
     @property
     def can(self) -> Versions:

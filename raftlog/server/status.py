@@ -11,6 +11,8 @@ from raftlog.admin.values import StartProgress, TakenSnapshot
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, NodeId
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
+from raftlog.machine.contract import StateMachine
+from raftlog.machine.directory import ServedMachine
 from raftlog.machine.known_calls import known_calls
 from raftlog.node import Node
 from raftlog.node.measures import NodeMeasures
@@ -42,7 +44,9 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     http_url: str
     """Where it answers HTTP; empty: nowhere."""
     machine: str
-    """The name of the state machine of all groups."""
+    """The name of the class of group 0."""
+    machines: tuple[ServedMachine, ...] = ()
+    """All that the cluster has, as far as this node knows."""
     groups: tuple[Status, ...]
     impairments: tuple[str, ...]
     """Problems that keep it from working fully, one sentence each."""
@@ -95,6 +99,7 @@ def node_status(
         client_address=advertised,
         http_url=http_url,
         machine=options.machine.name,
+        machines=() if node is None else node.machines.directory.machines,
         groups=() if node is None else tuple(map(node.status, node.groups())),
         impairments=(*starting, *impairments(context, node, advertised, not_joined)),
         serving=node is not None and node.serving,
@@ -103,11 +108,16 @@ def node_status(
         restored=directory.restored if directory.waiting else None,
         can=options.can,
         runtime=runtime(),
-        same_releases=options.machine.same_releases,
+        same_releases=_same_releases(options.machine, node),
         calls=known_calls(options.machine),
         measures=None if node is None else node.measures(),
         free_bytes=None if space is None else space.free,
     )
+
+
+def _same_releases(first: type[StateMachine], node: Node | None) -> tuple[str, ...]:
+    further = () if node is None else filter(None, map(node.machines.class_of, node.groups()))
+    return tuple(dict.fromkeys(name for each in (first, *further) for name in each.same_releases))
 
 
 def impairments(

@@ -135,6 +135,12 @@ class FakeNode:
     def serves(self, group: GroupId) -> bool:
         return group == META
 
+    def routing_refusal(self, group: GroupId, routing: int) -> None:
+        return None
+
+    def no_group(self, group: GroupId, *, expected: bool) -> Result:
+        return refusal(Kind.FAILED, f"this node has no group {group}")
+
     def refusals(self, group: GroupId, commands: Sequence[Command]) -> dict[int, Result]:
         return {}
 

@@ -6,6 +6,7 @@ from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.status import PeerStatus, Status
 from raftlog.core.versions import Versions
+from raftlog.machine.directory import ServedMachine
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server.operators.status_reply import status_reply
 from raftlog.server.status import NodeStatus
@@ -56,6 +57,7 @@ NODE = NodeStatus(
     client_address="a:2",
     http_url="http://a:3",
     machine="Counter",
+    machines=(ServedMachine(group=GroupId(7), name="counter", classes=("Counter",), spec="m:Counter"),),
     groups=(GROUP,),
     impairments=("its disk is full",),
     serving=True,
@@ -75,7 +77,15 @@ def test_every_field_of_a_status_is_written() -> None:
     reply = status_reply(NODE)
     (group,) = reply.groups
     absent = {"restored", "load"}  # a member that has just started has neither
-    for message in (reply, group, group.members[2], *group.peers, reply.start, reply.retention):
+    for message in (
+        reply,
+        group,
+        group.members[2],
+        *group.peers,
+        *reply.machines,
+        reply.start,
+        reply.retention,
+    ):
         written = {field.name for field, _ in message.ListFields()}
         assert {field.name for field in message.DESCRIPTOR.fields} - written <= absent, (
             message.DESCRIPTOR.name

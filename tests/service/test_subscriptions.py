@@ -8,6 +8,7 @@ import pytest
 
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.machine.event import Emitted, Position
+from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node.applying.events import EventStream
 from raftlog.server.services import EventService
 from raftlog.transport.clients.event_frames import (
@@ -36,6 +37,11 @@ class EmittingNode:
 
     def serves(self, group: GroupId) -> bool:
         return group == 0
+
+    serving = True
+
+    def no_group(self, group: GroupId, *, expected: bool) -> Result:
+        return refusal(Kind.FAILED, f"this node has no group {group}")
 
     def members(self, group: GroupId) -> tuple[str, ...]:
         return ("h1:1", "h2:1")

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from random import Random
 
+from raftlog.core.group_list import ListedGroup
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.settings import Settings
@@ -16,6 +17,7 @@ from raftlog.machine.contract import StateMachine
 from raftlog.node import Node
 from raftlog.node.snapshots.retention import Retention
 from raftlog.replay import SnapshotBuilder
+from raftlog.server import load_machine
 from raftlog.server.services import EventService, Service
 from raftlog.storage import DirectoryIdentity, DiskError, Wal
 from raftlog.storage.directory.restored import load_restored
@@ -132,6 +134,7 @@ class Host:
             on_joined=self._joined,
             failpoints=self.failpoints,
             level=world.level,
+            load_machine=world.load_machine,
         )
         service, events = Service(node), EventService(node)
         async with (
@@ -240,6 +243,10 @@ class World:
         self.log: list[str] = []
         self.hosts = [Host(self, NodeId(n)) for n in range(1, nodes + non_members + 1)]
         self.founders = self.hosts[:nodes]
+
+    def load_machine(self, listed: ListedGroup) -> Callable[[], StateMachine]:
+        """The class of a further group."""
+        return load_machine(listed.spec)
 
     def latency(self, operation: str, size: int) -> float:
         """The duration of a disk operation; some syncs are slow."""

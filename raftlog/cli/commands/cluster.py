@@ -13,7 +13,7 @@ from raftlog.admin import Operator, StatusReply
 from raftlog.cli.commands.status import as_table
 from raftlog.cli.exits import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
-from raftlog.cli.machine import SHORT_NAMES, find_machine
+from raftlog.cli.machine import MACHINES_HELP, find_machines
 from raftlog.cli.output import typed_command
 from raftlog.cli.parameters import DIRECTORY
 from raftlog.cli.terminal import busy, remark
@@ -37,7 +37,7 @@ _KV = "KeyValue"
     required=True,
     help="Where the nodes keep their data; the same directory starts the same cluster again.",
 )
-@click.option("--machine", help="The state machine, as module:Class.  [default: the key-value store]")
+@click.option("--machine", multiple=True, help=f"{MACHINES_HELP}  [default: the key-value store]")
 @click.option(
     "--election-timeout", type=click.IntRange(10, 600_000), help="Milliseconds; see `raftlog serve`."
 )
@@ -53,7 +53,7 @@ def command(
     invocation: Invocation,
     nodes: int | None,
     directory: Path,
-    machine: str | None,
+    machine: tuple[str, ...],
     election_timeout: int | None,
     heartbeat: int | None,
     front_end_port: int | None,
@@ -62,9 +62,7 @@ def command(
 
     With --json, the nodes are printed as one document as soon as they serve.
     """
-    if machine is not None:
-        machine = SHORT_NAMES.get(machine, machine)
-        find_machine(machine)  # as the nodes do
+    find_machines(machine)  # as the nodes do
     flags: list[str] = []
     for flag, value in (("--election-timeout", election_timeout), ("--heartbeat", heartbeat)):
         if value is not None:

@@ -34,6 +34,7 @@ from raftlog.storage.segments.records import (
     Close,
     EntryRecord,
     FenceRecord,
+    GroupListRecord,
     HardStateRecord,
     Impairment,
     Record,
@@ -295,6 +296,8 @@ def _fields(record: Record, *, payloads: bool) -> dict[str, object]:
             return {"kind": "fence", "group": record.group, "reason": record.reason or "let out"}
         case SparseIndex():
             return {"kind": "index", "group": record.group, "points": len(record.points)}
+        case GroupListRecord():
+            return {"kind": "group list", "changes": record.changes}
         case SyncMark():
             return {"kind": "mark"}
         case Close():

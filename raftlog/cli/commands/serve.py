@@ -9,7 +9,7 @@ from raftlog.admin import Joining
 from raftlog.cli.exits import CommandFailed, Exit
 from raftlog.cli.failpoints import failpoints_from_environment
 from raftlog.cli.invocation import Invocation, from_environment, tls_mutual_option, tls_options
-from raftlog.cli.machine import DEFAULT_MACHINE, find_machine
+from raftlog.cli.machine import DEFAULT_MACHINE, MACHINES_HELP, find_machines
 from raftlog.cli.parameters import ADDRESS, DIRECTORY, FILE, Seconds
 from raftlog.cli.retention import retention_options
 from raftlog.cli.toml import config_option
@@ -46,9 +46,7 @@ from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
 )
 @click.option("--advertise-front-end", type=ADDRESS, help="Where they reach it, if not at --front-end.")
 @click.option("--name", default="", help="For people; the data directory's name if not given.")
-@click.option(
-    "--machine", default=DEFAULT_MACHINE, show_default=True, help="The state machine, as module:Class."
-)
+@click.option("--machine", multiple=True, default=[DEFAULT_MACHINE], show_default=True, help=MACHINES_HELP)
 @click.option(
     "--join",
     type=ADDRESS,
@@ -114,7 +112,7 @@ from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
 def command(
     invocation: Invocation,
     /,
-    machine: str,
+    machine: tuple[str, ...],
     join: tuple[Address, ...],
     learner: bool,
     replace: str,
@@ -135,8 +133,11 @@ def command(
     """
     try:
         refuse_optimised()
+        (name, first), *further = find_machines(machine).items()
         served = ServeOptions(
-            machine=find_machine(machine),
+            machine=first,
+            machine_name=name,
+            further_machines=dict(further),
             join=_parse_join(join, replace, learner=learner),
             initial=_parse_initial_cluster(initial, initial_size, joins=bool(join)),
             tls=invocation.tls(),

@@ -119,6 +119,12 @@ class Connection:
             self._work.set()
             self._loop.call_later(self._limits.drain, self._cut_drain, self._link_timeout)
 
+    def use_dialer(self, dialer: Dialer) -> None:
+        """Dial with this one from now on, and leave the present link as soon as its calls are answered."""
+        self._dialer = dialer
+        if self.up:
+            self.leave_for(self.address)
+
     def _cut_drain(self, link: asyncio.Timeout | None) -> None:
         if not self.leaving or link is not self._link_timeout:
             return

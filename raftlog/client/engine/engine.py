@@ -1,8 +1,10 @@
 """The client's engine: sends queued calls in batches over one link, retries them, and gives each one outcome."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
+
+import msgspec
 
 from raftlog.client.addresses import Addresses
 from raftlog.client.engine import errors
@@ -15,13 +17,14 @@ from raftlog.client.engine.queues import CallQueues, CallsInFlight
 from raftlog.client.engine.retries import retryable_refusal
 from raftlog.client.engine.retry_queue import RetryQueue
 from raftlog.client.engine.session import SessionKeeper
-from raftlog.core.ids import Index
+from raftlog.core.ids import META_GROUP, ClusterId, Index
 from raftlog.machine.contract import SESSIONS
 from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.transport.clients.client_frames import decode_node_frame, decode_runs
+from raftlog.transport.clients.client_frames import MISROUTED, Routing, decode_node_frame, decode_runs
 from raftlog.transport.clients.levels import Level
 from raftlog.transport.clients.link import Dialer
+from raftlog.transport.protobuf import BadFrame
 
 _QUEUED = CallState.QUEUED
 _FIRST_DELAY = 0.02
@@ -49,7 +52,10 @@ class Engine:
         dialer: Dialer,
         random: Random,
         options: EngineOptions,
+        on_directory: Callable[[bytes], object] = lambda encoded: None,
     ) -> None:
+        """`on_directory` gets the directory of machines that a node has sent."""
+        self._on_directory = on_directory
         self._loop = asyncio.get_running_loop()
         self._random = random
         self._follows = options.follow
@@ -254,6 +260,8 @@ class Engine:
             self._frames.cluster_id = outer.cluster_id
         self._position = Position(outer.applied + 1, outer.begun)
         self._held_up_by = outer.held_up_by
+        if outer.machines:
+            self._learn(outer.machines)
         take, resolve, done, ok = self._in_flight.calls.pop, self._resolve, CallState.DONE, Kind.OK
         worked, size = False, 0
         for first, results in decode_runs(outer.replies):
@@ -287,6 +295,9 @@ class Engine:
         if kind is Kind.SESSION_EXPIRED or kind is Kind.ANSWER_GONE:
             self._handle_lost_session(call, result)
             return
+        if result == MISROUTED:
+            self._handle_misrouted(call)
+            return
         if kind is Kind.FAULT:
             connection.record_success()
         if kind is not Kind.UNKNOWN or self._may_repeat(call):
@@ -315,6 +326,50 @@ class Engine:
         self._end_sequence(call)
         call.last_refusal = Refusal("its session had expired before it arrived")
         self._retry_later(call, 0.0)
+
+    # Other groups.
+
+    @property
+    def cluster_id(self) -> ClusterId:
+        """The only cluster that may answer; 0 until one has."""
+        return self._frames.cluster_id
+
+    def use_dialer(self, dialer: Dialer) -> None:
+        """See `Connection.use_dialer`."""
+        self._connection.use_dialer(dialer)
+
+    def stop_assuming(self) -> None:
+        """The cluster has several machines: calls that have not happened here are to find theirs."""
+        self._frames.routing = Routing.BY_DIRECTORY
+        self._give_back_calls()
+
+    def group_ended(self) -> None:
+        """Its machine was removed; another one may have its name or class by now."""
+        self._sessions.renewal.stop()
+        self._give_back_calls()
+
+    def _learn(self, directory: bytes) -> None:
+        try:
+            self._on_directory(directory)
+        except msgspec.DecodeError as error:
+            raise BadFrame(f"no directory of machines: {error}") from None
+
+    def _give_back_calls(self) -> None:
+        """Answer with `MISROUTED` what has certainly not happened. Commands on the link get the node's answer."""
+        asked = [call for call in self._in_flight.calls.values() if call.level is not COMMAND]
+        for call in [*asked, *self._queues.plain, *self._queues.commands, *self._retry_queue]:
+            if call.state is not CallState.DONE and not call.uncertain and call.machine != SESSIONS:
+                self._resolve(call, MISROUTED)
+
+    def _handle_misrouted(self, call: PendingCall) -> None:
+        """A command that may have happened in this group stays in it, and so does the care of its session."""
+        has_ended = self._frames.group != META_GROUP
+        if has_ended and call.uncertain:
+            self._resolve(call, errors.MACHINE_REMOVED)
+        elif not has_ended and (call.uncertain or (call.machine == SESSIONS and self._sessions.current)):
+            self._retry(call, Refusal("the cluster has several machines now"))
+        else:
+            self._resolve(call, MISROUTED)
 
     # Sending again.
 
@@ -380,22 +435,28 @@ class Engine:
 
     async def close(self, timeout: float = 0.5) -> None:
         """Give every open call its outcome, then close the session if a node answers within `timeout` seconds."""
+        if (ending := self.begin_to_close(timeout)) is not None:
+            await ending
+
+    def begin_to_close(self, timeout: float = 0.5) -> asyncio.Future[Result] | None:
+        """See `close`; returns what to wait for."""
         if self._closed:
-            return
+            return None
         self._closed = True
         waiting = [*self._in_flight.calls.values(), *self._queues.commands, *self._queues.plain]
         for call in waiting + self._retry_queue.stop():
             if call.state is not CallState.DONE:
                 self._resolve(call, errors.client_closed(call))
         ending = self._sessions.close(self.time + timeout)
-        if ending is not None and self._connection.up:
-            ending.answer = self._loop.create_future()
-            self._deadlines.add_deadline(ending)
-            self._queues.plain.append(ending)
-            self._wake()
-            await ending.answer
-        self._deadlines.stop()
+        if ending is None or not self._connection.up:
+            return None
+        ending.answer = self._loop.create_future()
+        self._deadlines.add_deadline(ending)
+        self._queues.plain.append(ending)
+        self._wake()
+        return ending.answer
 
     def finish(self) -> bool:
         """After `close`: have `run` close the link and return. False: cancel `run` instead."""
+        self._deadlines.stop()
         return self._connection.finish()

@@ -5,6 +5,7 @@ import msgspec
 from raftlog.client.engine.pending import COMMAND, CallState, PendingCall
 from raftlog.machine.calls import SESSION_LOST
 from raftlog.machine.result import Kind, Refusal, Result, refusal
+from raftlog.transport.clients.client_frames import MISROUTED
 
 MAY_HAVE_HAPPENED = "it may have happened, or may yet: read before you call it again"
 OTHER_LOOP = (
@@ -13,6 +14,7 @@ OTHER_LOOP = (
 )
 EXPIRED = Result(Kind.SESSION_EXPIRED)
 CANCELLED = refusal(Kind.UNKNOWN, "its caller was cancelled")
+MACHINE_REMOVED = refusal(Kind.UNKNOWN, "its machine was removed from the cluster before the answer came")
 CLOSED = refusal(Kind.FAILED, "the client is closed, so nothing was sent: open a new one")
 
 
@@ -57,6 +59,8 @@ def no_session(call: PendingCall, result: Result) -> Result:
     """The nodes have refused for good to open a session, so the command cannot be sent."""
     if call.uncertain:
         return EXPIRED
+    if result is MISROUTED:
+        return result
     if result.kind in (Kind.BAD_COMMAND, Kind.FAILED, Kind.UNKNOWN):
         return Result(Kind.FAILED, result.body)
     cause = Refusal(f"no session could be opened: the answer was {result.kind.name}")

@@ -24,7 +24,17 @@ class FrameBuilder:
     when it is sent first, and keeps it while its session lasts.
     """
 
-    __slots__ = ("_group", "_in_flight", "_limits", "_queues", "_resolve", "_sessions", "cluster_id", "held")
+    __slots__ = (
+        "_in_flight",
+        "_limits",
+        "_queues",
+        "_resolve",
+        "_sessions",
+        "cluster_id",
+        "group",
+        "held",
+        "routing",
+    )
 
     def __init__(
         self,
@@ -39,7 +49,8 @@ class FrameBuilder:
         self._in_flight = in_flight
         self._sessions = sessions
         self._resolve = resolve
-        self._group = options.group
+        self.group = options.group
+        self.routing = options.routing
         self.cluster_id = options.cluster_id
         """The only cluster that may answer; 0 until one has."""
         self.held: list[PendingCall] = []
@@ -67,7 +78,8 @@ class FrameBuilder:
             return None
         return encode_client_frame(
             ClientFrame(
-                group=self._group,
+                group=self.group,
+                routing=self.routing,
                 cluster_id=self.cluster_id,
                 first_call=first,
                 commands=encode_rows(rows),

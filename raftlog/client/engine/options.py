@@ -1,6 +1,6 @@
 """`EngineOptions`: the arguments of a `Client` that concern its engines.
 
-An engine queues calls and sends them to the leader. A client has one, and each of its pipelines another.
+An engine queues calls and sends them to the leader. A client has one for each group, and each of its pipelines another.
 """
 
 from dataclasses import dataclass, field
@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from raftlog.client.limits import ClientLimits
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.machine.session_table.sessions import DEFAULT_TTL
+from raftlog.transport.clients.client_frames import Routing
 
 ANY_CLUSTER = ClusterId(0)
 SESSION_TTL = DEFAULT_TTL / 1_000
@@ -26,6 +27,8 @@ class EngineOptions:
     """Move to the leader; False: speak to the given addresses only."""
     group: GroupId = META_GROUP
     """The replicated log that the calls are for."""
+    routing: Routing = Routing.GIVEN
+    """How that was chosen."""
     cluster_id: ClusterId = ANY_CLUSTER
     """Refuse nodes of any other cluster; 0: accept the cluster of the first node that answers."""
     limits: ClientLimits = field(default_factory=ClientLimits)

@@ -7,7 +7,9 @@ import msgspec
 from raftlog.client.engine.engine import Engine
 from raftlog.client.engine.errors import MAY_HAVE_HAPPENED, session_lost
 from raftlog.client.engine.pending import CallBatch, CallState, PendingCall
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.result import Kind, Refusal, Result, refusal
+from raftlog.transport.clients.client_frames import Routing
 
 _FIRST_PAUSE = 0.02
 _LONGEST_PAUSE = 0.25
@@ -68,10 +70,12 @@ class OrderedEngine(Engine):
         if ours and result.kind in _KEEPS_ORDER:
             self._pause = _FIRST_PAUSE
         elif ours and self._broken is None:
-            self._break()
+            self._break(
+                "an earlier command of the pipeline did not happen for certain, and order comes first"
+            )
 
-    def _break(self) -> None:
-        self._broken = "an earlier command of the pipeline did not happen for certain, and order comes first"
+    def _break(self, why: str) -> None:
+        self._broken = why
         held, self._frames.held = self._frames.held, []
         for call in [*held, *self._queues.commands]:
             if call.state is not CallState.DONE:
@@ -84,6 +88,26 @@ class OrderedEngine(Engine):
 
     def _may_repeat(self, call: PendingCall) -> bool:
         return super()._may_repeat(call) and (self._broken is None or not self._queues.in_session(call))
+
+    def redirect(self, group: GroupId | str) -> None:
+        """The cluster has several machines, and the commands are for this group, or for none: then the text says why.
+
+        They keep their order. Those of a session that is open already cannot go elsewhere.
+        """
+        self._frames.routing = Routing.BY_DIRECTORY
+        if not isinstance(group, str) and self._sessions.current is None and self._frames.group == META_GROUP:
+            self._frames.group = group
+        elif group != self._frames.group:
+            why = (
+                group if isinstance(group, str) else "its machine is another one now: begin another pipeline"
+            )
+            self._break(why)
+
+    def _handle_misrouted(self, call: PendingCall) -> None:
+        if self._broken is None:
+            self._retry(call, Refusal("the cluster has several machines"))
+        else:
+            self._resolve(call, self._cut_off(call))
 
     # Retries, in order.
 

@@ -38,16 +38,16 @@ class PriorityWatch:
 
     def due_target(self, is_fit: Callable[[NodeId], bool]) -> NodeId | None:
         """The voter to transfer to by now, if there is one. Called with each heartbeat."""
-        state, membership = self._state, self._state.membership
-        own = membership.priority(state.node)
-        higher = [node for node in membership.voters if membership.priority(node) > own]
+        state, ranks = self._state, self._state.ranks
+        own = ranks.get(state.node, 0)
+        higher = [node for node in state.membership.voters if ranks[node] > own]
         self._since = {node: self._since.get(node, state.now) for node in higher if is_fit(node)}
         due = [
             node
             for node, since in self._since.items()
             if state.now - since >= FIT_TIMEOUTS * state.settings.election_timeout
         ]
-        return max(due, key=lambda node: (membership.priority(node), -node), default=None)
+        return max(due, key=lambda node: (ranks[node], -node), default=None)
 
     def reset(self) -> None:
         """Count from zero: a transfer has failed."""
@@ -100,7 +100,7 @@ class LeadershipTransfer:
             return (
                 not progress.unfit,
                 has_committed,
-                state.membership.priority(node),
+                state.ranks[node],
                 progress.match_index,
                 -node,
             )

@@ -118,6 +118,11 @@ class Follower(Role):
         a_campaign = min(3 * settings.heartbeat, settings.election_timeout // 2)
         self._election_deadline = max(self._election_deadline, self.state.now + a_campaign)
 
+    def on_placed(self) -> None:
+        """The group has got its slot, which may have this node campaign earlier."""
+        if self.state.term == 0:
+            self._election_deadline = min(self._election_deadline, self.state.election_deadline())
+
     def on_write_done(self) -> Transition | None:
         """Acknowledge what has become durable."""
         if self._owes_ack:

@@ -170,6 +170,8 @@ class Leader(Role):
         state = self.state
         self._round += 1
         self._heartbeat_due = state.now + state.settings.heartbeat
+        if state.slot is not None:  # all groups of a node beat at the same moments, and so share packets
+            self._heartbeat_due -= state.now % state.settings.heartbeat
         self._read_index.begin_round(self._round)
         self.comparison.keep(self.progress)
         self.states.tally.keep(self.progress)

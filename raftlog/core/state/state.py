@@ -1,6 +1,6 @@
 """The state that all roles of a node share: term and vote, log, memberships, and effects not yet performed."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Any
 
@@ -58,6 +58,9 @@ class State:
         """What this node can do."""
         self.calls = calls
         """Which calls its machine knows (`Membership.calls`)."""
+        self.slot: int | None = None
+        """The group's place among those of its cluster (`Raft.place`); None: it is the only one."""
+        self._ranked: tuple[Membership | None, int | None, dict[NodeId, int]] = None, None, {}
         self.origin = UNKNOWN_ORIGIN
         """Which code made the state of the state machine."""
         self.lacks = ""
@@ -216,14 +219,35 @@ class State:
         restarted together would all campaign at its end. Where voters differ in priority, the highest draw from the
         first half of the range and the others from the second.
         """
+        if (
+            self.term == 0 and self.is_preferred
+        ):  # the group is just born: it waits only for the others to hear of that
+            return self.now + 2 * self.settings.heartbeat
         timeout = self.settings.election_timeout
         drawn, most = self.random.randrange(timeout), timeout
         if leader is not None:
             drawn, most = drawn // 2, timeout // 2
-        outranked = self.membership.outranked(self.node, leader)
-        if outranked is not None:
-            drawn = (drawn + most * outranked) // 2
+        ranks = self.ranks
+        own = ranks.get(self.node, 0)
+        others = [ranks[voter] for voter in self.membership.voters if voter not in (self.node, leader)]
+        if any(other != own for other in others):
+            drawn = (drawn + most * (max(others) > own)) // 2
         return max(self.now + timeout, self.votes_refused_until) + drawn
+
+    @property
+    def is_preferred(self) -> bool:
+        """Whether the group's slot prefers this node as the leader."""
+        return self.ranks.get(self.node, 0) % 2 == 1
+
+    @property
+    def ranks(self) -> Mapping[NodeId, int]:
+        """Of each member; a healthy voter of the highest should lead. Priorities decide, and then the group's slot."""
+        membership, slot, ranks = self._ranked
+        if membership is not self.membership or slot != self.slot:
+            preferred = None if self.slot is None else self.membership.preferred_voter(self.slot)
+            ranks = {each.id: 2 * each.priority + (each.id == preferred) for each in self.membership.members}
+            self._ranked = self.membership, self.slot, ranks
+        return ranks
 
     def supports(self, needs: Versions, at: Index) -> bool:
         """Whether this release can do what entries from `at` on need; an event reports it if not.

@@ -14,6 +14,7 @@ import xxhash
 
 from raftlog.core.digests import Origin
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
+from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId, Micros
 from raftlog.core.membership import decode_membership
 from raftlog.core.versions import COMPARES_MIGRATIONS, HAS_TIMERS, KEEPS_TIME, LEVEL, SHARES_FILES, Versions
@@ -27,6 +28,7 @@ from raftlog.machine.applying.parts import digest_of_state, snapshot_version
 from raftlog.machine.applying.reports import FaultReport, Running, SlowCommand
 from raftlog.machine.applying.runner import FAULT, NO_MACHINE, TAKES_EFFECT, CommandRunner
 from raftlog.machine.contract import (
+    GROUPS,
     MACHINE,
     SESSIONS,
     TIMERS,
@@ -226,6 +228,11 @@ class Applier:
         return self._runner.timer_changes
 
     @property
+    def group_list(self) -> GroupList:
+        """The further groups of the cluster, if this is group 0; may be read while a command runs."""
+        return self._runner.groups.listed
+
+    @property
     def stopped(self) -> ApplyStopped | None:
         """Why this state is given up, if it is."""
         return self._runner.stopped
@@ -406,6 +413,8 @@ class Applier:
             return self._runner.machine
         if number == TIMERS and self._versions.level >= HAS_TIMERS:
             return self._runner.timers
+        if number == GROUPS and self._group == META_GROUP:
+            return self._runner.groups
         return self._runner.sessions if number == SESSIONS else None
 
     def query(self, body: bytes, *, machine: int = MACHINE) -> Result:
@@ -457,6 +466,7 @@ class Applier:
             origin=self._origin,
             left_out=self._left_out,
             failed_migration=self.failed_migration,
+            groups=self.group_list if self.group_list.changes else None,
         )
         return StateView(
             head,
@@ -508,3 +518,4 @@ class Applier:
         self.failed_migration = rebuilt.failed_migration
         rebuilt.timers.left_out = rebuilt.left_out
         self._runner.replace_state(rebuilt.sessions, rebuilt.timers, rebuilt.machine, rebuilt.versions.level)
+        self._runner.groups.listed = rebuilt.groups or NO_GROUPS

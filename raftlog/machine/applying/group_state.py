@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 import xxhash
 
 from raftlog.core.digests import Origin
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.generations import Generations
@@ -60,6 +61,7 @@ class RestoredState:
     """See `Context.left_out`."""
     failed_migration: FailedMigration | None = None
     timers: Timers = field(default_factory=Timers)
+    groups: GroupList | None = None
 
 
 def rebuild(
@@ -112,6 +114,7 @@ def rebuild(
         head.left_out,
         failed,
         timers,
+        head.groups,
     )
 
 

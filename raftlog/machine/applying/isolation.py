@@ -8,7 +8,9 @@ import re
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from contextvars import copy_context
+from dataclasses import dataclass
 from decimal import getcontext, setcontext
 from typing import TypeVar, cast
 
@@ -45,10 +47,43 @@ class Arithmetic(msgspec.Struct, frozen=True):
         traps = [signal.__name__ for signal, trapped in now.traps.items() if trapped]
         return Arithmetic(now.prec, now.rounding, now.Emin, now.Emax, now.capitals, now.clamp, traps)
 
+    @staticmethod
+    def of(module: str) -> "Arithmetic":
+        """That with which the machines of a module compute: see `importing_apart`; else that of the present thread."""
+        return _after_import.get(module) or Arithmetic.present()
+
     def context(self) -> decimal.Context:
         """A new one of the kind."""
         traps = [getattr(decimal, name) for name in self.traps]
         return decimal.Context(**msgspec.structs.asdict(self) | {"traps": traps})
+
+
+_after_import: dict[str, Arithmetic] = {}
+
+
+@contextmanager
+def importing_apart(module: str) -> Iterator[None]:
+    """Keep the decimal context that a module sets while it is imported for its own machines, and from all others.
+
+    Nodes import the machines of a cluster in different orders and threads, and must compute alike.
+    """
+    is_new = module not in sys.modules
+    with decimal.localcontext(decimal.Context()):
+        yield
+        if is_new:
+            _after_import[module] = Arithmetic.present()
+
+
+@dataclass(slots=True)
+class _RecursionLimit:
+    """The limit of the process while no machine runs. Calls of several machines overlap, and end in any order."""
+
+    usual: int = 0
+    raised_by: int = 0
+    """How many calls run."""
+
+
+_limit = _RecursionLimit()
 
 
 class Isolation:
@@ -59,7 +94,7 @@ class Isolation:
     """
 
     def __init__(self, machine: type) -> None:
-        self.arithmetic = Arithmetic.present()
+        self.arithmetic = Arithmetic.of(machine.__module__)
         self._arithmetic = self.arithmetic.context()
         self._locals = [(each, dict(vars(each))) for each in thread_locals(machine)]
         self._depth, self.query_depth = _Depth(), _Depth()
@@ -84,11 +119,15 @@ class Isolation:
         if not depth.is_current():
             depth.measure()
         limit = sys.getrecursionlimit()
-        sys.setrecursionlimit(limit + depth.levels)  # of the process
+        if not _limit.raised_by:
+            _limit.usual = limit
+        _limit.raised_by += 1
         try:
+            sys.setrecursionlimit(_limit.usual + depth.levels)
             return work(*args)
         finally:
-            sys.setrecursionlimit(limit)
+            _limit.raised_by -= 1
+            sys.setrecursionlimit(limit if _limit.raised_by else _limit.usual)
 
     def run_alone(self, work: Callable[..., R], *args: object) -> R:
         """Do work with settings of its own; also beside the thread that applies."""

@@ -4,14 +4,25 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from raftlog.core.entry import Command
-from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
+from raftlog.core.versions import MANY_GROUPS
 from raftlog.machine.applying.faults import NewerCommandVersion, may_be_local, stops_applying
 from raftlog.machine.applying.generations import Generations
 from raftlog.machine.applying.longest_times import LongestTimes
 from raftlog.machine.applying.pace import ClockPacing
 from raftlog.machine.applying.reports import FaultReport, SlowCommand
-from raftlog.machine.contract import MACHINE, MISFIT, SESSIONS, TIMERS, ApplyStopped, Context, StateMachine
+from raftlog.machine.contract import (
+    GROUPS,
+    MACHINE,
+    MISFIT,
+    SESSIONS,
+    TIMERS,
+    ApplyStopped,
+    Context,
+    StateMachine,
+)
 from raftlog.machine.event import Outlet
+from raftlog.machine.groups import Groups
 from raftlog.machine.protocols import ExplainsCommands, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.session_table.sessions import Session, Sessions
@@ -64,6 +75,8 @@ class CommandRunner:
         self._slow_after = slow_after
         self._on_slow = on_slow
         self._on_fault = on_fault
+        self.groups = Groups()
+        """It stays empty but in group 0."""
         self.longest = LongestTimes()
         """The longest time of a command lately, by its name."""
         self.commands: Sequence[Command] = ()
@@ -161,6 +174,10 @@ class CommandRunner:
                 result = self._run_on_timers(command, ordinal)
             elif ordinal in self.skips:
                 result = SKIPPED
+            elif (
+                command.machine == GROUPS and self._group == META_GROUP and self.context.level >= MANY_GROUPS
+            ):
+                result = self.groups.apply(command.body, self.context)
             elif command.machine == MACHINE and command.machine_version == MISFIT:
                 result = NOT_FITTING
             elif command.machine == MACHINE and command.machine_version <= self._generations.version:
@@ -284,5 +301,7 @@ class CommandRunner:
     def method_of(self, command: Command) -> str:
         if command.machine == TIMERS:
             return describe_timer_command(self.machine.name, command.body)
+        if command.machine == GROUPS:
+            return self.groups.method_of(command.body)
         machine: StateMachine = self.sessions if command.machine == SESSIONS else self.machine
         return machine.method_of(command.body)

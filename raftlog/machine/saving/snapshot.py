@@ -2,7 +2,7 @@
 
     frame     kind (u8), length (u32 little-endian), payload
     HEAD      MessagePack [magic, format, group, term, index, log_time, digest, [[name, version], ...],
-              [level, vocabulary], [code, lineage], left_out]
+              [level, vocabulary], [code, lineage], left_out, failed migration, list of groups]
     PART      a chunk of the first machine, in the order of the head's list
     NEXT      empty: the parts of the next machine follow
     END       xxh3-64 (u64 little-endian) of every byte before this frame
@@ -24,6 +24,7 @@ import msgspec
 import xxhash
 
 from raftlog.core.digests import UNKNOWN_ORIGIN, Origin
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.versions import Versions
 from raftlog.machine.saving.shared import SharedFile
@@ -80,6 +81,8 @@ class SnapshotHead(msgspec.Struct, frozen=True, array_like=True):
     """See `Context.left_out`."""
     failed_migration: FailedMigration | None = None
     """Why an earlier class than that of `versions` made it."""
+    groups: GroupList | None = None
+    """Of group 0: the further groups of the cluster; None: it has never had any."""
 
 
 Chunk = TypeVar("Chunk", bytes, bytes | SharedFile)

@@ -22,8 +22,56 @@ TURN_SECONDS: Final = 0.01
 """Seconds after which the other one goes on."""
 
 
+class _Ticker:
+    """The timer of the process, for all its runners."""
+
+    def __init__(self) -> None:
+        self.running: dict[greenlet, None] = {}
+        """The greenlets whose work has not ended; the one that has waited for longest first."""
+        self.began = 0.0
+        """When the one that runs now did, or the loop."""
+        self.ticks = False
+        """It goes on after quick work, since to set it costs as much as a command, and ends with a tick at which there
+        is none. Python may miss a single tick."""
+        # Python gives up its handlers at its end, and a tick would then end the process.
+        atexit.register(self.stop)
+
+    def start(self) -> None:
+        """Tick from now on."""
+        self.ticks = True
+        signal.setitimer(signal.ITIMER_REAL, TURN_SECONDS, TURN_SECONDS)
+
+    def stop(self) -> None:
+        """Tick no more."""
+        if self.ticks:
+            self.ticks = False
+            signal.setitimer(signal.ITIMER_REAL, 0)
+
+    def tick(self, number: int, frame: FrameType | None) -> None:
+        """Let another one go on, if this one has had its turn.
+
+        A loop that does not come to the end of its turn may wait for a lock that a command holds.
+        """
+        if not self.running:
+            self.stop()
+            return
+        now = time.monotonic()
+        if now - self.began < TURN_SECONDS / 2:
+            return
+        self.began = now
+        current, waiting = getcurrent(), next(iter(self.running))
+        if current in self.running and current.parent is not None:
+            current.parent.switch()
+        elif current is waiting.parent:
+            self.running[waiting] = self.running.pop(waiting)
+            waiting.switch()
+
+
+_ticker = _Ticker()
+
+
 class SwitchingRunner:
-    """A `Runner` on the event loop's own thread.
+    """A `Runner` on the event loop's own thread; each group has one.
 
     It must be made and used on the main thread, of a process whose SIGALRM nobody else needs.
 
@@ -33,26 +81,21 @@ class SwitchingRunner:
     def __init__(self) -> None:
         self._work: Callable[[], object] | None = None
         """What was begun and has not ended."""
-        self._began = 0.0
-        """When the one that runs now did."""
-        self._timed = False
-        """The timer ticks. It goes on after quick work, since to set it costs as much as a command, and ends with a
-        tick at which there is none. Python may miss a single tick."""
         self.processor_seconds = 0.0
         """See `Runner.processor_seconds`."""
         self._machine = greenlet(self._serve)
         self._next: asyncio.Handle | None = None
-        signal.signal(signal.SIGALRM, self._tick)
-        # Python gives up its handlers at its end, and a tick would then end the process.
-        atexit.register(self._set_timer, 0)
+        self._closed = False
+        signal.signal(signal.SIGALRM, _ticker.tick)
 
     def run(self, work: Callable[[], object], on_late: Callable[[], object]) -> bool:
         """See `Runner.run`."""
         assert self._has_ended(), "the work before has not ended"
-        self._began = time.monotonic()
+        _ticker.began = time.monotonic()
         self._work = work
-        if not self._timed:
-            self._set_timer(TURN_SECONDS)
+        _ticker.running[self._machine] = None
+        if not _ticker.ticks:
+            _ticker.start()
         self._machine.switch()
         if self._has_ended():
             return True
@@ -66,7 +109,7 @@ class SwitchingRunner:
     def _go_on(self, on_late: Callable[[], object]) -> None:
         """Give the work another turn, after everything that was ready."""
         if not self._has_ended():
-            self._began, before = time.monotonic(), time.thread_time()
+            _ticker.began, before = time.monotonic(), time.thread_time()
             self._machine.switch()
             self.processor_seconds += time.thread_time() - before
         if self._has_ended():
@@ -77,33 +120,14 @@ class SwitchingRunner:
     def _serve(self) -> None:
         loop = self._machine.parent
         assert loop is not None, "the loop's greenlet has begun this one"
-        while True:
+        while not self._closed:
             if self._work is not None:
-                self._work()
+                try:
+                    self._work()
+                finally:
+                    _ticker.running.pop(self._machine, None)
                 self._work = None
             loop.switch()
-
-    def _set_timer(self, interval: float) -> None:
-        self._timed = interval > 0
-        signal.setitimer(signal.ITIMER_REAL, interval, interval)
-
-    def _tick(self, number: int, frame: FrameType | None) -> None:
-        """Let the other one go on, if this one has had its turn.
-
-        A loop that does not come to the end of its turn may wait for a lock that the command holds.
-        """
-        if self._has_ended():
-            self._set_timer(0)
-            return
-        now = time.monotonic()
-        if now - self._began < TURN_SECONDS / 2:
-            return
-        self._began = now
-        loop, current = self._machine.parent, getcurrent()
-        if current is self._machine and loop is not None:
-            loop.switch()
-        elif current is loop:
-            self._machine.switch()
 
     def interrupt(self) -> bool:
         """See `Runner.interrupt`."""
@@ -118,5 +142,9 @@ class SwitchingRunner:
 
     def close(self) -> None:
         """See `Runner.close`."""
-        self.interrupt()
-        self._set_timer(0)
+        self._closed = True
+        if self.interrupt():
+            self._machine.switch()  # it ends: a greenlet that waits is never collected
+        _ticker.running.pop(self._machine, None)
+        if not _ticker.running:
+            _ticker.stop()

@@ -1,11 +1,14 @@
 """Reports commands and queries that take long while they still run."""
 
 import threading
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Final, Self
 
+from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.reports import Running
 
 CHECK_INTERVAL: Final = 0.25
 """Seconds between two checks."""
@@ -14,11 +17,13 @@ CHECKS_BEFORE_REPORT: Final = 4
 
 
 class Watchdog:
-    """Watches one applier from a thread while entered, so that even one that blocks the event loop is named."""
+    """Watches a node's appliers from a thread while entered, so that even one that blocks the event loop is named."""
 
-    def __init__(self, applier: Applier, on_slow: Callable[[str, float], None]) -> None:
-        """`on_slow` is told, in the other thread, what runs and for how many seconds."""
-        self._applier = applier
+    def __init__(
+        self, appliers: Callable[[], Sequence[Applier]], on_slow: Callable[[str, float], None]
+    ) -> None:
+        """Both are called in the other thread; `on_slow` is told what runs and for how many seconds."""
+        self._appliers = appliers
         self._on_slow = on_slow
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._watch, name="watchdog", daemon=True)
@@ -34,10 +39,13 @@ class Watchdog:
         self._thread.join()
 
     def _watch(self) -> None:
-        before, checks = None, 0
+        seen: Counter[tuple[GroupId, Running]] = Counter()
         while not self._ended.wait(CHECK_INTERVAL):
-            running = self._applier.running
-            checks = checks + 1 if running == before and running is not None else 0
-            before = running
-            if checks >= CHECKS_BEFORE_REPORT and checks & (checks - 1) == 0:
-                self._on_slow(self._applier.running_text, checks * CHECK_INTERVAL)
+            before, seen = seen, Counter()
+            for applier in self._appliers():
+                if (running := applier.running) is None:
+                    continue
+                checks = before[applier.group, running]
+                seen[applier.group, running] = checks + 1
+                if checks >= CHECKS_BEFORE_REPORT and checks & (checks - 1) == 0:
+                    self._on_slow(applier.running_text, checks * CHECK_INTERVAL)

@@ -18,7 +18,7 @@ from raftlog.node.calls.batches import CommandBatch, CommandQueue, Done, Proposa
 from raftlog.node.calls.command_versions import CommandVersions
 from raftlog.node.calls.error_replies import ErrorReplies, refuse_all
 from raftlog.node.calls.forwards import Arrivals, Forwards, reply_to
-from raftlog.node.context import NodeContext
+from raftlog.node.context import GroupContext
 from raftlog.node.counts import GroupCounts
 from raftlog.node.limits import NodeLimits
 from raftlog.node.membership.transfer import ELECTION_HEARTBEATS, TransferWait
@@ -44,7 +44,7 @@ class ProposalQueue:
 
     def __init__(
         self,
-        context: NodeContext,
+        context: GroupContext,
         group: GroupId,
         raft: Raft,
         transfer: TransferWait,
@@ -203,7 +203,7 @@ class ProposalQueue:
         A leader whose disk hangs must go on proposing: it steps down once the followers have entries on disk that it
         has not.
         """
-        if not self._context.writer.busy:
+        if not self._context.writer.is_writing(self._group):
             return False
         if self._write_deadline is None:
             self._write_deadline = now + self._settings.heartbeat

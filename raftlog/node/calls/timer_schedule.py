@@ -10,7 +10,7 @@ from raftlog.machine.result import Kind, Result
 from raftlog.machine.timer_table import TICK, command_to_fire
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.calls.proposals import ProposalQueue
-from raftlog.node.context import NodeContext
+from raftlog.node.context import GroupContext
 
 MOST_FIRED: Final = 256
 """Timers that are proposed together. Commands of clients come between two such entries."""
@@ -33,7 +33,7 @@ class TimerSchedule:
     """
 
     def __init__(
-        self, context: NodeContext, raft: Raft, apply_queue: ApplyQueue, proposals: ProposalQueue
+        self, context: GroupContext, raft: Raft, apply_queue: ApplyQueue, proposals: ProposalQueue
     ) -> None:
         self._context = context
         self._raft = raft

@@ -1,5 +1,6 @@
 """Watches whether this node is a member of its cluster, is joining it, or was removed; a removed node stops."""
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from raftlog.core.ids import ClusterId, Micros, NodeId
@@ -39,8 +40,8 @@ class MembershipWatch:
         self.joining = joining
         """No membership has named it yet: without a leader it waits, for as long as it takes."""
 
-    def check_membership(self, now: Micros) -> bool:
-        """Whether it has just become a member.
+    def check_membership(self, now: Micros, is_needed: Callable[[], bool] = lambda: False) -> bool:
+        """Whether it has just become a member. `is_needed`: whether another group still counts on its vote.
 
         Raises:
             Removed: it is not a member any more, and has not heard from a leader for long.
@@ -51,7 +52,7 @@ class MembershipWatch:
                 raft.state.membership_at(raft.state.committed).membership.member(self._node) is None
             )
             return not self.joining
-        if raft.leader is not None or raft.state.is_member:
+        if raft.leader is not None or raft.state.is_member or is_needed():
             self._alone_since = None
         elif self._alone_since is None:
             self._alone_since = now

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from raftlog.core.ids import GroupId, Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Fetch
-from raftlog.node.context import NodeContext
+from raftlog.node.context import GroupContext
 from raftlog.node.snapshots.parts import TIMEOUT, PartsReceiver
 from raftlog.storage import DiskError, LogDamaged, StorageRefused
 from raftlog.storage.snapshots import HOLD_TIME, Manifest, SnapshotReceiver
@@ -23,7 +23,7 @@ class SnapshotFetcher:
     """Fetches one snapshot at a time. Followers are asked before the leader, which has more to do."""
 
     def __init__(
-        self, context: NodeContext, node: NodeId, group: GroupId, raft: Raft, on_event: OnEvent
+        self, context: GroupContext, node: NodeId, group: GroupId, raft: Raft, on_event: OnEvent
     ) -> None:
         self._context = context
         self._node = node
@@ -50,7 +50,7 @@ class SnapshotFetcher:
     def remove_incomplete(self, now: Micros) -> None:
         """Remove a snapshot that no transfer has continued for as long as its source keeps it."""
         if self._receiving is not None and now >= self._kept_until and not self._turn.locked():
-            self._context.start_aside(self._drop_incomplete())
+            self._context.start_aside(self.drop_incomplete())
 
     def _report_end(self, fetched: Manifest | None) -> None:
         """Report the end of a transfer to the core."""
@@ -75,7 +75,8 @@ class SnapshotFetcher:
             except DiskError as problem:
                 self._on_event(f"an unwanted snapshot stays: {problem}", {"group": self._group})
 
-    async def _drop_incomplete(self) -> None:
+    async def drop_incomplete(self) -> None:
+        """Remove what a transfer that was broken off has left."""
         async with self._turn:
             try:
                 await self._abandon()
@@ -94,7 +95,7 @@ class SnapshotFetcher:
                         break
         except DiskError as problem:
             self._on_event(f"a snapshot could not be received: {problem}", {"group": self._group})
-            await self._drop_incomplete()
+            await self.drop_incomplete()
         self._report_end(fetched)
 
     def _peers_in_order(self, leader: NodeId) -> Sequence[NodeId]:

@@ -13,7 +13,7 @@ from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.readback import Unreadable, read_back
 from raftlog.machine.saving.shared import SharedFile
-from raftlog.node.context import NodeContext
+from raftlog.node.context import GroupContext
 from raftlog.replay import (
     MachineSpec,
     OutOfResources,
@@ -146,7 +146,7 @@ def _difference(made: Manifest, newest: Manifest | None, point: StatePoint) -> s
 
 
 async def snapshot_by_capture(
-    context: NodeContext,
+    context: GroupContext,
     group: GroupId,
     pieces: Iterator[bytes | SharedFile],
     point: StatePoint,

@@ -8,7 +8,7 @@ import asyncio
 from raftlog.core.ids import GroupId, NodeId
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Fetch
-from raftlog.node.context import NodeContext
+from raftlog.node.context import GroupContext
 from raftlog.storage import LogDamaged
 from raftlog.storage.snapshots import Manifest, SnapshotReceiver
 from raftlog.transport.nodes.bulk import NotThere, PeerUnreachable, PieceSize, PieceWanted
@@ -26,7 +26,7 @@ _PAUSE = 0.5
 class PartsReceiver:
     """Receives parts of snapshots, one piece after the other."""
 
-    def __init__(self, context: NodeContext, group: GroupId, raft: Raft, on_event: OnEvent) -> None:
+    def __init__(self, context: GroupContext, group: GroupId, raft: Raft, on_event: OnEvent) -> None:
         self._context = context
         self._group = group
         self._raft = raft

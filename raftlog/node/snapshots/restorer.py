@@ -12,7 +12,7 @@ from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.saving.snapshot import SnapshotRefused
 from raftlog.node.applying.apply_queue import ApplyQueue
-from raftlog.node.context import NodeContext
+from raftlog.node.context import GroupContext
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.storage import DiskError
 from raftlog.storage.snapshots import Manifest, SnapshotDamaged
@@ -35,7 +35,7 @@ class StateRestorer:
 
     def __init__(
         self,
-        context: NodeContext,
+        context: GroupContext,
         group: GroupId,
         raft: Raft,
         apply_queue: ApplyQueue,

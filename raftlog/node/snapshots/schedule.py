@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import TypeAlias
 
@@ -17,7 +18,7 @@ from raftlog.machine.contract import StateMachine
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.saving.shared import SharedFile
 from raftlog.node.applying.events import EventStream
-from raftlog.node.context import NodeContext
+from raftlog.node.context import GroupContext
 from raftlog.node.snapshots.makers import (
     Differs,
     InDoubt,
@@ -90,7 +91,7 @@ class SnapshotSchedule:
 
     def __init__(
         self,
-        context: NodeContext,
+        context: GroupContext,
         group: GroupId,
         raft: Raft,
         retention: Retention,
@@ -118,6 +119,7 @@ class SnapshotSchedule:
         self._requested = False
         self._void = False
         """What is in the making is of a state that was given up since."""
+        self._ended = False
         self._idle = asyncio.Event()
         self._idle.set()
         self._failures_in_a_row = 0
@@ -169,6 +171,12 @@ class SnapshotSchedule:
         """
         self._void = not self._idle.is_set()
         self._overtaken.set()
+
+    async def end(self) -> None:
+        """The group has ended: give up the present snapshot, and take no other."""
+        self._ended = True
+        self.give_up()
+        await self.wait_until_idle()
 
     async def wait_until_idle(self) -> None:
         """Wait until no snapshot is being taken."""
@@ -291,8 +299,11 @@ class SnapshotSchedule:
                 raise InDoubt("no snapshot of a state that other nodes may not have")
             if self._events is not None:
                 await self._events.flush()
-            begun = self._context.clock.monotonic()
-            manifest = await maker()
+            async with self._context.snapshot_turns:
+                begun = self._context.clock.monotonic()
+                manifest = await maker()
+            if self._ended:
+                return  # it goes with the group's other snapshots
             if self._machine is None:
                 took = self._context.clock.monotonic() - begun
                 self._rest_until = begun + _CAPTURE_REST * took
@@ -351,10 +362,11 @@ class SnapshotSchedule:
 
     async def free_space(self) -> None:
         """The disk is full: drop entries kept for followers; if there are none, take a snapshot."""
-        if not self._busy:
+        if not self._busy and not self._ended:
             self._busy = True
-            if not await self._clean_up():
-                self.request()
+            with suppress(KeyError):  # the group has ended meanwhile, and the log knows it no more
+                if not await self._clean_up():
+                    self.request()
 
     @property
     def _keep_count(self) -> int:

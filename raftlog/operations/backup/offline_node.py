@@ -9,6 +9,7 @@ from raftlog.core.ids import NOTHING, ClusterId, EntryId, GroupId, Index, Micros
 from raftlog.core.membership import Member, MembershipAt
 from raftlog.storage import DirectoryIdentity, Disk, LogDamaged, StorageRefused
 from raftlog.storage.directory.identity import INTERRUPTED_RESTORE, RESTORING, load_identity
+from raftlog.storage.directory.listed import load_group_list
 from raftlog.storage.directory.skipped import load_skipped
 from raftlog.storage.recovery import BatchReader, examine, examine_after
 from raftlog.storage.recovery.damage_scan import readable_links
@@ -170,7 +171,7 @@ async def _read_before_damage(disk: Disk) -> dict[GroupId, GroupLog]:
     links = await readable_links(disk)
     if not links:
         return {}
-    reader, before = BatchReader(links), links[0].header.before
+    reader, before = BatchReader(links, await load_group_list(disk)), links[0].header.before
     for header, end in ((link.header, link.end) for link in links):
         if reader.stopped is not None or header.before != before:
             break

@@ -6,6 +6,7 @@ from typing import Never
 import grpc
 import grpc.aio
 
+from raftlog.node.replicas import NoSuchGroup
 from raftlog.server.services import CallRefused, Code
 from raftlog.shortage import shortage
 from raftlog.storage import DiskError, DiskFull
@@ -16,6 +17,7 @@ _Unary = Callable[[bytes], Awaitable[bytes]]
 _CODES = {
     Code.INVALID_ARGUMENT: grpc.StatusCode.INVALID_ARGUMENT,
     Code.FAILED_PRECONDITION: grpc.StatusCode.FAILED_PRECONDITION,
+    Code.UNAVAILABLE: grpc.StatusCode.UNAVAILABLE,
     Code.NOT_FOUND: grpc.StatusCode.NOT_FOUND,
     Code.PERMISSION_DENIED: grpc.StatusCode.PERMISSION_DENIED,
 }
@@ -29,6 +31,8 @@ async def answer_unary(
         return await method(request)
     except CallRefused as refused:
         await _abort(context, _CODES[refused.code], refused)
+    except NoSuchGroup as refused:  # it has ended meanwhile
+        await _abort(context, grpc.StatusCode.FAILED_PRECONDITION, refused)
     except DiskError as refused:
         full = isinstance(refused, DiskFull)
         await _abort(

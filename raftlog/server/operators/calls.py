@@ -101,12 +101,24 @@ async def _read_snapshot(service: OperatorService, asked: pb.ReadSnapshotRequest
     return pb.ReadSnapshotReply(content=content)
 
 
+async def _add_machine(service: OperatorService, asked: pb.AddMachineRequest) -> pb.AddMachineReply:
+    added = await service.add_machine(asked.name, asked.spec, only_check=asked.only_check)
+    listed = pb.ListedMachine(group=added.group, name=added.name, machine=added.machine, spec=asked.spec)
+    return pb.AddMachineReply(machine=listed, code=added.code, releases=added.releases)
+
+
+async def _remove_machine(service: OperatorService, asked: pb.RemoveMachineRequest) -> pb.RemoveMachineReply:
+    return pb.RemoveMachineReply(group=await service.remove_machine(asked.name))
+
+
 CALLS: Mapping[str, tuple[type[Message], Callable[[OperatorService, Any], Awaitable[Message]]]] = {
     "Status": (pb.StatusRequest, _status),
     "Initialise": (pb.InitialiseRequest, _initialise),
     "Join": (pb.JoinRequest, _join),
     "Invite": (pb.InviteRequest, _invite),
     "ChangeMembership": (pb.ChangeMembershipRequest, _change_membership),
+    "AddMachine": (pb.AddMachineRequest, _add_machine),
+    "RemoveMachine": (pb.RemoveMachineRequest, _remove_machine),
     "Transfer": (pb.TransferRequest, _transfer),
     "CompareStates": (pb.CompareStatesRequest, _compare_states),
     "Snapshot": (pb.SnapshotRequest, _snapshot),

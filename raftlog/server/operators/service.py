@@ -1,12 +1,14 @@
 """`OperatorService`: carries out operators' calls on a node, one method for each call of pb.Admin."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Protocol
 
 import msgspec
 
 from raftlog.admin.values import (
+    AddedMachine,
     Invitation,
     Joining,
     LeaderAt,
@@ -20,10 +22,16 @@ from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, Node
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Busy, ChangeProposal, NotLeader, Proposal
+from raftlog.machine.applying.code import fingerprint
+from raftlog.machine.calls import CallError
+from raftlog.machine.groups import MachineNotChanged
+from raftlog.machine.naming import default_name
 from raftlog.machine.result import Refusal, Result
 from raftlog.node import Node
 from raftlog.node.answer import future_of_callback
 from raftlog.node.membership.transfer import AskLeader, Leads, LeadsOn
+from raftlog.server.machine_spec import BadMachine, load_further_machine
+from raftlog.server.runtime import runtime
 from raftlog.server.services.unary import CallRefused, Code
 from raftlog.server.status import NodeStatus, taken_snapshot
 from raftlog.transport.clients.levels import Level
@@ -172,6 +180,29 @@ class OperatorService:
                     )
                 return LeaderAt(member.client_address)
 
+    # -- machines
+
+    async def add_machine(self, name: str, spec: str, *, only_check: bool) -> AddedMachine:
+        """Add a machine to the cluster, or only see that this node could run it. Without a name it has its class's."""
+        node, group = self._node(), META_GROUP
+        if len(spec) > _LONGEST_NAME:
+            raise CallRefused(Code.INVALID_ARGUMENT, f"module:Class has {_LONGEST_NAME} characters at most")
+        with _machine_refusals():
+            machine = await node.offload.run(partial(load_further_machine, spec))
+            name, code = (
+                name or default_name(machine.name),
+                await node.offload.run(partial(fingerprint, machine)),
+            )
+            if not only_check:
+                group = await node.machines.add(name, spec, machine)
+        releases = {each: runtime().get(each, "") for each in machine.same_releases}
+        return AddedMachine(group=group, name=name, machine=machine.name, code=code, releases=releases)
+
+    async def remove_machine(self, name: str) -> GroupId:
+        """Remove a machine with all its data; returns the group that it had."""
+        with _machine_refusals():
+            return await self._node().machines.remove(name)
+
     # -- snapshots
 
     async def snapshot(self, group: GroupId, *, covers: Index, linearizable: bool) -> SnapshotProgress:
@@ -220,6 +251,16 @@ class OperatorService:
         if not node.serves(group):
             raise CallRefused(Code.INVALID_ARGUMENT, f"this node has no group {group}")
         return node
+
+
+@contextmanager
+def _machine_refusals() -> Iterator[None]:
+    try:
+        yield
+    except (BadMachine, MachineNotChanged) as error:
+        raise CallRefused(Code.FAILED_PRECONDITION, str(error)) from None
+    except CallError as error:
+        raise CallRefused(Code.UNAVAILABLE, error.refusal.reason) from None
 
 
 def _earliest_membership(raft: Raft, now: Micros) -> MembershipAt:

@@ -2,6 +2,7 @@
 
 from raftlog.admin.messages import snapshot_message, versions_message
 from raftlog.core.status import Status
+from raftlog.machine.directory import ServedMachine
 from raftlog.node.counts import BOUNDS
 from raftlog.node.measures import NodeMeasures
 from raftlog.pb import admin_pb2 as pb
@@ -9,14 +10,21 @@ from raftlog.server.status import NodeStatus, taken_snapshot
 from raftlog.storage.directory.restored import Restored
 from raftlog.transport.protobuf import StructCodec
 
-_statuses = StructCodec(NodeStatus, pb.StatusReply, by_hand=("groups", "restored", "can", "runtime"))
+_statuses = StructCodec(
+    NodeStatus, pb.StatusReply, by_hand=("groups", "machines", "restored", "can", "runtime")
+)
 _groups = StructCodec(Status, pb.GroupStatus)
 
 
 def status_reply(status: NodeStatus) -> pb.StatusReply:
     """The reply to a pb.StatusRequest."""
     reply: pb.StatusReply = _statuses.message(status)
-    reply.groups.extend(_group(group, status.machine) for group in status.groups)
+    machines = {each.group: each for each in status.machines}
+    reply.groups.extend(_group(group, machines.get(group.group), status.machine) for group in status.groups)
+    reply.machines.extend(
+        pb.ListedMachine(group=each.group, name=each.name, machine=each.classes[0], spec=each.spec)
+        for each in status.machines
+    )
     reply.can.MergeFrom(versions_message(status.can, status.calls))
     reply.runtime.update(status.runtime)
     if status.restored is not None:
@@ -26,9 +34,9 @@ def status_reply(status: NodeStatus) -> pb.StatusReply:
     return reply
 
 
-def _group(status: Status, machine: str) -> pb.GroupStatus:
+def _group(status: Status, served: ServedMachine | None, first: str) -> pb.GroupStatus:
     group: pb.GroupStatus = _groups.message(status)
-    group.machine = machine
+    group.machine, group.name = (first, "") if served is None else (served.classes[0], served.name)
     group.decided_index = status.committed_membership_index
     group.outsider = not status.is_member
     group.does.MergeFrom(versions_message(status.membership.versions, status.membership.calls))

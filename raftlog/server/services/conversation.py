@@ -10,12 +10,13 @@ from operator import attrgetter
 import msgspec
 
 from raftlog.core.entry import Command
-from raftlog.core.ids import GroupId
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node import Node
 from raftlog.server.services.answers import pack, too_large
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.transport.clients.client_frames import (
+    MISROUTED,
     PROTOCOL_VERSION,
     ClientFrame,
     NodeFrame,
@@ -32,6 +33,8 @@ from raftlog.transport.protobuf import BadFrame
 _SLICE_QUERIES = 128
 """Queries answered in a row before other tasks run."""
 _SLICE_BYTES = 256 << 10
+_MOST_SHARES = 8
+"""A stream has its limits once for each of so many groups: calls of one that stands still hold up no others."""
 
 
 _kind = attrgetter("kind")
@@ -71,9 +74,11 @@ class Conversation:
         self._bytes = 0
         self._answers: deque[tuple[_Received, int, Sequence[Result]]] = deque()
         self._ready_queries: deque[tuple[_Received, int, Sequence[Query]]] = deque()
-        self._ping: _Received | None = None
-        self._members: tuple[str, ...] = ()
+        self._pings: dict[GroupId, None] = {}
+        self._members: dict[GroupId, tuple[str, ...]] = {}
         """The members' addresses that the client was sent last."""
+        self._misrouted: set[GroupId] = set()
+        """The next frame of these groups takes the directory of machines along."""
         self._client_done = False
         """Whether the client sends no more calls; it still gets its answers."""
         self._link_ended = False
@@ -110,7 +115,8 @@ class Conversation:
     async def _read(self) -> None:
         limits = self._limits
         while not self._link_ended:
-            if self._calls > limits.inflight_calls or self._bytes > limits.inflight_bytes:
+            shares = min(len(self._members) or 1, _MOST_SHARES)
+            if self._calls > shares * limits.inflight_calls or self._bytes > shares * limits.inflight_bytes:
                 self._has_room.clear()
                 await self._has_room.wait()
                 continue
@@ -129,7 +135,7 @@ class Conversation:
         calls = len(commands) + len(queries)
         received = _Received(frame.group, calls, len(frame.commands) + len(frame.queries))
         if not calls:
-            self._ping = received
+            self._pings[frame.group] = None
             self._has_work.set()
             return
         self._calls += calls
@@ -158,8 +164,12 @@ class Conversation:
                 f"this node belongs to cluster {cluster:016x}, not to {frame.cluster_id:016x}:"
                 " check the client's addresses",
             )
+        if frame.routing and (refused := self._node.routing_refusal(frame.group, frame.routing)) is not None:
+            if refused is MISROUTED:
+                self._misrouted.add(frame.group)
+            return refused
         if not self._node.serves(frame.group):
-            return refusal(Kind.FAILED, f"this node has no group {frame.group}")
+            return self._node.no_group(frame.group, expected=bool(frame.routing))
         if calls > self._limits.frame_calls:
             return refusal(
                 Kind.FAILED, f"{calls} calls in one frame are over the limit of {self._limits.frame_calls}"
@@ -293,7 +303,7 @@ class Conversation:
             while not self._link_ended:
                 if self._ready_queries:
                     self._answer_queries()
-                if self._answers or self._ping is not None:
+                if self._answers or self._pings:
                     await self._send()
                     if self._ready_queries:
                         await asyncio.sleep(0)
@@ -310,18 +320,22 @@ class Conversation:
 
     def _status_frame(self, group: GroupId) -> NodeFrame:
         node = self._node
-        if not node.serves(group):
-            return NodeFrame(group=group, cluster_id=node.cluster_id)
-        status = node.status_frame(group)
-        if status.members == self._members:
-            return msgspec.structs.replace(status, members=())
-        self._members = status.members
+        if not node.serves(group):  # another member may
+            members = node.status_frame(META_GROUP).members
+            status = NodeFrame(group=group, cluster_id=node.cluster_id, members=members)
+        elif (status := node.status_frame(group)).members == self._members.get(group):
+            status = msgspec.structs.replace(status, members=())
+        else:
+            self._members[group] = status.members
+        if group in self._misrouted:
+            self._misrouted.remove(group)
+            return msgspec.structs.replace(status, machines=msgspec.msgpack.encode(node.machines.directory))
         return status
 
     async def _send(self) -> None:
         """Send all answers that are ready, up to the first one of another group."""
-        ping, self._ping = self._ping, None
-        group = self._answers[0][0].group if self._answers else ping.group if ping else GroupId(0)
+        group = self._answers[0][0].group if self._answers else next(iter(self._pings))
+        self._pings.pop(group, None)
         taken: list[_Received] = []
         runs: list[ReplyRun] = []
         while self._answers and self._answers[0][0].group == group:

@@ -5,7 +5,9 @@ from collections.abc import Sequence
 
 import msgspec
 
+from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.event import Emitted, Position
+from raftlog.machine.result import Refusal
 from raftlog.node import Node
 from raftlog.node.applying.events import EventFilter, EventsGone
 from raftlog.storage import DiskError
@@ -59,9 +61,27 @@ class EventService:
             )
         self.subscribers += 1
         try:
-            await _Subscriber(self._node, request, link, self._refusal(request)).serve()
+            try:
+                request = self._with_group(request)
+                refused = self._refusal(request)
+            except NoSuchMachine as error:
+                refused = EventsFrame(refusal=str(error), elsewhere=not self._node.knows_all_machines)
+            await _Subscriber(self._node, request, link, refused).serve()
         finally:
             self.subscribers -= 1
+
+    def _with_group(self, request: SubscribeFrame) -> SubscribeFrame:
+        """The same request for the group of the machine that it means. Raises NoSuchMachine."""
+        if not (request.machine or request.emitter_of):
+            return request
+        machines = self._node.machines
+        if machines.awaited:
+            raise NoSuchMachine("the cluster is just adding machines")
+        directory = machines.directory
+        found = (
+            directory.named(request.machine) if request.machine else directory.emitting(request.emitter_of)
+        )
+        return msgspec.structs.replace(request, group=found.group)
 
     def _refusal(self, request: SubscribeFrame) -> EventsFrame | None:
         node = self._node
@@ -71,7 +91,10 @@ class EventService:
                 " check the client's addresses"
             )
         if not node.serves(request.group):
-            return EventsFrame(refusal=f"this node has no group {request.group}")
+            why = msgspec.msgpack.decode(
+                node.no_group(request.group, expected=not node.serving).body, type=Refusal
+            )
+            return EventsFrame(refusal=why.reason, elsewhere=bool(why.retry_after))
         if node.events(request.group) is None:
             return EventsFrame(
                 refusal="the machine of this group emits nothing: its class declares no events with emits="
@@ -126,6 +149,8 @@ class _Subscriber:
 
     async def _send_events(self) -> EventsFrame:
         """Send all events from the start position on; returns the last frame, with the reason for the end."""
+        if not self._node.serves(self._request.group):
+            return EventsFrame(refusal="its machine was just removed", elsewhere=True)
         events = self._node.events(self._request.group)
         assert events is not None, "a machine that emits nothing has no subscribers"
         at = self._request.start
@@ -175,5 +200,5 @@ class _Subscriber:
         node, group = self._node, self._request.group
         members = node.members(group) if node.serves(group) else ()
         news, self._members = members if members != self._members else (), members
-        named = msgspec.structs.replace(frame, cluster_id=node.cluster_id, members=news)
+        named = msgspec.structs.replace(frame, cluster_id=node.cluster_id, members=news, group=group)
         await self._link.send(encode_events_frame(named))

@@ -38,6 +38,7 @@ class Code(Enum):
     FAILED_PRECONDITION = "FAILED_PRECONDITION"
     NOT_FOUND = "NOT_FOUND"
     PERMISSION_DENIED = "PERMISSION_DENIED"
+    UNAVAILABLE = "UNAVAILABLE"
 
 
 class CallRefused(Portable, Exception):
@@ -75,7 +76,8 @@ async def answer_call(
     if (size := reply.ByteSize()) > limits.frame_bytes:
         instead = too_large if query else undeliverable
         reply = _reply(machine, request, instead(size, limits.frame_bytes))
-    reply.index = node.status_frame(GroupId(request.group)).reflected
+    if node.serves(GroupId(request.group)):  # still
+        reply.index = node.status_frame(GroupId(request.group)).reflected
     return reply.SerializeToString()
 
 

@@ -16,6 +16,7 @@ Frames follow one another without a gap, in bytes as in positions. What they hol
 give the same events, so a frame that a crash left behind and whose checksum fits is valid.
 """
 
+import re
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -79,9 +80,10 @@ def file_name(group: GroupId, number: int) -> str:
     return f"{group:016x}-{number:016x}{SUFFIX}"
 
 
-def is_of(name: str, group: GroupId) -> bool:
-    """Whether a file belongs to a group's stream."""
-    return name.startswith(f"{group:016x}-") and name.endswith(SUFFIX)
+def group_in(name: str) -> GroupId | None:
+    """The group whose stream a file belongs to; None: it is another kind of file."""
+    found = re.fullmatch(f"([0-9a-f]{{16}})-[0-9a-f]{{16}}{re.escape(SUFFIX)}", name)
+    return None if found is None else GroupId(int(found[1], 16))
 
 
 def number_in(name: str) -> int:

@@ -19,7 +19,7 @@ from raftlog.storage.events.format import (
     file_name,
     frame_length,
     frames_in,
-    is_of,
+    group_in,
     number_in,
     seal_frame,
 )
@@ -88,7 +88,7 @@ class EventRing:
         Raises:
             DiskError: the disk refused.
         """
-        names = [name for name in await self._disk.names() if is_of(name, self._group)]
+        names = [name for name in await self._disk.names() if group_in(name) == self._group]
         self._number = max(map(number_in, names), default=0)
         for name in names:
             await self._add_file(name)
@@ -173,7 +173,7 @@ class EventRing:
         Raises:
             DiskError: the disk refused; what is left on it counts at the next start.
         """
-        stale = [name for name in await self._disk.names() if is_of(name, self._group)]
+        stale = [name for name in await self._disk.names() if group_in(name) == self._group]
         self._files, self._frames = [], []
         await self._remove(stale)
         if stale or self._unsynced_names:

@@ -14,14 +14,18 @@ changes nothing.
 
 import struct
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import cache
 from typing import TypeAlias
 
 import msgspec
 
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index
 from raftlog.core.membership import Membership
 from raftlog.storage.damage import DAMAGE_ADVICE, Damage, LogDamaged, StorageRefused
 from raftlog.storage.directory.identity import DirectoryIdentity
+from raftlog.storage.directory.listed import FILE as LIST_FILE
+from raftlog.storage.directory.listed import load_group_list
 from raftlog.storage.disk import SECTOR, Disk
 from raftlog.storage.failpoints import reach
 from raftlog.storage.segments.format import (
@@ -42,8 +46,10 @@ from raftlog.storage.segments.records import (
     EntryPoint,
     EntryRecord,
     FenceRecord,
+    GroupListRecord,
     HardStateRecord,
     Impairment,
+    Record,
     SparseIndex,
     Standing,
     SyncMark,
@@ -63,6 +69,8 @@ class FoundLog(msgspec.Struct):
     """A log as it was found: undamaged, its end not yet settled."""
 
     groups: dict[GroupId, GroupLog]
+    """Without those that have ended."""
+    listed: GroupList
     first: int
     """Sequence number of the first segment that belongs to the log; one before it has come back from removal."""
     current: SegmentHeader
@@ -149,7 +157,7 @@ async def _read(
         raise StorageRefused(f"there is no log in this directory{member}")
     for link in links:
         check_owner(link.header, links[-1].header, identity)
-    reader = BatchReader(links)
+    reader = BatchReader(links, await load_group_list(disk))
     done, total = 0, sum(link.header.size if link.end is None else link.end for link in links)
     for link in links:
         header, end = link.header, link.end
@@ -223,8 +231,11 @@ def search(content: bytes, segment_id: int, start: int) -> Iterator[BatchHeader]
 class BatchReader:
     """Follows the chain of batches through the segments, then searches what lies behind its end."""
 
-    def __init__(self, links: list[SegmentLink]) -> None:
+    def __init__(self, links: list[SegmentLink], listed: GroupList) -> None:
+        """Records of groups that have ended by `listed` are passed over: what they build on may be gone."""
         self.links = links
+        self._listed = listed
+        self._has_ended = cache(listed.has_ended)
         self.groups: dict[GroupId, GroupLog] = {}
         self._current = links[0].header
         self._last: BatchHeader | None = None
@@ -323,6 +334,7 @@ class BatchReader:
                 )
         return FoundLog(
             groups=self.groups,
+            listed=self._listed,
             first=self.links[0].header.sequence,
             current=self._current,
             last=last,
@@ -362,7 +374,8 @@ class BatchReader:
     def _replay_records(self, header: SegmentHeader, content: bytes, batch: BatchHeader) -> None:
         self._marked = True
         start = batch.offset + BATCH_HEADER
-        for record in decode_records(content, start=start, end=batch.end, count=batch.count):
+        records = decode_records(content, start=start, end=batch.end, count=batch.count)
+        for record in filter(self._counts, records) if self._listed.changes else records:
             match record:
                 case EntryRecord(entry=entry, offset=offset, length=length):
                     self._log(entry.group).record_entry(entry, RecordPlace(header.sequence, offset, length))
@@ -387,13 +400,29 @@ class BatchReader:
                     _check_points(content, group, points)
                 case Close():
                     self._closed = True
+                case GroupListRecord(changes=changes):
+                    self._require_list(changes)
                 case SyncMark():
                     pass
+
+    def _counts(self, record: Record) -> bool:
+        """Whether it is of no group that has ended."""
+        of = record.entry if isinstance(record, EntryRecord) else record
+        return not self._has_ended(getattr(of, "group", META_GROUP))
+
+    def _require_list(self, changes: int) -> None:
+        if changes > self._listed.changes:
+            raise StorageRefused(
+                f"the file '{LIST_FILE}' is missing, or older than the log, so groups and their votes may be "
+                f"forgotten: {DAMAGE_ADVICE}"
+            )
 
     def _replay_standing(self, standing: Standing, header: SegmentHeader, *, first: bool) -> None:
         known = self.groups.get(standing.group)
         if known is None:
             known = self.groups[standing.group] = GroupLog(standing)
+            begun = header.sequence - first
+            known.born_after(link.header.sequence for link in self.links if link.header.sequence <= begun)
         elif not first:
             raise Contradiction(f"group {standing.group} is created a second time")
         elif header.mends is not None and standing.last == standing.base.last != known.last:

@@ -14,7 +14,9 @@ The newest hard state that can be read says term 6. Such a node would still take
 acknowledge them and so help to commit them, while A leads in term 7 with a vote that is forgotten, and without those
 entries. That it does not vote itself does not help. So the log is mended only if a hard state of each group can be read
 that is newer than everything that cannot be: the records of a later batch, or the standing that a later segment opens
-with. If the damage lies behind the last of them the node stays out.
+with. If the damage lies behind the last of them the node stays out. That holds for each group in the file `groups`,
+also for one whose every record was in the damaged part; so that an idle group does not keep a node out, a log with
+several groups repeats their hard states now and then.
 
 *The commit index.* The newest one on record may be higher than where the log is cut, but it must not be capped to the
 last entry that is left. Suppose the log holds 8@1 to 10@1, the damaged batch replaced them by 8@2 to 10@2, and then 10
@@ -37,6 +39,7 @@ from raftlog.core.ids import NOTHING, GroupId, NodeId
 from raftlog.core.membership import Membership, MembershipAt
 from raftlog.storage.damage import Damage, LogDamaged, set_aside_name
 from raftlog.storage.directory.identity import DirectoryIdentity
+from raftlog.storage.directory.listed import load_group_list
 from raftlog.storage.disk import Disk
 from raftlog.storage.failpoints import at_step, reach
 from raftlog.storage.recovery.damage_scan import LogPart, scan_damage
@@ -48,6 +51,7 @@ from raftlog.storage.segments.records import (
     HardStateRecord,
     Impairment,
     Standing,
+    encode_group_list,
     encode_impairment,
     encode_standing,
 )
@@ -139,7 +143,7 @@ async def _begins_too_late(disk: Disk, links: list[SegmentLink], parts: Sequence
     """Whether the log is whole and its first segments are missing."""
     if any(part.lost for part in parts):
         return False
-    reader = BatchReader(links)
+    reader = BatchReader(links, await load_group_list(disk))
     for link in links:
         if reader.stopped is None:
             content = await disk.read(link.header.name, 0, link.header.size if link.end is None else link.end)
@@ -168,6 +172,10 @@ async def _cut(
     memberships = {group: log.membership for group, log in groups.items()} | _memberships(parts)
     if not memberships:
         raise LogDamaged(damaged.damage, "nothing that can be read says which groups there are")
+    listed = await load_group_list(disk)
+    memberships = {each.id: each.membership for each in listed.groups} | {
+        group: membership for group, membership in memberships.items() if not listed.has_ended(group)
+    }
     standings = []
     for group, membership in sorted(memberships.items()):
         _refuse_if_alone(damaged, identity.node, group, membership)
@@ -193,7 +201,7 @@ async def _before(
     """The groups as they were where the log breaks off, and where that is; nothing, at 0, without a sound beginning."""
     if not links or links[0].header.sequence > gap.start.segment:
         return {}, LogPosition(0, 0)
-    reader = BatchReader(links)
+    reader = BatchReader(links, await load_group_list(disk))
     for link in links:
         header, until = link.header, link.end
         if header.sequence == gap.start.segment:
@@ -259,6 +267,8 @@ async def _go_on(
     entropy: Callable[[], int],
 ) -> None:
     body = BatchBody()
+    if changes := (await load_group_list(disk)).changes:
+        body.add_record(encode_group_list(changes))
     for standing in plan.standings:
         body.add_record(encode_standing(standing))
         body.add_record(encode_impairment(Impairment(standing.group, plan.reason)))

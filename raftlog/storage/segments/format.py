@@ -39,7 +39,8 @@ a pause and on a clean close a batch with a lone mark is written, so that the ba
 Record, 16 bytes and a body (kind 1, zero 3, length of the body 4, group id 8):
 
     1  standing     MessagePack: hard state, base, membership entries, last entry's id and log time. The first batch of
-                    a segment begins with one per group: with it the segments before may be gone.
+                    a segment begins with one per group: with it the segments before may be gone. Elsewhere, a group is
+                    born with it.
     2  entry        index 8, term 8, log time 8, checksum 8, kind 1, zero 7, payload. Replaces the entry of that index
                     and every later one of its group. The checksum is the leader's own and covers the group too.
     3  hard state   term 8, vote 8, commit 8, has a vote 1, zero 7
@@ -53,6 +54,8 @@ Record, 16 bytes and a body (kind 1, zero 3, length of the body 4, group id 8):
                     a base: the whole log goes, and begins anew after that, be it an earlier one. Beside the standing
                     of an impaired group there is one in the first batch of each segment.
     9  fence        MessagePack: why the group's state must not be shown, "" once it may again
+    10 group list   changes 8: the file `groups` has a list of so many changes, or more. Records of groups that have
+                    ended by that list are passed over. In the first batch of each segment, once there is a list.
     others          a later version's: this version refuses the log by name
 
 Order of things: a segment's header is synced under its *.new name before the rename, so a `.seg` file without a valid

@@ -5,7 +5,7 @@ Recovery builds it, and `Wal` keeps it up to date.
 
 from array import array
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import msgspec
 
@@ -77,6 +77,10 @@ class GroupLog:
     def open_segment(self, sequence: int) -> None:
         """A segment begins with this group's standing."""
         self._openings.append((sequence, self.last.index))
+
+    def born_after(self, sequences: Iterable[int]) -> None:
+        """The group did not exist when these segments began, so it needs nothing before any of them."""
+        self._openings = [(sequence, 0) for sequence in sequences]
 
     @property
     def beginnings(self) -> frozenset[int]:

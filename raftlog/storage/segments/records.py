@@ -9,7 +9,7 @@ import msgspec
 
 from raftlog.core.durable import HardState, SnapshotMeta
 from raftlog.core.entry import Entry, EntryKind
-from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros, NodeId, Term
+from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import MembershipAt
 from raftlog.storage.damage import StorageRefused
 from raftlog.storage.segments.format import RECORD_HEADER
@@ -18,6 +18,7 @@ _HEAD = struct.Struct("<B3xIQ")
 _ENTRY = struct.Struct("<B3xIQQQQQB7x")
 _HARD_STATE = struct.Struct("<QQQB7x")
 _POINT = struct.Struct("<QQQ")
+_GROUP_LIST = struct.Struct("<Q")
 
 _ENTRY_KINDS = {int(kind): kind for kind in EntryKind}
 
@@ -38,6 +39,7 @@ class RecordKind(IntEnum):
     CLOSE = 7
     IMPAIRMENT = 8
     FENCE = 9
+    GROUP_LIST = 10
 
 
 class Standing(msgspec.Struct, frozen=True):
@@ -115,6 +117,12 @@ class SyncMark(msgspec.Struct, frozen=True):
     """An empty record: its batch says that the one before it was synced."""
 
 
+class GroupListRecord(msgspec.Struct, frozen=True):
+    """The log cannot be read without the file `groups`, in which the list has so many changes at least."""
+
+    changes: int
+
+
 class Close(msgspec.Struct, frozen=True):
     """Nothing follows in this segment."""
 
@@ -127,6 +135,7 @@ Record: TypeAlias = (
     | Impairment
     | FenceRecord
     | SparseIndex
+    | GroupListRecord
     | SyncMark
     | Close
 )
@@ -185,6 +194,11 @@ def encode_index(group: GroupId, points: Sequence[EntryPoint]) -> bytes:
     """One record."""
     body = b"".join(_POINT.pack(point.index, point.term, point.offset) for point in points)
     return _record(RecordKind.INDEX, group, body)
+
+
+def encode_group_list(changes: int) -> bytes:
+    """One record."""
+    return _record(RecordKind.GROUP_LIST, META_GROUP, _GROUP_LIST.pack(changes))
 
 
 def _record(kind: RecordKind, group: GroupId, body: bytes) -> bytes:
@@ -270,6 +284,8 @@ def _decode_small(code: int, group: GroupId, body: bytes, at: int) -> Record:
             return _read_fence(body)
         case RecordKind.INDEX:
             return SparseIndex(group, tuple(EntryPoint(*fields) for fields in _POINT.iter_unpack(body)))
+        case RecordKind.GROUP_LIST:
+            return GroupListRecord(*_exactly(_GROUP_LIST, body))
         case RecordKind.MARK:
             return SyncMark()
         case RecordKind.CLOSE:

@@ -134,9 +134,9 @@ class Snapshots:
         await remove_files(at_step(self._disk, "snapshot.leftovers"), leftovers)
         await self._remove_unlisted()
 
-    async def _remove_unlisted(self) -> None:
+    async def _remove_unlisted(self, *, even_the_last: bool = False) -> None:
         """Remove shared parts that no snapshot lists any more. What a refused manifest lists is not known."""
-        if any(self._groups.values()) and not self._refused:
+        if (even_the_last or any(self._groups.values())) and not self._refused:
             half_gone = {name for each in self._half_removed.values() for name in each.part_names}
             await self._shared.remove_all_but(self._listed | half_gone)
 
@@ -380,6 +380,18 @@ class Snapshots:
         if manifest in self._groups.get(manifest.group, []):
             await self._discard(manifest)
             await self._remove_unlisted()
+
+    async def remove_groups(self, has_ended: Callable[[GroupId], bool]) -> None:
+        """Remove all snapshots of the groups that have ended.
+
+        Raises:
+            DiskError: the disk refused; the next start finds what is left.
+        """
+        ended = [manifest for manifest in self._every if has_ended(manifest.group)]
+        for manifest in ended:
+            await self._discard(manifest)
+        if ended:
+            await self._remove_unlisted(even_the_last=True)
 
     async def _discard(self, manifest: Manifest) -> None:
         self._groups[manifest.group].remove(manifest)

@@ -3,18 +3,21 @@
 A node's writer appends to it; its readers serve followers and the state machines.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 import msgspec
 
-from raftlog.core.durable import Recovered
+from raftlog.core.durable import HardState, Recovered, empty_log
 from raftlog.core.entry import Entry, EntryKind
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import GroupId, Index
 from raftlog.failpoints import INERT, Failpoints
 from raftlog.storage.damage import Damage
 from raftlog.storage.directory.identity import DirectoryIdentity
+from raftlog.storage.directory.listed import save_group_list
 from raftlog.storage.disk import Disk, DiskError, DiskFull
 from raftlog.storage.events import EventRing
+from raftlog.storage.events.format import group_in
 from raftlog.storage.failpoints import at_step, reach, with_failpoints
 from raftlog.storage.recovery.recovery import FoundLog, OnRead
 from raftlog.storage.recovery.repair import set_aside
@@ -25,11 +28,15 @@ from raftlog.storage.segments.format import (
     segment_name,
     segment_sequence,
 )
-from raftlog.storage.segments.group import Stretch, record_length
+from raftlog.storage.segments.group import GroupLog, Stretch, record_length
 from raftlog.storage.segments.group_write import GroupWrite
 from raftlog.storage.segments.next_segment import NextSegment
 from raftlog.storage.segments.records import (
     MARK,
+    Standing,
+    encode_group_list,
+    encode_hard_state,
+    encode_standing,
 )
 from raftlog.storage.snapshots import PART_SIZE, Snapshots
 from raftlog.storage.wal.admission import ahead_of_entries, check_writes, without_past_base
@@ -39,6 +46,9 @@ from raftlog.storage.wal.reading import EntryReader
 from raftlog.storage.wal.states import installations, losses
 from raftlog.storage.wal.writing import BatchKind, SegmentWriter
 from raftlog.storage.whole_files import remove_files
+
+_REPEAT_EVERY = 128
+"""Appends after which the hard states of all groups are written again."""
 
 
 class Wal:
@@ -74,6 +84,7 @@ class Wal:
         self._entropy = entropy
         self._reader = EntryReader(disk)
         self._damage: list[Damage] = []
+        self._appends = 0
 
     # ------------------------------------------------------------------------------------------- opening
 
@@ -135,6 +146,11 @@ class Wal:
     def groups(self) -> tuple[GroupId, ...]:
         """Every group, sorted."""
         return tuple(sorted(self._groups))
+
+    @property
+    def listed(self) -> GroupList:
+        """The cluster's list of groups, as far as it is durable here."""
+        return self._writer.listed
 
     def recovered(self, group: GroupId) -> Recovered:
         """The state that the core starts from, with all appends so far."""
@@ -255,12 +271,59 @@ class Wal:
         body, offsets = encode_writes(writes)
         if body.count == 0:
             return
+        self._appends += 1
+        if self._appends % _REPEAT_EVERY == 0:
+            self._repeat_hard_states(body, but={write.group for write in writes})
         kind: BatchKind = "append" if all(write.base is None for write in writes) else "truncate"
         start, segment = await self._writer.write_batch(
             body, kind, keeps_room=_has_commands(writes), groups=len(writes)
         )
         self._remember(writes, [start + offset for offset in offsets], segment)
         self._marked = False
+
+    async def adopt_list(self, listed: GroupList) -> None:
+        """Have the groups of this list, which is no earlier than `listed`: new ones are born, and ended ones forgotten.
+
+        It counts as an append. After a crash or an error on the way, the same call does the rest.
+
+        Raises:
+            DiskFull: there is no space; the log goes on.
+            DiskError: as `append` does.
+        """
+        assert not self._writer.busy, "groups change while another task appends"
+        assert listed.changes >= self.listed.changes, f"{listed} would follow {self.listed}"
+        if listed.changes > self.listed.changes:
+            await save_group_list(self._disk, listed)
+            self._writer.listed = listed
+        for group in filter(listed.has_ended, self.groups()):
+            del self._groups[group]
+        await self.purge()
+        born = [
+            Standing(each.id, HardState(), empty_log(each.membership).base)
+            for each in listed.groups
+            if each.id not in self._groups
+        ]
+        body = BatchBody()
+        for record in (encode_group_list(listed.changes), *map(encode_standing, born)):
+            body.add_record(record)
+        _, segment = await self._writer.write_batch(body, "append", keeps_room=False, groups=len(born))
+        self._marked = False
+        for standing in born:
+            log = self._groups[standing.group] = GroupLog(standing)
+            log.born_after(range(self._first, segment + 1))
+
+    async def remove_ended_files(self) -> None:
+        """Remove the snapshots and events of groups that have ended. Raises DiskError; the next call does the rest."""
+        await self.snapshots.remove_groups(self.listed.has_ended)
+        groups = {name: group_in(name) for name in await self._disk.names()}
+        ended = [name for name, group in groups.items() if group is not None and self.listed.has_ended(group)]
+        await remove_files(self._disk, ended)
+
+    def _repeat_hard_states(self, body: BatchBody, but: Collection[GroupId] = ()) -> None:
+        """A repair needs the hard state of each group behind the damage, and an idle group writes none."""
+        for group, log in self._groups.items() if self.listed.changes else ():
+            if group not in but:
+                body.add_record(encode_hard_state(group, log.hard_state))
 
     async def mark_synced(self) -> None:
         """Cover the last batch with one that says it was synced: damage to it is then no torn tail.
@@ -275,6 +338,7 @@ class Wal:
             return
         body = BatchBody()
         body.add_record(MARK)
+        self._repeat_hard_states(body)
         try:
             await self._writer.write_batch(body, "mark", keeps_room=True, groups=0)
         except DiskFull:

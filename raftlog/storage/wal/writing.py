@@ -8,7 +8,13 @@ from raftlog.storage.recovery.recovery import FoundLog
 from raftlog.storage.segments.batch import BatchBody
 from raftlog.storage.segments.format import BATCH_HEADER, LogPosition, batch_length, seal_batch
 from raftlog.storage.segments.next_segment import NextSegment
-from raftlog.storage.segments.records import Impairment, encode_fence, encode_impairment, encode_standing
+from raftlog.storage.segments.records import (
+    Impairment,
+    encode_fence,
+    encode_group_list,
+    encode_impairment,
+    encode_standing,
+)
 from raftlog.storage.segments.segment import SparseIndexBuilder
 
 _RESERVED_ROOM: Final = 64 << 10
@@ -32,6 +38,8 @@ class SegmentWriter:
         """Start where recovery found the end. Each segment opens with how its groups stand then."""
         self._disk = disk
         self._groups = found.groups
+        self.listed = found.listed
+        """What the file `groups` holds."""
         self._next_segment = next_segment
         self._sizes = found.sizes
         self.current = found.current
@@ -114,6 +122,8 @@ class SegmentWriter:
 
     async def _commit_to_next(self, body: BatchBody, groups: int) -> tuple[int, int]:
         opening = BatchBody()
+        if self.listed.changes:
+            opening.add_record(encode_group_list(self.listed.changes))
         for _, log in sorted(self._groups.items()):
             opening.add_record(encode_standing(log.standing()))
             if log.impairment:

@@ -1,6 +1,7 @@
 """The frames between clients and nodes: a protobuf shell around MessagePack arrays (docs/protocol.md)."""
 
 from collections.abc import Sequence
+from enum import IntEnum
 from functools import partial
 from typing import TypeAlias, TypeVar
 
@@ -8,13 +9,27 @@ import msgspec
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import ClusterId, GroupId, Index
-from raftlog.machine.result import Result
+from raftlog.machine.result import Kind, Result, refusal
 from raftlog.pb import client_pb2 as pb
 from raftlog.transport.protobuf import BadFrame, StructCodec
 
 T = TypeVar("T")
 
 PROTOCOL_VERSION = 1
+
+
+MISROUTED = refusal(Kind.FAILED, "the client does not know the cluster's present machines: call again")
+"""The answer to calls that a client has sent to a group by an outdated directory, or without one. Never changes."""
+
+
+class Routing(IntEnum):
+    """How a client has chosen the group of a frame."""
+
+    GIVEN = 0
+    """Its program named it, or it is of a release that knows of no other."""
+    ASSUMED = 1
+    """It takes the cluster for one with a single machine."""
+    BY_DIRECTORY = 2
 
 
 class Query(msgspec.Struct, frozen=True, array_like=True):
@@ -48,6 +63,8 @@ class ClientFrame(msgspec.Struct, frozen=True, kw_only=True):
     queries: bytes = b""
     """A MessagePack array of `Query`s. Empty: none."""
     first_call: int = 0
+    routing: int = 0
+    """A `Routing`."""
 
 
 class NodeFrame(msgspec.Struct, frozen=True, kw_only=True):
@@ -70,6 +87,8 @@ class NodeFrame(msgspec.Struct, frozen=True, kw_only=True):
     """Client addresses of all members, in the first frame of a link and after a change; else empty."""
     held_up_by: str = ""
     """What unanswered calls wait for, if that takes long."""
+    machines: bytes = b""
+    """The encoded `MachineDirectory`, in or before the frame that answers calls with `MISROUTED`; else empty."""
 
 
 _client_frames = StructCodec(ClientFrame, pb.ClientFrame)

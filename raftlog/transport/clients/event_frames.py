@@ -26,6 +26,10 @@ class SubscribeFrame(msgspec.Struct, frozen=True, kw_only=True):
     silence_ms: int = 0
     """How long the client waits for a frame before it tries another node. From 4,000 on, empty frames come half as
     often."""
+    machine: str = ""
+    """The name of the machine, in the place of `group`."""
+    emitter_of: tuple[str, ...] = ()
+    """Without a name: the machine is the one that emits these kinds. Empty: it is that of `group`."""
 
 
 class EventsFrame(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,6 +48,8 @@ class EventsFrame(msgspec.Struct, frozen=True, kw_only=True):
     """With a refusal: another node may serve the subscription."""
     members: tuple[str, ...] = ()
     """The client addresses of all members, in the first frame of a stream and after each change."""
+    group: GroupId = GroupId(0)
+    """Whose events these are."""
 
 
 _subscribe_frames = StructCodec(SubscribeFrame, pb.SubscribeFrame)

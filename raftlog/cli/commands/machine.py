@@ -1,0 +1,83 @@
+"""`raftlog machine`: shows, adds and removes the machines of a running cluster."""
+
+import sys
+from dataclasses import asdict
+
+import click
+from rich.table import Table
+from rich.text import Text
+
+from raftlog.cli.invocation import Invocation, add_connection_flags
+from raftlog.cli.terminal import busy, remark
+from raftlog.machine.naming import MachineFlag
+from raftlog.operations.machines import add_machine, list_machines, remove_machine
+from raftlog.operations.members import Members
+from raftlog.text import printable
+
+_COLUMNS = ("machine", "group", "class", "leader", "runs on")
+
+
+@click.group("machine")
+def command() -> None:
+    """Show, add and remove the machines of a running cluster. Each has a log and a leader of its own.
+
+    The nodes to ask are those of --node, of --dir, or of RAFTLOG_NODES; one that answers is enough.
+    """
+
+
+@command.command("list")
+@click.pass_obj
+def list_(invocation: Invocation) -> None:
+    """Show the machines, and which node leads each."""
+    rows = invocation.run(lambda operator, addresses: list_machines(Members(operator, addresses)))
+    table = Table(*_COLUMNS, box=None, pad_edge=False, header_style="bold")
+    for row in rows:
+        cells = (
+            row.name,
+            str(row.group),
+            row.spec or row.machine,
+            row.leader or "none",
+            ", ".join(row.runs_on),
+        )
+        table.add_row(*(Text(printable(cell)) for cell in cells))
+    invocation.report({"machines": [asdict(row) for row in rows]}, table)
+
+
+@command.command("add")
+@click.argument("machine", metavar="[NAME=]MACHINE")
+@click.pass_obj
+def add(invocation: Invocation, machine: str) -> None:
+    """Add a machine: module:Class, or one of kv, locks, queue, sql, topics. Every node must be able to import it.
+
+    Without NAME it is called like its class, in small letters. The same command again changes nothing.
+    """
+    flag = MachineFlag.parse(machine)
+    with busy("adding the machine"):
+        added = invocation.run(
+            lambda operator, addresses: add_machine(
+                Members(operator, addresses), flag, timeout=invocation.timeout, on_remark=remark
+            )
+        )
+    value = {"name": added.name, "group": added.group, "machine": added.machine}
+    invocation.report(value, f"{added.name} runs, as group {added.group}")
+
+
+@command.command("remove")
+@click.argument("name")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.pass_obj
+def remove(invocation: Invocation, name: str, yes: bool) -> None:
+    """Remove a machine, and delete its state and its log on all nodes. The cluster's first machine stays."""
+    if not yes:
+        if invocation.json or not sys.stdin.isatty():
+            raise click.UsageError(f"this deletes all data of {name!r} on all nodes: confirm it with --yes")
+        click.confirm(f"Delete all data of {name!r} on all nodes?", abort=True, err=True)
+    group = invocation.run(
+        lambda operator, addresses: remove_machine(
+            Members(operator, addresses), name, timeout=invocation.timeout
+        )
+    )
+    invocation.report({"name": name, "group": group}, f"{name} is removed")
+
+
+add_connection_flags(command)

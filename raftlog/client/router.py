@@ -1,0 +1,165 @@
+"""`Router`: finds the group that a client's call is for, and has an engine for each group."""
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+from random import Random
+from typing import Protocol
+
+import msgspec
+
+from raftlog.client.engine import Engine, EngineOptions
+from raftlog.client.shared_links import SharedLinks
+from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.machine.contract import GROUPS
+from raftlog.machine.directory import MachineDirectory, NoSuchMachine
+from raftlog.machine.result import Kind, Result, refusal
+from raftlog.transport.clients.client_frames import MISROUTED, Routing
+from raftlog.transport.clients.levels import Level
+from raftlog.transport.clients.link import Dialer
+
+_read_directory = msgspec.msgpack.Decoder(MachineDirectory).decode
+_NO_NAMES = refusal(Kind.FAILED, "the cluster is of a release that has one machine only: leave out the name")
+
+
+class Routes(Protocol):
+    """Gives calls their engines. `name` is that of a machine and `owner` that of a method's class, if known."""
+
+    def engine(self, name: str, owner: str) -> Engine | None:
+        """The engine for a call; None: it takes `find`."""
+        ...
+
+    async def find(self, name: str, owner: str, timeout: float) -> Engine | Result:
+        """The engine for a call, or why there is none."""
+        ...
+
+
+class Router:
+    """The engines of one client, and what it knows of the cluster's machines.
+
+    It begins with one engine, and assumes that the cluster has one machine: so such a cluster costs nothing more. The
+    node of another refuses these calls and sends its directory; from then on all engines share one stream to a node.
+    """
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        dialer: Dialer,
+        random: Random,
+        options: EngineOptions,
+        tasks: asyncio.TaskGroup,
+    ) -> None:
+        self._addresses = addresses
+        self._random = random
+        self._options = options
+        self._tasks = tasks
+        self._links = SharedLinks(dialer, tasks, options.limits.silence_timeout)
+        self._engines: dict[GroupId, tuple[Engine, asyncio.Task[None]]] = {}
+        self._routes: dict[tuple[str, str], Engine] = {}
+        self._closed = False
+        self.directory: MachineDirectory | None = None
+        self.first = self._start(options, dialer, random)
+        """That of group 0, or of the group that the client was given."""
+        self._only: Engine | None = self.first
+        """The engine for all calls that name no machine; None: the cluster has several."""
+
+    def engine(self, name: str, owner: str) -> Engine | None:
+        """See `Routes.engine`."""
+        return self._routes.get((name, owner)) if name or self._only is None else self._only
+
+    async def find(self, name: str, owner: str, timeout: float) -> Engine | Result:
+        """See `Routes.find`. A machine that the directory lacks may be new: any node is asked, then the leader."""
+        ends, why = self.first.time + timeout, ""
+        for level in (None, Level.LOCAL, Level.LINEARIZABLE):
+            if (
+                level is not None
+                and (failed := await self.refresh(level, ends - self.first.time)) is not None
+            ):
+                return failed
+            try:
+                return self._known_engine(name, owner)
+            except NoSuchMachine as error:
+                why = str(error)
+        return refusal(Kind.FAILED, why)
+
+    def _known_engine(self, name: str, owner: str) -> Engine:
+        """The engine for a call, by the present directory. Raises NoSuchMachine."""
+        group = self.group_of(name, owner)
+        if self._closed:
+            return self.first  # which says so
+        if group not in self._engines:
+            options = replace(self.options, group=group, routing=Routing.BY_DIRECTORY)
+            self._start(options, self._links.dialer_of(group), Random(self._random.getrandbits(64)))
+        engine = self._routes[name, owner] = self._engines[group][0]
+        return engine
+
+    def started_engine(self, name: str) -> Engine | None:
+        """That of the machine of this name, or of the first; None: there is none yet."""
+        try:
+            started = self._engines.get(self.group_of(name, ""))
+        except NoSuchMachine:
+            return None
+        return None if started is None else started[0]
+
+    def group_of(self, name: str, owner: str) -> GroupId:
+        """The group for a call, by the present directory. Raises NoSuchMachine."""
+        if not name and (self._only is not None or not owner):
+            return self._options.group
+        if self.directory is None:
+            raise NoSuchMachine("no node has said which machines the cluster has")
+        return (self.directory.named(name) if name else self.directory.of_class(owner)).group
+
+    @property
+    def options(self) -> EngineOptions:
+        """Those for another engine."""
+        routing = self._options.routing if self._only is not None else Routing.BY_DIRECTORY
+        return replace(self._options, routing=routing, cluster_id=self.first.cluster_id)
+
+    async def refresh(self, level: Level, timeout: float) -> Result | None:
+        """Ask for the directory; returns why that has failed."""
+        engine = self.first
+        call, answer = engine.queue_call(b"", level, max(timeout, 0.0), GROUPS, 1)
+        try:
+            result = await answer
+        except asyncio.CancelledError:
+            engine.abandon(call)
+            raise
+        if result.kind is Kind.OK:
+            self.learn(result.body)
+        elif result != MISROUTED:  # the directory has come with that
+            return _NO_NAMES if result.kind is Kind.BAD_COMMAND else result
+        return None
+
+    def learn(self, encoded: bytes) -> MachineDirectory:
+        """A node has sent its directory; returns the later of that and the one before."""
+        directory, known = _read_directory(encoded), self.directory
+        if known is not None and directory.changes < known.changes:
+            return known
+        self.directory = directory
+        self._routes.clear()
+        if directory.changes and self._only is not None and self._options.routing:
+            self._only = None
+            self.first.stop_assuming()
+            self.first.use_dialer(self._links.dialer_of(META_GROUP))
+        for group, (engine, _) in self._engines.items():
+            if known is not None and known.of_group(group) and not directory.of_group(group):
+                engine.group_ended()
+        return directory
+
+    def _start(self, options: EngineOptions, dialer: Dialer, random: Random) -> Engine:
+        engine = Engine(self._addresses, dialer, random, options, self.learn)
+        self._engines[options.group] = engine, self._tasks.create_task(engine.run(), name="raftlog client")
+        return engine
+
+    async def close(self) -> None:
+        """Give every open call its outcome, close the sessions, and end the engines."""
+        self._closed = True
+        running = dict(self._engines.values())
+        try:
+            for ending in [engine.begin_to_close() for engine in running]:
+                if ending is not None:
+                    await ending
+            running = {engine: runner for engine, runner in running.items() if not engine.finish()}
+        finally:
+            for runner in running.values():
+                runner.cancel()

@@ -1,0 +1,46 @@
+"""The names of a cluster's machines, and how flags write them: `archive=sql`, `app:Shop`."""
+
+import re
+from typing import Final, NamedTuple
+
+SHORT_NAMES: Final = {
+    "kv": "statemachines.kv:KeyValue",
+    "locks": "statemachines.lock:Locks",
+    "queue": "statemachines.queue:Queue",
+    "sql": "statemachines.sql:Sql",
+    "topics": "statemachines.topics:Topics",
+}
+"""What `--machine` takes in the place of `module:Class`."""
+
+_NAME: Final = re.compile(r"[a-z][a-z0-9_-]{0,63}")
+
+
+class MachineFlag(NamedTuple):
+    """A machine as a flag names it."""
+
+    name: str
+    """Empty: that of its class."""
+    spec: str
+    """`module:Class`."""
+
+    @classmethod
+    def parse(cls, text: str) -> "MachineFlag":
+        """Read `[NAME=]MACHINE`, where MACHINE is `module:Class` or a short name. Nothing is checked."""
+        name, _, spec = (part.strip() for part in text.rpartition("="))
+        return cls(name.lower(), SHORT_NAMES.get(spec.lower(), spec))
+
+    def __str__(self) -> str:
+        return f"{self.name}={self.spec}" if self.name else self.spec
+
+
+def name_objection(name: str) -> str | None:
+    """Why a machine cannot have this name, or None. Names are typed in shells, and stand in URLs and roles."""
+    if _NAME.fullmatch(name):
+        return None
+    return f"{name!r} is no name for a machine: take a small letter, then up to 63 of them, digits, _ and -"
+
+
+def default_name(machine: str) -> str:
+    """The name of a machine that was given none, by that of its class: `shop` for `Shop`, `kv` for `KeyValue`."""
+    name = re.sub(r"[^a-z0-9_-]+", "-", machine.lower()).lstrip("0123456789_-")[:64]
+    return {"keyvalue": "kv", "": "machine"}.get(name, name)

@@ -1,0 +1,286 @@
+"""`NodeMachines`: has a node run the groups that the cluster's list names."""
+
+import asyncio
+import shutil
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Protocol, TypeAlias
+
+from msgspec.structs import replace
+
+from raftlog.core.group_list import GroupList, ListedGroup
+from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.versions import MANY_GROUPS, OutdatedRelease
+from raftlog.machine.applying.faults import LocalFailure
+from raftlog.machine.calls import CallError
+from raftlog.machine.contract import StateMachine
+from raftlog.machine.directory import MachineDirectory, ServedMachine, class_names, event_name
+from raftlog.machine.groups import MachineNotChanged
+from raftlog.machine.naming import default_name
+from raftlog.node.context import NodeContext
+from raftlog.node.machine_changes import add_machine, catch_up, remove_machine
+from raftlog.node.replica import Replica
+from raftlog.node.writer import FULL_RETRY
+from raftlog.storage import DiskError
+from raftlog.text import describe_error
+from raftlog.transport.nodes.events import OnEvent
+
+MakeMachine: TypeAlias = Callable[[], StateMachine]
+LoadMachine: TypeAlias = Callable[[ListedGroup], MakeMachine]
+"""Finds the class of a listed group, perhaps in another thread. Raises ValueError if this node does not have it."""
+
+_DECLARED_SECONDS = 0.1
+_RETRY_SECONDS = 5.0
+"""After which a machine that could not be started is tried again."""
+
+
+class GroupHost(NodeContext, Protocol):
+    """The part of a node that `NodeMachines` uses."""
+
+    def open_group(self, group: GroupId, machine: MakeMachine) -> None:
+        """Run a group that the log has."""
+        ...
+
+    async def close_group(self, group: GroupId) -> None:
+        """Cease to run a group that has ended."""
+        ...
+
+
+def load_nothing(listed: ListedGroup) -> MakeMachine:
+    """The `LoadMachine` of a node that was given none."""
+    raise ValueError("this node was given no way to load machines")
+
+
+class NodeMachines:
+    """The machines of a cluster, at one node.
+
+    The node compares the list in the state of group 0 with the one in its directory. Where the first is later, it
+    closes the groups that have ended, has the log adopt the list, and opens the new groups. A crash repeats that.
+
+    A machine that cannot be started here, as for want of its module, is an impairment; the other groups go on.
+    """
+
+    def __init__(
+        self,
+        node: GroupHost,
+        replicas: Mapping[GroupId, Replica],
+        load: LoadMachine,
+        first_name: str,
+        declared: Mapping[str, type[StateMachine]],
+        on_event: OnEvent,
+    ) -> None:
+        """`first_name`: what the machine of group 0 is called until the list says so; empty: by its class.
+
+        `declared`: further machines by name, which are added unless the cluster has or had one of that name.
+        """
+        self._declared = declared
+        self._refused: list[str] = []
+        self._node = node
+        self._replicas = replicas
+        self._first = replicas[META_GROUP]
+        self._load = load
+        self._first_name = first_name or default_name(self._first.applier.generations.name)
+        self._on_event = on_event
+        self._changed = asyncio.Event()
+        self._problems: dict[GroupId, str] = {}
+        """Why listed groups do not run here."""
+        self._directory: MachineDirectory | None = None
+        self.listed = node.wal.listed
+        """The latest list that this node knows."""
+
+    # -- to be read
+
+    @property
+    def directory(self) -> MachineDirectory:
+        """The machines by the latest list."""
+        if self._directory is None:
+            first = self._served(META_GROUP, self.listed.first_name or self._first_name, "")
+            further = (
+                replace(
+                    self._served(each.id, each.name, each.machine),
+                    spec=each.spec,
+                    by_name_only=each.by_name_only,
+                )
+                for each in self.listed.groups
+            )
+            self._directory = MachineDirectory((first, *further), self.listed.changes)
+        return self._directory
+
+    def _served(self, group: GroupId, name: str, machine: str) -> ServedMachine:
+        kind = self.class_of(group)
+        classes = (
+            (machine,) if kind is None else class_names(kind, self._replicas[group].applier.generations.name)
+        )
+        events = () if kind is None else tuple(map(event_name, kind.emits))
+        is_default = name == default_name(classes[0])
+        return ServedMachine(
+            group=group, name=name, classes=classes, events=events, has_default_name=is_default
+        )
+
+    def class_of(self, group: GroupId) -> type[StateMachine] | None:
+        """The class that runs a group here; None: this node does not run the group."""
+        replica = self._replicas.get(group)
+        return None if replica is None else replica.applier.generations.newest
+
+    @property
+    def problems(self) -> Iterator[str]:
+        """The machines that do not run here, a sentence each."""
+        yield from self._refused
+        for each in self.listed.groups:
+            if problem := self._problems.get(each.id):
+                yield f"it does not run the machine {each.name} (group {each.id}): {problem}"
+
+    # -- for operators, at any node
+
+    async def add(self, name: str, spec: str, machine: type[StateMachine]) -> GroupId:
+        """Add a machine to the cluster; returns its group. The same again changes nothing.
+
+        Raises:
+            MachineNotChanged: it cannot be added.
+            CallFailed, CallUnknown: it did not happen, or may have; it is safe to try again.
+        """
+        group = await add_machine(self._first, self.directory.machines[0].name, name, spec, machine)
+        self.note_applied()
+        return group
+
+    async def remove(self, name: str) -> GroupId:
+        """Remove a machine with all its data; returns the group that it had. Raises as `add` does."""
+        await catch_up(self._first)
+        self.note_applied()
+        group = await remove_machine(self._first, self.directory, name)
+        self.note_applied()
+        return group
+
+    # -- those that the node was started with
+
+    @property
+    def awaited(self) -> list[str]:
+        """The declared machines that the list is about to have. Until then it is unclear what a call is for."""
+        if not self._declared or self._first.membership.versions.level < MANY_GROUPS:
+            return []
+        known = {*self.listed.removed_names, *(each.name for each in self.listed.groups)}
+        return [name for name in self._declared if name not in known]
+
+    async def add_declared(self) -> None:
+        """Add the declared machines that the cluster has never had, in their order, as soon as it can have them."""
+        for name, machine in list(self._declared.items()):
+            while not await self._add_once(name, machine):  # noqa: ASYNC110 - no event tells of a leader
+                await asyncio.sleep(_DECLARED_SECONDS)
+        self._declared = {}
+        self._first.context.schedule_full_turn()
+
+    async def _add_once(self, name: str, machine: type[StateMachine]) -> bool:
+        """Returns whether nothing more is to be done."""
+        if name in self.listed.removed_names and all(each.name != name for each in self.listed.groups):
+            self._on_event(
+                f"the machine {name} was removed: `raftlog machine add` adds it anew, flags do not", {}
+            )
+        if name not in self.awaited:
+            return self._first.membership.versions.level >= MANY_GROUPS
+        try:
+            await catch_up(self._first)
+            self.note_applied()
+            if name in self.awaited:
+                await self.add(name, f"{machine.__module__}:{machine.__qualname__}", machine)
+        except CallError:
+            return False
+        except MachineNotChanged as refused:
+            self._refused.append(f"it was started with the machine {name}, which cannot be added: {refused}")
+            return True
+        return name not in self.awaited
+
+    # -- following the list
+
+    def open_known(self) -> None:
+        """At the start: open the groups that the log has already."""
+        for each in self._missing():
+            self._open(each, self._try_to_load(each))
+        self._place()
+
+    def note_applied(self) -> None:
+        """Group 0 has had a turn, in which its list may have changed."""
+        if (applied := self._first.applier.group_list).changes > self.listed.changes:
+            self.listed, self._directory = applied, None
+            self._changed.set()
+
+    async def follow(self) -> None:
+        """Open and close groups until cancelled."""
+        while True:
+            self._changed.clear()
+            pause = await self._catch_up(self.listed) if self.listed.changes else None
+            timer = None if pause is None else asyncio.get_running_loop().call_later(pause, self._changed.set)
+            try:
+                await self._changed.wait()
+            finally:
+                if timer is not None:
+                    timer.cancel()
+
+    async def _catch_up(self, listed: GroupList) -> float | None:
+        """Returns after how many seconds to try again; None: all is done."""
+        wal = self._node.wal
+        for group in list(filter(listed.has_ended, self._replicas)):
+            await self._close(group)
+        unborn = [each.id for each in listed.groups if each.id not in wal.groups()]
+        if unborn or listed is not wal.listed:
+            if (full := await self._node.writer.between_writes(partial(wal.adopt_list, listed))) is not None:
+                self._problems |= dict.fromkeys(unborn, f"{full}; it is started once there is space")
+                return FULL_RETRY
+        for each in self._missing():
+            self._open(each, await self._node.offload.run(partial(self._try_to_load, each)))
+        self._place()
+        try:
+            await wal.remove_ended_files()
+        except DiskError as problem:
+            self._on_event(
+                f"files of a removed machine stay: {problem}", {"retry_in_seconds": _RETRY_SECONDS}
+            )
+            return _RETRY_SECONDS
+        return _RETRY_SECONDS if self._missing() else None
+
+    def _missing(self) -> list[ListedGroup]:
+        """The groups that the log has, and that do not run."""
+        born = self._node.wal.groups()
+        return [each for each in self.listed.groups if each.id in born and each.id not in self._replicas]
+
+    def _try_to_load(self, listed: ListedGroup) -> MakeMachine | str:
+        """The class, or why there is none."""
+        try:
+            return self._load(listed)
+        except ValueError as error:
+            return str(error)
+
+    def _open(self, listed: ListedGroup, machine: MakeMachine | str) -> None:
+        problem = machine if isinstance(machine, str) else self._try_to_open(listed.id, machine)
+        if problem and problem != self._problems.get(listed.id):
+            self._on_event(f"cannot run the machine {listed.name}: {problem}", {"group": listed.id})
+        elif not problem:
+            self._on_event(f"runs the machine {listed.name}", {"group": listed.id})
+        self._problems[listed.id], self._directory = problem, None
+
+    def _try_to_open(self, group: GroupId, machine: MakeMachine) -> str:
+        """Why the group cannot run; empty: it does."""
+        try:
+            self._node.open_group(group, machine)
+        except (OutdatedRelease, LocalFailure) as error:
+            return str(error)
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - the machine's own code
+            return describe_error(error)
+        return ""
+
+    async def _close(self, group: GroupId) -> None:
+        folder = self._replicas[group].context.scratch
+        await self._node.close_group(group)
+        self._problems.pop(group, None)
+        if folder is not None:
+            await self._node.offload.run(partial(shutil.rmtree, folder, ignore_errors=True))
+        self._on_event("has closed a machine that was removed", {"group": group})
+
+    def _place(self) -> None:
+        """Tell the cores which voter should lead."""
+        slots = {META_GROUP: 0 if self.listed.groups else None} | {
+            each.id: each.slot for each in self.listed.groups
+        }
+        for group, replica in self._replicas.items():
+            if replica.raft.state.slot != slots.get(group):
+                replica.raft.place(slots.get(group), self._node.clock.monotonic())
+                replica.context.schedule_full_turn()

@@ -1,0 +1,90 @@
+"""Further groups follow the membership of group 0 by themselves."""
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from raftlog.core.change import AddLearner, Demote, Describe, Remove
+from raftlog.core.ready import Proposed
+from tests.groups.machines import Notes, add_machine, leaders
+from tests.simulation.cluster import client_of, cluster_test, leader_of, node_of, until
+from tests.simulation.world import Host, World, as_member
+
+
+async def change(world: World, *changes) -> None:
+    answer = await node_of(leader_of(world)).request(
+        0, lambda raft, now: raft.propose_membership(changes, now)
+    )
+    assert isinstance(answer, Proposed), answer
+
+
+async def join(world: World, host: Host, **wishes) -> None:
+    await host.bootstrap(world.membership)
+    await host.start()
+    await change(world, AddLearner(replace(as_member(host), **{"promote_when_ready": True, **wishes})))
+
+
+async def until_all_have(world: World, voters: list[Host], learners: tuple[int, ...] = ()) -> None:
+    """Wait until each of these voters runs all three groups, in each with the members that group 0 has."""
+
+    def is_done(host: Host, group: int) -> bool:
+        if not host.node.serves(group):
+            return False
+        own, first = (host.node.status(each).membership for each in (group, 0))
+        wanted = tuple(each.id for each in voters), (), learners, first.members
+        return (own.voters, own.outgoing, own.learners, own.members) == wanted
+
+    await until(lambda: all(is_done(host, group) for host in voters for group in range(3)))
+
+
+async def with_two_machines(world: World) -> None:
+    await add_machine(world, "notes", Notes)
+    await add_machine(world, "more", Notes)
+    async with client_of(world, "c", world.founders) as client:
+        await client.call(Notes.note, "kept")
+
+
+async def assert_kept(world: World, hosts: list[Host]) -> None:
+    async with client_of(world, "d", hosts) as client:
+        assert await client.call(Notes.all) == ["kept"]
+
+
+@pytest.mark.parametrize("is_dead", [False, True])
+@cluster_test(non_members=1)
+async def test_node_is_replaced_in_all_groups(world: World, is_dead: bool) -> None:
+    await with_two_machines(world)
+    old, new = next(host for host in world.founders if host is not leader_of(world)), world.hosts[3]
+    if is_dead:
+        await old.crash()
+    await join(world, new, replaces=old.id, name=old.name)
+    staying = [host for host in world.hosts if host is not old]
+    await until_all_have(world, staying)
+    await old.stop()
+    await staying[0].crash()
+    await assert_kept(world, staying[1:])
+
+
+@cluster_test(nodes=1, non_members=1)
+async def test_only_node_stays_until_its_successor_has_every_group(world: World) -> None:
+    await with_two_machines(world)
+    old, new = world.hosts
+    await join(world, new, replaces=old.id)
+    await until_all_have(world, [new])
+    assert "was removed" in repr(await old.death())
+    await assert_kept(world, [new])
+
+
+@cluster_test(non_members=1)
+async def test_learners_priorities_and_removals_reach_all_groups(world: World) -> None:
+    await with_two_machines(world)
+    one, two, three, four = world.hosts
+    await join(world, four, promote_when_ready=False)
+    await until_all_have(world, [one, two, three], (four.id,))
+    await change(world, Describe(replace(as_member(three), priority=5)))
+    await until(lambda: leaders(world) == {three.name: 3})
+    await asyncio.sleep(1)
+    await change(world, Demote(three.id), Remove(four.id))
+    await until_all_have(world, [one, two], (three.id,))
+    await four.stop()
+    await assert_kept(world, [one, two])
