@@ -18,6 +18,7 @@ from raftlog.cli.output import print_json, show
 from raftlog.cli.parameters import ADDRESS, DIRECTORY, FILE, TIMEOUT
 from raftlog.cli.targets import VARIABLE, targets
 from raftlog.client import BlockingClient
+from raftlog.client.engine import SESSION_TTL
 from raftlog.machine.typed import Machine
 from raftlog.server import Address
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
@@ -50,14 +51,18 @@ class Invocation:
     # For commands of all packages.
 
     @contextmanager
-    def connect(self, machine: type[Machine]) -> Iterator[BlockingClient]:
+    def connect(
+        self, machine: type[Machine], *, session_ttl: float = SESSION_TTL
+    ) -> Iterator[BlockingClient]:
         """A client of the nodes that the flags name; closed at the end of the block.
 
         Raises:
             CommandFailed: no node answers, or the cluster runs another machine; nothing was done.
         """
         self.run(lambda operator, addresses: self._check_machine(operator, addresses, machine))
-        with BlockingClient(self.addresses(), tls=self.tls(), deadline=self.timeout) as client:
+        with BlockingClient(
+            self.addresses(), tls=self.tls(), deadline=self.timeout, session_ttl=session_ttl
+        ) as client:
             yield client
 
     def answer(self, value: object, words: str | None) -> None:

@@ -28,6 +28,9 @@ whether the command was sent before."""
 P = ParamSpec("P")
 R = TypeVar("R")
 
+DEADLINE_PASSED = "the deadline passed"
+"""How the reason begins when a client gives up a call."""
+
 
 class CallError(Portable, Exception):
     """A call that brought neither a value nor a declared error. The subclass says whether it happened."""
@@ -40,6 +43,11 @@ class CallError(Portable, Exception):
         super().__init__(f"{method}: {refusal.reason}")
         self.method = method
         self.refusal = refusal
+
+    @property
+    def timed_out(self) -> bool:
+        """Whether the call's deadline has passed. Otherwise it was refused, or ended, before that."""
+        return self.refusal.reason.startswith(DEADLINE_PASSED)
 
 
 class CallFailed(CallError):

@@ -98,6 +98,9 @@ class SimLoop(asyncio.BaseEventLoop):
     thread but the one that runs the loop touches it. What needs threads or sockets raises RuntimeError.
     """
 
+    has_virtual_time = True
+    """For code that reads a clock of the system where time is real."""
+
     # asyncio's own, which its published types leave out.
     _ready: deque[events.Handle]
     _stopping: bool

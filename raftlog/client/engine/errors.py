@@ -3,7 +3,7 @@
 import msgspec
 
 from raftlog.client.engine.pending import COMMAND, CallState, PendingCall
-from raftlog.machine.calls import SESSION_LOST
+from raftlog.machine.calls import DEADLINE_PASSED, SESSION_LOST
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.transport.clients.client_frames import MISROUTED
 
@@ -29,7 +29,7 @@ def too_large(call: PendingCall) -> Result:
 def deadline_passed(call: PendingCall, why: str) -> Result:
     """The call's deadline has passed without an answer, because of `why`."""
     leader = call.last_refusal.leader if call.last_refusal else None
-    late = f"the deadline passed: {why}"
+    late = f"{DEADLINE_PASSED}: {why}"
     if call.level is not COMMAND:
         return refusal(Kind.FAILED, f"{late}; a query changes nothing, so ask again", leader=leader)
     if call.uncertain or call.state is CallState.SENT:

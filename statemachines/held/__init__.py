@@ -1,0 +1,8 @@
+"""Locks and leaders for programs: `async with held(client, "reports") as lock:` (docs/locks.md)."""
+
+from statemachines.held.block import held
+from statemachines.held.errors import LockBusy, LockLost
+from statemachines.held.holders import Holder, holder_of, watch_holder
+from statemachines.held.tenure import HeldLock
+
+__all__ = ["HeldLock", "Holder", "LockBusy", "LockLost", "held", "holder_of", "watch_holder"]

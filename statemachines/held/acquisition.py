@@ -1,0 +1,205 @@
+"""Gets a lock: at once, or after waiting in its queue. An attempt that is given up leaves nothing behind."""
+
+import asyncio
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from raftlog import CallError, CallFailed, CallUnknown, Client, SessionLost
+from statemachines.held.errors import LockBusy, is_transient
+from statemachines.held.holders import new_holder_name, value_of
+from statemachines.held.wakeups import POLL_SECONDS, Wakeups
+from statemachines.lock import MAX_TTL, Crowded, Held, Locks, NoSession, NotHeld, Offered
+
+OFFER_SECONDS = 2.0
+"""The lease that a waiting client gets from the queue, to ask for the real one. A dead one delays the next so long."""
+CLEANUP_SECONDS = 3.0
+"""How long giving up a lock or a place in its queue may take. After that they are left to expire."""
+_ATTEMPTS = 3
+_SHORTEST_TTL = 0.1
+_LONGEST_TTL = MAX_TTL / 1000
+_MOST_CHARACTERS = 1_024
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """Which lock is wanted, and how; `held` describes the fields."""
+
+    name: str
+    value: str
+    ttl: float
+    timeout: float | None
+    at_least: float
+
+    def __post_init__(self) -> None:
+        for what, text in (("name", self.name), ("value", self.value)):
+            if not isinstance(text, str):
+                raise TypeError(f"a lock's {what} is text, not {type(text).__name__}")
+            if len(text) > _MOST_CHARACTERS:
+                raise ValueError(
+                    f"a lock's {what} has {_MOST_CHARACTERS:,} characters at most, not {len(text):,}"
+                )
+            if text.encode(errors="replace").decode() != text:
+                raise ValueError(f"a lock's {what} is text, and {text!r} is not UTF-8")
+        if not self.name:
+            raise ValueError("the lock's name is empty")
+        if not _SHORTEST_TTL <= self.ttl <= _LONGEST_TTL:
+            raise ValueError(f"a ttl is {_SHORTEST_TTL} to {_LONGEST_TTL:,.0f} seconds, not {self.ttl:g}")
+        if not 0 <= self.at_least <= _LONGEST_TTL:
+            raise ValueError(
+                f"a lock is kept for at least 0 to {_LONGEST_TTL:,.0f} seconds, not {self.at_least:g}"
+            )
+        if self.timeout is not None and not 0 <= self.timeout < math.inf:
+            raise ValueError(f"the time to wait is a number of seconds from 0 on, not {self.timeout:g}")
+
+
+class Grant(NamedTuple):
+    """A lease that lasts for `seconds` from `sent` on, or longer."""
+
+    token: int
+    sent: float
+    """The time before the request left."""
+    seconds: float
+
+
+def milliseconds(seconds: float) -> int:
+    """The `ttl` for `Locks` that is not shorter."""
+    return math.ceil(seconds * 1000)
+
+
+class Acquisition:
+    """One attempt to get a lock.
+
+    A place in the queue has a short lease and is bound to the client's session, so that dead waiters cost little. The
+    real lease is not bound: a session can end at a time that the holder's clock cannot foresee.
+
+    Invariant: a holder name that gets the real lease has no command under way that would make it a short one.
+    """
+
+    def __init__(self, client: Client, request: Request, clock: Callable[[], float]) -> None:
+        self._client = client
+        self._request = request
+        self._clock = clock
+        self._holder = new_holder_name(request.value)
+        self._used: set[str] = set()
+        """Holder names that may be in the queue, or have the lock."""
+        self._has_session = True
+
+    async def run(self) -> Grant:
+        """Get the lock.
+
+        Raises:
+            LockBusy: it was not free in time.
+            CallError: the first attempt has failed, or a later one for good.
+        """
+        try:
+            return await self._acquire()
+        except (Exception, asyncio.CancelledError):
+            with suppress(CallError, TimeoutError):
+                async with asyncio.timeout(CLEANUP_SECONDS):
+                    await self._withdraw(self._used)
+            raise
+
+    async def _acquire(self) -> Grant:
+        timeout = self._request.timeout
+        until = None if timeout is None else asyncio.get_running_loop().time() + timeout
+        try:
+            return await self._take()
+        except Held as error:
+            holder = value_of(error.holder)
+        if timeout != 0:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(until):
+                    return await self._wait()
+        raise LockBusy(self._request.name, holder, timeout or 0)
+
+    async def _take(self) -> Grant:
+        """Ask for the real lease. A repetition gets the same token, so a lost answer is asked for again."""
+        seconds = max(self._request.ttl, self._request.at_least)
+        for attempts_left in reversed(range(_ATTEMPTS)):
+            sent = self._clock()
+            try:
+                token = await self._ask_for_lease(seconds)
+            except (CallUnknown, SessionLost):
+                if not attempts_left:
+                    raise
+            else:
+                if self._clock() - sent < seconds / 2:
+                    return Grant(token, sent, seconds)
+        raise _TooSlow(
+            f"Locks.acquire: answers take longer than half of the lease of {seconds:g} s: raise its ttl"
+        )
+
+    async def _ask_for_lease(self, seconds: float) -> int:
+        before = set(self._used)
+        self._used.add(self._holder)
+        try:
+            lease = await self._client.call(
+                Locks.acquire, self._request.name, self._holder, milliseconds(seconds)
+            )
+        except (Held, CallFailed):
+            self._used = before
+            raise
+        assert lease is not None, "a client that does not wait gets a lease or an error"
+        return lease.token
+
+    async def _wait(self) -> Grant:
+        """Wait for the lock, also while the cluster is down."""
+        while True:
+            try:
+                return await self._wait_in_queue()
+            except Crowded:
+                await asyncio.sleep(self._request.ttl)
+            except CallError as error:
+                if not (is_transient(error) or isinstance(error, _TooSlow)):
+                    raise
+                await asyncio.sleep(POLL_SECONDS)
+
+    async def _wait_in_queue(self) -> Grant:
+        name = self._request.name
+        await self._withdraw(self._used - {self._holder})
+        _, start = await self._client.call_with_position(Locks.holding, name)
+        offers = Wakeups(self._client, Offered, name, key=self._holder, start=start)
+        try:
+            while True:
+                if await self._join_queue() or await offers.wait():
+                    with suppress(Held):  # the offer has expired
+                        return await self._take()
+        finally:
+            await offers.close()
+
+    async def _join_queue(self) -> bool:
+        """Join the queue, or stay in it. Returns whether it is this client's turn."""
+        self._used.add(self._holder)
+        name, ttl = self._request.name, milliseconds(min(OFFER_SECONDS, self._request.ttl))
+        try:
+            lease = await self._client.call(
+                Locks.acquire, name, self._holder, ttl, wait=True, bound=self._has_session
+            )
+        except NoSession:
+            self._has_session = False
+            return await self._join_queue()
+        except CallUnknown:
+            # The command may still arrive, and would shorten a real lease of this name without its holder knowing.
+            self._holder = new_holder_name(self._request.value)
+            raise
+        return lease is not None
+
+    async def _withdraw(self, holders: set[str]) -> None:
+        """Have these names leave the queue, and release the lock if one of them has it."""
+        if not holders:
+            return
+        name = self._request.name
+        for holder in sorted(holders):
+            await self._client.call(Locks.leave, name, holder)
+        lease = (await self._client.call(Locks.holding, name)).lease
+        if lease is not None and lease.holder in holders:
+            with suppress(NotHeld):
+                await self._client.call(Locks.release, name, lease.token)
+        self._used = self._used - holders
+
+
+class _TooSlow(CallFailed):
+    """Leases were granted, but too little of them was left when the answers came."""

@@ -1,0 +1,196 @@
+"""`raftlog lock`: runs a command on one server at a time, and shows who holds a lock."""
+
+import errno
+import os
+import shutil
+import signal
+from typing import NoReturn
+
+import click
+
+from raftlog import Invocation, printable
+from statemachines.held.acquisition import Request
+from statemachines.held.block import TTL, held
+from statemachines.held.command import CommandEnd, handling, run_command
+from statemachines.held.errors import LockBusy, LockLost
+from statemachines.held.holders import Holder, watch_holder
+from statemachines.lock import Locks
+
+LOST = 75
+"""The exit code when the command was ended because of the lock: EX_TEMPFAIL of sysexits.h."""
+_NOT_RUNNABLE, _NOT_FOUND = 126, 127
+_GRACE_SHARE = 0.2
+_SESSION_TTL = 30.0
+"""Seconds after which a waiting process that was killed has left the lock's queue."""
+
+
+class _Failed(click.ClickException):
+    """Ends with a sentence and an exit code of this command's own."""
+
+    def __init__(self, sentence: str, code: int) -> None:
+        super().__init__(sentence)
+        self.exit_code = code  # type: ignore[misc]
+
+
+class _Signalled(BaseException):
+    """A signal has come while no command runs. Unlike the default action, it leaves the lock's queue."""
+
+
+class _WithCommand(click.Command):
+    """Takes a command after `--` only: in `lock NAME echo -n text` the flag would be ours."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """See click."""
+        after = tuple(args[args.index("--") + 1 :]) if "--" in args else ()
+        rest = super().parse_args(ctx, args)
+        if not ctx.resilient_parsing and ctx.params["command"] != after:
+            raise click.UsageError("write the lock's name and the flags, then --, then the command", ctx)
+        return rest
+
+
+def _seconds(*names: str, help: str, default: float | None = None) -> click.Option:
+    return click.Option(names, type=float, metavar="SECONDS", default=default, show_default=True, help=help)
+
+
+@click.command(
+    cls=_WithCommand,
+    params=[
+        click.Option(
+            ["-n", "--no-wait", "--nonblock"], is_flag=True, help="Give up at once if the lock is held."
+        ),
+        _seconds("-w", "--wait", help="Give up after so long.  [default: wait for ever]"),
+        click.Option(
+            ["-E", "--conflict-exit-code"],
+            type=click.IntRange(0, 255),
+            metavar="CODE",
+            default=1,
+            show_default=True,
+            help="The exit code for giving up; with 0 nothing is printed.",
+        ),
+        _seconds(
+            "--at-least", default=0, help="Keep the lock so long even if COMMAND ends earlier; for cron."
+        ),
+        _seconds("--ttl", default=TTL, help="The lease: how long a dead holder keeps others waiting."),
+        _seconds(
+            "--grace", help="From SIGTERM to SIGKILL when the lease runs out.  [default: a fifth of --ttl]"
+        ),
+    ],
+)
+@click.argument("name")
+@click.argument("command", nargs=-1, metavar="[-- COMMAND...]")
+@click.option("--value", help="What --show tells of this holder, such as its address.  [default: host:pid]")
+@click.option("--show", is_flag=True, help="Print who holds the lock, and run nothing.")
+@click.option("--watch", is_flag=True, help="Print the holder whenever it changes, until interrupted.")
+@click.pass_obj
+def lock(
+    raftlog: Invocation,
+    name: str,
+    command: tuple[str, ...],
+    no_wait: bool,
+    wait: float | None,
+    conflict_exit_code: int,
+    at_least: float,
+    ttl: float,
+    grace: float | None,
+    value: str | None,
+    show: bool,
+    watch: bool,
+) -> int:
+    """Run a command on one server at a time.
+
+    Waits for the lock NAME, runs COMMAND with the fencing token in RAFTLOG_LOCK_TOKEN, and ends with its exit code.
+    If the lease cannot be renewed, the command's process group is ended before it is over, and the exit code is 75.
+
+    \b
+    A service:   raftlog lock scheduler -- python scheduler.py
+    A cron job:  raftlog lock reports -n -E 0 --at-least 50 -- python reports.py
+    """
+    if bool(command) == (show or watch):
+        raise click.UsageError("give either a command after --, or one of --show and --watch")
+    if no_wait and wait is not None:
+        raise click.UsageError("give either --no-wait or --wait")
+    timeout = 0 if no_wait else wait
+    try:
+        Request(name=name, value=value or "", ttl=ttl, timeout=timeout, at_least=at_least)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    if not command:
+        return _watch(raftlog, name) if watch else _show(raftlog, name)
+    grace = _GRACE_SHARE * ttl if grace is None else grace
+    if not 0 <= grace <= ttl / 3:
+        raise click.UsageError(
+            f"--grace is 0 to a third of --ttl, which is {ttl:g} s: raise --ttl for a longer one"
+        )
+    if shutil.which(command[0]) is None:  # a standby should not find that out when its turn has come
+        _refuse_command(
+            command[0], errno.EACCES if "/" in command[0] and os.path.exists(command[0]) else errno.ENOENT
+        )
+
+    end = None
+    try:
+        with (
+            handling((signal.SIGTERM, signal.SIGHUP), _raise_signalled),
+            raftlog.connect(Locks, session_ttl=_SESSION_TTL) as client,
+            held(
+                client, name, ttl=ttl, timeout=timeout, value=value, at_least=at_least, interrupt=False
+            ) as hold,
+        ):
+            end = run_command(command, hold, grace=grace)
+    except LockBusy as busy:
+        if conflict_exit_code:
+            raise _Failed(f"{busy}; the command was not run", conflict_exit_code) from None
+        return 0
+    except LockLost as lost:
+        if end is None or end.overdue:
+            raise _Failed(f"{lost}; {_fate(end)}", LOST) from None
+        click.echo(printable(f"raftlog: {lost}; the command had ended by itself"), err=True)
+    except _Signalled as signalled:
+        if end is None:
+            return 128 + int(signalled.args[0])
+    return _exit_code(end, name, command[0])
+
+
+def _exit_code(end: CommandEnd, name: str, program: str) -> int:
+    if end.start_error:
+        _refuse_command(program, end.start_error)
+    if end.overdue:
+        raise _Failed(f"the lease of the lock {name!r} was not renewed in time; {_fate(end)}", LOST)
+    if end.code is None:
+        raise _Failed(f"the process that guards the command has died; {_fate(end)}", LOST)
+    return end.code
+
+
+def _fate(end: CommandEnd | None) -> str:
+    return "the command was ended" if end is not None and end.group else "the command was not run"
+
+
+def _refuse_command(program: str, number: int) -> NoReturn:
+    code = _NOT_FOUND if number == errno.ENOENT else _NOT_RUNNABLE
+    raise _Failed(f"{program!r} cannot be run: {os.strerror(number)}", code)
+
+
+def _raise_signalled(number: int) -> None:
+    raise _Signalled(number)
+
+
+def _show(raftlog: Invocation, name: str) -> int:
+    with raftlog.connect(Locks) as client:
+        holding = client.call(Locks.holding, name)
+    found, words = _describe(name, Holder.of(holding))
+    waiting = f"; {holding.waiting} waiting" if holding.waiting else ""
+    raftlog.answer({**found, "waiting": holding.waiting}, words + waiting)
+    return 0
+
+
+def _watch(raftlog: Invocation, name: str) -> int:
+    with raftlog.connect(Locks) as client:
+        for holder in watch_holder(client, name):
+            raftlog.answer(*_describe(name, holder))
+    return 0
+
+
+def _describe(name: str, holder: Holder | None) -> tuple[dict[str, object], str]:
+    if holder is None:
+        return {"name": name, "holder": None, "token": None}, "not held"
+    found = {"name": name, "holder": holder.value, "token": holder.token}
+    return found, f"held by {printable(holder.value)} with token {holder.token}"

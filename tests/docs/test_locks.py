@@ -1,0 +1,46 @@
+"""Runs the examples of docs/locks.md."""
+
+import asyncio
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from statemachines.lock import Locks, Resource
+from tests.docs.pages import run_blocks
+from tests.simulation.cluster import client_of, cluster_test, until
+from tests.simulation.world import World
+
+PAGE = run_blocks("docs/locks.md", 4)
+
+
+def test_the_fence_refuses_an_old_token() -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.executescript("create table fence as select 0 as token; create table reports (text)")
+        PAGE["publish"](database, 2, "first")
+        PAGE["publish"](database, 2, "second")
+        with pytest.raises(PermissionError):
+            PAGE["publish"](database, 1, "late")
+        assert database.execute("select * from reports").fetchall() == [("first",), ("second",)]
+
+
+@cluster_test(machine=Locks)
+async def test_a_leader_is_found_and_campaigns_again(world: World) -> None:
+    async with client_of(world, "service") as client:
+        await PAGE["write_report"](client)
+        assert await client.call(Locks.resource, "reports") == Resource(1, b"the report")
+        seen: list[str | None] = []
+        follower = asyncio.create_task(PAGE["follow"](client, seen.append))
+        await until(lambda: seen == [None])
+
+        async def lead(token: int) -> None:
+            assert await PAGE["leader_address"](client) == "10.0.0.1:80"
+            await until(lambda: seen[-1] is not None)
+            if token == 2:
+                await client.call(Locks.release, "scheduler", token)
+                await asyncio.Event().wait()
+
+        await PAGE["campaign"](client, "10.0.0.1:80", lead)
+        await until(lambda: seen == [None, "10.0.0.1:80", None, "10.0.0.1:80", None])
+        follower.cancel()
+        await asyncio.wait([follower])

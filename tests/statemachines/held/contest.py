@@ -1,0 +1,158 @@
+"""Several `raftlog lock` that compete for a lock of three real nodes, behind proxies that can cut one of them off."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+from tests.cli.running import ROOT, TIMEOUT, RunningNode, raftlog, running_node
+
+T = TypeVar("T")
+
+WORKER = """
+import os, sys, time
+file = os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND)
+while True:
+    os.write(file, f"{os.environ['RAFTLOG_LOCK_TOKEN']} {sys.argv[2]} {os.getpid()} {os.getppid()} {time.monotonic()}\\n".encode())
+    time.sleep(0.02)
+"""  # noqa: E501
+
+
+class Write(NamedTuple):
+    """A worker's request to the resource."""
+
+    token: int
+    contender: int
+    worker: int
+    guard: int
+    time: float
+
+
+def wait_for(condition: Callable[[], T]) -> T:
+    """The first true value."""
+    ends = time.monotonic() + TIMEOUT
+    while not (value := condition()):
+        assert time.monotonic() < ends, "waited in vain"
+        time.sleep(0.05)
+    return value
+
+
+def start_lock(*arguments: str | Path, **options: object) -> subprocess.Popen[str]:
+    """A process of `raftlog lock`."""
+    command = [sys.executable, "-m", "raftlog", "lock", *map(str, arguments)]
+    return subprocess.Popen(command, cwd=ROOT, text=True, **{"stdin": subprocess.DEVNULL, **options})
+
+
+class Proxy:
+    """Passes connections on to a node, but holds back what belongs to the processes in `cut`."""
+
+    def __init__(self, owner_of: Callable[[int], int], cut: set[int]) -> None:
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.address = f"127.0.0.1:{self.listener.getsockname()[1]}"
+        self._owner_of, self._cut = owner_of, cut
+
+    def serve(self, target: str) -> None:
+        """Until the listener is shut down."""
+        with self.listener, suppress(OSError):
+            while True:
+                near, (_, port) = self.listener.accept()
+                threading.Thread(target=self._connect, args=(near, port, target), daemon=True).start()
+
+    def _connect(self, near: socket.socket, port: int, target: str) -> None:
+        owner = self._owner_of(port)
+        with (
+            near,
+            suppress(OSError),
+            socket.create_connection(("127.0.0.1", int(target.split(":")[1]))) as far,
+        ):
+            back = threading.Thread(target=self._pass, args=(far, near, owner), daemon=True)
+            back.start()
+            self._pass(near, far, owner)
+            back.join()
+
+    def _pass(self, source: socket.socket, sink: socket.socket, owner: int) -> None:
+        with suppress(OSError):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(1 << 16):
+                wait_for(lambda: owner not in self._cut)
+                sink.sendall(data)
+        with suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)
+
+
+class Contest:
+    """The resource is a file: requests arrive in the order of its lines."""
+
+    def __init__(self, resource: Path, ttl: float) -> None:
+        resource.touch()
+        self._resource, self._ttl = resource, ttl
+        self.nodes: dict[str, RunningNode] = {}
+        self.contenders: list[subprocess.Popen[str]] = []
+        self.cut: set[int] = set()
+
+    @property
+    def flags(self) -> list[str]:
+        return [part for address in self.nodes for part in ("--node", address)]
+
+    def add_contender(self) -> None:
+        worker = (sys.executable, "-IS", "-c", WORKER, self._resource, str(len(self.contenders)))
+        self.contenders.append(start_lock("job", *self.flags, "--ttl", str(self._ttl), "--", *worker))
+
+    def writes(self) -> list[Write]:
+        lines = map(str.split, self._resource.read_text().split("\n")[:-1])
+        return [Write(*map(int, words[:4]), float(words[4])) for words in lines]
+
+    def first_after(self, token: int) -> Write:
+        """The first request with a greater token, as soon as there is one."""
+        return wait_for(lambda: next((write for write in self.writes() if write.token > token), None))
+
+    def refused(self) -> list[Write]:
+        """The requests that came with a smaller token than an earlier one."""
+        newest, refused = 0, []
+        for write in self.writes():
+            refused += [write] if write.token < newest else []
+            newest = max(newest, write.token)
+        return refused
+
+    def owner_of(self, port: int) -> int:
+        """The contender's process that has this local port; 0: none."""
+        tables = [Path("/proc/net", name) for name in ("tcp", "tcp6")]
+        rows = [line.split() for table in tables if table.exists() for line in table.read_text().splitlines()]
+        sockets = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
+        for process in self.contenders:
+            for link in Path(f"/proc/{process.pid}/fd").glob("*") if process.returncode is None else ():
+                with suppress(OSError):
+                    if os.readlink(link) in sockets:
+                        return process.pid
+        return 0
+
+    def end(self) -> None:
+        self.cut.clear()
+        for process in self.contenders:
+            process.send_signal(signal.SIGKILL)
+            process.wait()
+
+
+@contextmanager
+def contest_in(directory: Path, ttl: float) -> Iterator[Contest]:
+    """A contest without contenders yet."""
+    contest = Contest(directory / "resource", ttl)
+    with ExitStack() as stack:
+        proxies = [Proxy(contest.owner_of, contest.cut) for _ in range(3)]
+        for number, proxy in enumerate(proxies):
+            stack.callback(proxy.listener.shutdown, socket.SHUT_RDWR)
+            flags = ("--machine", "locks", "--advertise", proxy.address)
+            contest.nodes[proxy.address] = stack.enter_context(running_node(directory / f"n{number}", *flags))
+        for proxy in proxies:
+            target = str(contest.nodes[proxy.address].event("listening")["address"])
+            threading.Thread(target=proxy.serve, args=(target,), daemon=True).start()
+        wait_for(lambda: raftlog("init", *contest.nodes).code == 0)
+        stack.callback(contest.end)
+        yield contest

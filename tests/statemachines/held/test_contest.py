@@ -1,0 +1,129 @@
+"""`raftlog lock` on five processes while the holder is killed, stopped and cut off. With `-s` it prints its figures."""
+
+import asyncio
+import json
+import os
+import signal
+import time
+from pathlib import Path
+
+import pytest
+
+from bench.processes import cpu_used
+from raftlog import Client, LocalCluster
+from statemachines.held import held
+from statemachines.lock import Locks
+from tests.cli.running import TIMEOUT, raftlog
+from tests.statemachines.held.contest import Contest, Write, contest_in, wait_for
+
+FAULTS = ("killed", "stopped", "stopped with its command", "cut off")
+
+
+def until_four_wait(contest: Contest) -> None:
+    def waiting() -> int:
+        return json.loads(raftlog("lock", "job", "--show", "--json", *contest.flags).out).get("waiting", 0)
+
+    wait_for(lambda: waiting() >= 4)
+
+
+def suffer(contest: Contest, holder: Write, fault: str, pause: float) -> tuple[Write, float]:
+    """The next holder's first request, and the seconds until then."""
+    process = contest.contenders[holder.contender]
+    stopped = {
+        "stopped": [process.pid],
+        "stopped with its command": [holder.worker, holder.guard, process.pid],
+    }
+    began = time.monotonic()
+    try:
+        for pid in stopped.get(fault, ()):
+            os.kill(pid, signal.SIGSTOP)
+        if fault == "killed":
+            process.kill()
+        elif fault == "cut off":
+            contest.cut.add(process.pid)
+        successor = contest.first_after(holder.token)
+        if fault in stopped:
+            time.sleep(max(0, began + pause - time.monotonic()))
+    finally:
+        for pid in stopped.get(fault, ()):
+            os.kill(pid, signal.SIGCONT)
+            time.sleep(0.1)  # the worst order: the command runs before its guard
+    assert process.wait(TIMEOUT) == (-signal.SIGKILL if fault == "killed" else 75)
+    contest.cut.clear()
+    wait_for(lambda: not Path(f"/proc/{holder.worker}").exists())
+    last = [write for write in contest.writes() if write.token == holder.token][-1]
+    refused = sum(write.token == holder.token for write in contest.refused())
+    print(  # noqa: T201 - the figures of docs/locks.md
+        f"{fault}: last request after {last.time - began:.2f} s, next holder after {successor.time - began:.2f} s,"
+        f" {refused} requests refused"
+    )
+    assert not refused or fault == "stopped with its command"
+    return successor, successor.time - began
+
+
+def compete(contest: Contest, rounds: int, pause: float) -> tuple[Write, list[float]]:
+    for _ in range(5):
+        contest.add_contender()
+    holder, delays = contest.first_after(0), []
+    for fault in FAULTS * rounds:
+        until_four_wait(contest)
+        holder = contest.writes()[-1]  # a busy machine may have cost one its lease
+        holder, delay = suffer(contest, holder, fault, pause)
+        delays.append(delay)
+        contest.add_contender()
+    workers = {(write.token, write.worker) for write in contest.writes()}
+    assert len(workers) == len(dict(workers)), "two commands had one token"
+    return holder, delays
+
+
+@pytest.mark.slow
+def test_only_a_command_that_was_stopped_outlives_its_lease(tmp_path: Path) -> None:
+    with contest_in(tmp_path, ttl=5) as contest:
+        compete(contest, rounds=1, pause=0)
+
+
+@pytest.mark.accept
+def test_a_new_holder_comes_within_the_lease_and_none_with_a_new_leader(tmp_path: Path) -> None:
+    with contest_in(tmp_path, ttl=15) as contest:
+        holder, delays = compete(contest, rounds=2, pause=60)
+        assert max(delays) < 15.5, "the lease, and the start of a command"
+        status = json.loads(raftlog("status", "--json", *contest.nodes).out)
+        leader = next(node["address"] for node in status["nodes"] if node["groups"][0]["role"] == "leader")
+        contest.nodes[leader].process.kill()
+        killed = time.monotonic()
+        wait_for(lambda: contest.writes()[-1].time > killed + 30)
+        assert contest.writes()[-1].token == holder.token
+
+
+@pytest.mark.accept
+def test_200_waiters_cost_little_and_follow_each_other_at_once(tmp_path: Path) -> None:
+    turns: list[tuple[int, float]] = []
+
+    async def take_turn(addresses: tuple[str, ...]) -> None:
+        async with Client(addresses, deadline=TIMEOUT) as client, held(client, "job") as lock:
+            turns.append((lock.token, time.monotonic()))
+
+    async def load(cluster: LocalCluster, client: Client) -> str:
+        def used() -> tuple[int, float]:
+            return client.applied, sum(cpu_used(pid).whole for pid in cluster.pids)
+
+        before = used()
+        await asyncio.sleep(60)
+        entries, seconds = (after - first for after, first in zip(used(), before, strict=True))
+        assert entries < 600
+        return f"{entries / 60:.1f} entries a second, {seconds / 60 / 3:.1%} of a core on each node"
+
+    async def main() -> None:
+        async with LocalCluster(tmp_path / "cluster", machine="locks") as cluster:
+            async with Client(cluster.addresses) as client, asyncio.TaskGroup() as tasks, held(client, "job"):
+                alone = await load(cluster, client)
+                for _ in range(200):
+                    tasks.create_task(take_turn(cluster.addresses))
+                while (await client.call(Locks.holding, "job")).waiting < 200:  # noqa: ASYNC110 - no event
+                    await asyncio.sleep(1)
+                waiting = await load(cluster, client)
+                released = time.monotonic()
+        print(f"alone: {alone}; 200 wait: {waiting}; all had it after {turns[-1][1] - released:.2f} s")  # noqa: T201
+
+    asyncio.run(main())
+    assert [token for token, _ in turns] == list(range(2, 202))
