@@ -51,11 +51,11 @@ def run_command(command: Sequence[str], lock: HeldLock, *, grace: float) -> Comm
         try:
             _feed_guard(ours, lock, end)
         finally:
-            if end.code is None:
-                _kill(end)
-            ours.shutdown(socket.SHUT_RDWR)
+            ours.shutdown(socket.SHUT_RDWR)  # the guard kills what is left
             process.send_signal(signal.SIGCONT)
-            process.wait()
+            if process.wait() != 0 and end.group:  # it has died itself
+                with suppress(ProcessLookupError, PermissionError):
+                    os.killpg(end.group, signal.SIGKILL)
     return end
 
 
@@ -108,13 +108,6 @@ def _record(line: str, end: CommandEnd) -> None:
             end.code = int(code)
         case _:
             end.overdue = True
-
-
-def _kill(end: CommandEnd) -> None:
-    """The guard may be dead or stopped itself."""
-    if end.group:
-        with suppress(ProcessLookupError, PermissionError):
-            os.killpg(end.group, signal.SIGKILL)
 
 
 def _send(link: socket.socket, line: str) -> None:

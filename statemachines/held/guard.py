@@ -9,6 +9,7 @@ command. The socket carries lines:
 """
 
 import ctypes
+import glob
 import os
 import select
 import signal
@@ -38,7 +39,7 @@ class Guard:
         self._grace = grace
         self._deadline = deadline
         """When the group is killed. It gets SIGTERM `grace` seconds earlier."""
-        self._terminating = False
+        self._terminating = self._overdue = False
         self._group = 0
         self._code: int | None = None
         self._parents_group = os.getpgid(os.getppid())
@@ -51,7 +52,7 @@ class Guard:
             _PR_SET_CHILD_SUBREAPER, 1
         )  # orphans of the group are reaped here, so that it does become empty
         if _now() >= self._deadline - self._grace:
-            self._send("overdue")
+            self._report_overdue()
             return
         try:
             process = _start(command)
@@ -65,7 +66,9 @@ class Guard:
             self._lend_terminal()
             self._wait(wakeups)
         if not self._terminating and _now() >= self._deadline:  # this process was paused with the command
-            self._send("overdue")
+            self._report_overdue()
+        if self._overdue:
+            _kill_descendants()
         _move_terminal(self._group, self._parents_group)
         self._send(f"ended {self._code}")
 
@@ -97,16 +100,15 @@ class Guard:
         overdue = now >= self._deadline - self._grace
         if not self._terminating and (overdue or self._code is not None):  # or has left processes behind
             if self._code is None:
-                self._send("overdue")
+                self._report_overdue()
             self._terminating, self._deadline = True, min(self._deadline, now + self._grace)
             if now < self._deadline:
                 self._signal(signal.SIGTERM)
                 self._signal(signal.SIGCONT)
         if now >= self._deadline:
             self._signal(signal.SIGKILL)
-            if self._code is None:  # it may have left its group
-                with suppress(PermissionError):
-                    os.kill(self._group, signal.SIGKILL)
+            if self._overdue:
+                _kill_descendants()
 
     def _wait(self, wakeups: socket.socket) -> None:
         left = self._deadline - (0 if self._terminating else self._grace) - _now()
@@ -145,6 +147,10 @@ class Guard:
             pass
         return True
 
+    def _report_overdue(self) -> None:
+        self._overdue = True
+        self._send("overdue")
+
     def _send(self, line: str) -> None:
         with suppress(OSError):
             self._link.sendall(f"{line}\n".encode())
@@ -168,6 +174,25 @@ def _start(command: list[str]) -> "subprocess.Popen[bytes]":
         process_group=0,
         preexec_fn=_die_with_parent,  # noqa: PLW1509 - there is one thread
     )
+
+
+def _kill_descendants() -> None:
+    """Kill also what has left the group, as `timeout` does in a script. Orphans are children of this process."""
+    killed = {os.getpid()}
+    while found := [pid for pid, parent in _parents() if parent in killed and pid not in killed]:
+        for pid in found:
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(pid, signal.SIGKILL)
+        killed.update(found)
+
+
+def _parents() -> list[tuple[int, int]]:
+    """Each process of this machine, with its parent."""
+    pairs = []
+    for path in glob.glob("/proc/[0-9]*/stat"):
+        with suppress(OSError, IndexError), open(path, "rb") as file:  # it may have ended
+            pairs.append((int(path.split("/")[2]), int(file.read().rpartition(b")")[2].split()[1])))
+    return pairs
 
 
 def _now() -> float:

@@ -26,8 +26,8 @@ def until_four_wait(contest: Contest) -> None:
     wait_for(lambda: waiting() >= 4)
 
 
-def suffer(contest: Contest, holder: Write, fault: str, pause: float) -> tuple[Write, float]:
-    """The next holder's first request, and the seconds until then."""
+def suffer(contest: Contest, holder: Write, fault: str, pause: float) -> float:
+    """The seconds until the next holder's first request."""
     process = contest.contenders[holder.contender]
     stopped = {
         "stopped": [process.pid],
@@ -58,22 +58,21 @@ def suffer(contest: Contest, holder: Write, fault: str, pause: float) -> tuple[W
         f" {refused} requests refused"
     )
     assert not refused or fault == "stopped with its command"
-    return successor, successor.time - began
+    return successor.time - began
 
 
-def compete(contest: Contest, rounds: int, pause: float) -> tuple[Write, list[float]]:
+def compete(contest: Contest, rounds: int, pause: float) -> list[float]:
     for _ in range(5):
         contest.add_contender()
-    holder, delays = contest.first_after(0), []
+    contest.first_after(0)
+    delays = []
     for fault in FAULTS * rounds:
         until_four_wait(contest)
-        holder = contest.writes()[-1]  # a busy machine may have cost one its lease
-        holder, delay = suffer(contest, holder, fault, pause)
-        delays.append(delay)
+        delays.append(suffer(contest, max(contest.writes()), fault, pause))
         contest.add_contender()
     workers = {(write.token, write.worker) for write in contest.writes()}
     assert len(workers) == len(dict(workers)), "two commands had one token"
-    return holder, delays
+    return delays
 
 
 @pytest.mark.slow
@@ -83,16 +82,26 @@ def test_only_a_command_that_was_stopped_outlives_its_lease(tmp_path: Path) -> N
 
 
 @pytest.mark.accept
-def test_a_new_holder_comes_within_the_lease_and_none_with_a_new_leader(tmp_path: Path) -> None:
+def test_a_new_holder_comes_within_the_lease(tmp_path: Path) -> None:
     with contest_in(tmp_path, ttl=15) as contest:
-        holder, delays = compete(contest, rounds=2, pause=60)
-        assert max(delays) < 15.5, "the lease, and the start of a command"
+        assert max(compete(contest, rounds=2, pause=60)) < 15.5, "the lease, and the start of a command"
+
+
+@pytest.mark.accept
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+def test_the_lock_outlasts_the_leader_of_the_cluster(tmp_path: Path, number: signal.Signals) -> None:
+    with contest_in(tmp_path, ttl=15) as contest:
+        for _ in range(5):
+            contest.add_contender()
+        holder = contest.first_after(0)
+        until_four_wait(contest)
         status = json.loads(raftlog("status", "--json", *contest.nodes).out)
-        leader = next(node["address"] for node in status["nodes"] if node["groups"][0]["role"] == "leader")
-        contest.nodes[leader].process.kill()
-        killed = time.monotonic()
-        wait_for(lambda: contest.writes()[-1].time > killed + 30)
+        leader = next(node["address"] for node in status["nodes"] if node["role"] == "leader")
+        contest.nodes[leader].process.send_signal(number)
+        failed = time.monotonic()
+        wait_for(lambda: contest.writes()[-1].time > failed + 30)
         assert contest.writes()[-1].token == holder.token
+        suffer(contest, holder, "killed", pause=0)
 
 
 @pytest.mark.accept

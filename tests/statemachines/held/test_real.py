@@ -152,7 +152,8 @@ def test_the_command_gets_token_input_and_signals_and_leaves_nothing_running(
 
 @pytest.mark.parametrize("victim, code", [("wrapper", -9), ("guard", 75), ("lease", 75)])
 def test_the_whole_group_dies(client: BlockingClient, node: str, victim: str, code: int) -> None:
-    script = "trap '' TERM; sleep 1000 & echo $PPID $RAFTLOG_LOCK_TOKEN; wait"
+    leave_group = "" if victim == "guard" else "setsid sleep 1000 &"
+    script = f"trap '' TERM; {leave_group} sleep 1000 & echo $PPID $RAFTLOG_LOCK_TOKEN; wait"
     with start_lock(victim, "--node", node, "--", "sh", "-c", script, stdout=subprocess.PIPE) as process:
         guard, token = map(int, process.stdout.readline().split())
         if victim == "lease":
