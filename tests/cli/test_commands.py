@@ -40,7 +40,7 @@ def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     listed = re.findall(r"^  (\w+) ", capsys.readouterr().out.partition("Commands:")[2], re.MULTILINE)
     assert " ".join(listed) == (
         "init serve cluster demo status member transfer compare timers snapshot backup restore readdress skip salvage "
-        "cert token log version kv sql topics"
+        "cert token log version kv lock sql topics"
     )
 
 
@@ -139,7 +139,8 @@ def test_a_documented_command_has_these_flags(line: str) -> None:
         assert found is not None, line
         command = found
     flags = {flag for parameter in command.params for flag in parameter.opts}
-    assert {word for word in words if word.startswith("--")} <= flags
+    own = words[: words.index("--")] if "--" in words else words  # the rest is another program's
+    assert {word for word in own if word.startswith("--")} <= flags
 
 
 @pytest.mark.real

@@ -123,15 +123,20 @@ def test_200_waiters_cost_little_and_follow_each_other_at_once(tmp_path: Path) -
         return f"{entries / 60:.1f} entries a second, {seconds / 60 / 3:.1%} of a core on each node"
 
     async def main() -> None:
-        async with LocalCluster(tmp_path / "cluster", machine="locks") as cluster:
-            async with Client(cluster.addresses) as client, asyncio.TaskGroup() as tasks, held(client, "job"):
-                alone = await load(cluster, client)
-                for _ in range(200):
-                    tasks.create_task(take_turn(cluster.addresses))
-                while (await client.call(Locks.holding, "job")).waiting < 200:  # noqa: ASYNC110 - no event
-                    await asyncio.sleep(1)
-                waiting = await load(cluster, client)
-                released = time.monotonic()
+        cluster = LocalCluster(tmp_path / "cluster", machine="locks")
+        async with (
+            cluster,
+            Client(cluster.addresses) as client,
+            asyncio.TaskGroup() as tasks,
+            held(client, "job"),
+        ):
+            alone = await load(cluster, client)
+            for _ in range(200):
+                tasks.create_task(take_turn(cluster.addresses))
+            while (await client.call(Locks.holding, "job")).waiting < 200:  # noqa: ASYNC110 - no event
+                await asyncio.sleep(1)
+            waiting = await load(cluster, client)
+            released = time.monotonic()
         print(f"alone: {alone}; 200 wait: {waiting}; all had it after {turns[-1][1] - released:.2f} s")  # noqa: T201
 
     asyncio.run(main())
