@@ -31,6 +31,10 @@ class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
     """See `ListedGroup.by_name_only`."""
     has_default_name: bool = True
 
+    def emits(self, kinds: Collection[str]) -> bool:
+        """Whether it emits events of these names; a program may have their classes in a module of another name."""
+        return _without_modules(kinds) <= _without_modules(self.events)
+
     def __str__(self) -> str:
         return f"{self.name} ({self.classes[0]})"
 
@@ -68,9 +72,8 @@ class MachineDirectory(msgspec.Struct, frozen=True):
         """The machine that emits all these kinds of events; without any, that emits at all. Raises NoSuchMachine."""
         emitting = [each for each in self.machines if each.events]
         found = [each for each in emitting if set(kinds) <= set(each.events)]
-        short = _without_modules(kinds)  # a program may have the classes in a module of another name
-        found = found or [each for each in emitting if short <= _without_modules(each.events)]
-        return self._choose(found, f"that emits {', '.join(sorted(short)) or 'events'}")
+        found = found or [each for each in emitting if each.emits(kinds)]
+        return self._choose(found, f"that emits {', '.join(sorted(_without_modules(kinds))) or 'events'}")
 
     def _choose(self, found: list[ServedMachine], what: str) -> ServedMachine:
         if not self.changes:

@@ -12,7 +12,7 @@ from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.versions import MANY_GROUPS, OutdatedRelease
 from raftlog.machine.applying.faults import LocalFailure
-from raftlog.machine.calls import CallError
+from raftlog.machine.calls import CallError, CallFailed
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.directory import MachineDirectory, ServedMachine, class_names, event_name
 from raftlog.machine.groups import MachineNotChanged
@@ -129,6 +129,15 @@ class NodeMachines:
         for each in self.listed.groups:
             if problem := self._problems.get(each.id):
                 yield f"it does not run the machine {each.name} (group {each.id}): {problem}"
+
+    async def catch_up(self) -> bool:
+        """Wait until `listed` is as late as that of any node. False: group 0 has no leader that could confirm it."""
+        try:
+            await catch_up(self._first)
+        except CallFailed:
+            return False
+        self.note_applied()
+        return True
 
     # -- for operators, at any node
 

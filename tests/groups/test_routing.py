@@ -115,6 +115,19 @@ async def test_client_has_one_stream_a_node_and_survives_the_loss_of_one(world: 
 
 
 @cluster_test()
+async def test_node_that_has_not_heard_of_a_machine_yet_does_not_refuse_its_subscribers(world: World) -> None:
+    leader = leader_of(world)
+    lagging = next(host for host in world.hosts if host is not leader)
+    await until(lambda: node_of(lagging).serving)
+    world.network.slow(leader.name, lagging.name, 600_000)
+    await node_of(leader).machines.add("notes", f"{Notes.__module__}:Notes", Notes)
+    async with client_of(world, "c") as client, client_of(world, "d", [lagging], follow=False) as reader:
+        subscriptions = reader.subscribe(Written), reader.machine("notes").subscribe(Written)
+        *events, _ = await asyncio.gather(*map(anext, subscriptions), client.call(Notes.note, "a"))
+        assert events == [Written("a")] * 2
+
+
+@cluster_test()
 async def test_clients_cannot_change_the_list(world: World) -> None:
     group = await add_machine(world, "purse", Purse)
     async with client_of(world, "c") as client:

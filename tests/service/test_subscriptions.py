@@ -34,6 +34,10 @@ class EmittingNode:
         self.emitted = events
         self.doubts = False
         self.follows = True
+        self.machines = self
+
+    async def catch_up(self) -> bool:
+        return True
 
     def serves(self, group: GroupId) -> bool:
         return group == 0

@@ -61,14 +61,26 @@ class EventService:
             )
         self.subscribers += 1
         try:
+            is_current = self._knows_machine(request) or await self._node.machines.catch_up()
             try:
                 request = self._with_group(request)
-                refused = self._refusal(request)
+                refused = self._refusal(request, is_current=is_current)
             except NoSuchMachine as error:
-                refused = EventsFrame(refusal=str(error), elsewhere=not self._node.knows_all_machines)
+                is_final = is_current and self._node.knows_all_machines
+                refused = EventsFrame(refusal=str(error), elsewhere=not is_final)
             await _Subscriber(self._node, request, link, refused).serve()
         finally:
             self.subscribers -= 1
+
+    def _knows_machine(self, request: SubscribeFrame) -> bool:
+        """Whether this node's list has what is asked for. If not, the list may lag behind that of the cluster."""
+        if not (request.machine or request.emitter_of):
+            return self._node.serves(request.group)
+        try:
+            found = self._node.machines.directory.of_group(self._with_group(request).group)
+        except NoSuchMachine:
+            return False
+        return found is not None and found.emits(request.emitter_of)
 
     def _with_group(self, request: SubscribeFrame) -> SubscribeFrame:
         """The same request for the group of the machine that it means. Raises NoSuchMachine."""
@@ -83,7 +95,7 @@ class EventService:
         )
         return msgspec.structs.replace(request, group=found.group)
 
-    def _refusal(self, request: SubscribeFrame) -> EventsFrame | None:
+    def _refusal(self, request: SubscribeFrame, *, is_current: bool) -> EventsFrame | None:
         node = self._node
         if request.cluster_id not in (0, node.cluster_id):
             return EventsFrame(
@@ -92,7 +104,7 @@ class EventService:
             )
         if not node.serves(request.group):
             why = msgspec.msgpack.decode(
-                node.no_group(request.group, expected=not node.serving).body, type=Refusal
+                node.no_group(request.group, expected=not (is_current and node.serving)).body, type=Refusal
             )
             return EventsFrame(refusal=why.reason, elsewhere=bool(why.retry_after))
         if node.events(request.group) is None:
