@@ -128,6 +128,19 @@ async def test_node_that_has_not_heard_of_a_machine_yet_does_not_refuse_its_subs
 
 
 @cluster_test()
+async def test_client_stops_asking_for_a_session_in_a_group_that_has_ended(world: World) -> None:
+    await add_machine(world, "notes", Notes)
+    async with client_of(world, "c") as client:
+        assert await client.call(Notes.all) == []
+        await remove_machine(world, "notes")
+        with pytest.raises(CallFailed, match="no machine of the class Notes"):
+            await client.call(Notes.note, "a")
+        await asyncio.sleep(1.0)
+        engines = [engine for engine, _ in client._router._engines.values()]
+        assert not any(engine.has_calls() or engine.unanswered for engine in engines)
+
+
+@cluster_test()
 async def test_clients_cannot_change_the_list(world: World) -> None:
     group = await add_machine(world, "purse", Purse)
     async with client_of(world, "c") as client:

@@ -60,7 +60,7 @@ class FrameBuilder:
         """The next frame. None: there is nothing to send, and no `ping` is wanted. `reflected`: what the answers so
         far reflect at most."""
         queues, in_flight, sessions, limits = self._queues, self._in_flight, self._sessions, self._limits
-        if queues.commands and sessions.current is None and sessions.opening is None:
+        if sessions.current is None and sessions.opening is None and queues.has_open_command():
             sessions.open()
         room = limits.window_calls - len(in_flight.calls)
         size = min(limits.frame_bytes, limits.window_bytes - in_flight.bytes)

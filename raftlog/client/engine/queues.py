@@ -33,6 +33,13 @@ class CallQueues:
         """Whether the call is a command that is sent in the session."""
         return call.level is COMMAND and call.machine != SESSIONS and self._in_session
 
+    def has_open_command(self) -> bool:
+        """Whether a command of the session waits to be sent; those before it, which have their outcomes, leave."""
+        while self.commands and self.commands[0].state is not CallState.QUEUED:
+            self.commands.popleft()
+            self.finished -= 1
+        return bool(self.commands)
+
     def has_unsent(self) -> bool:
         """Whether any call is to be sent."""
         return any(call.state is CallState.QUEUED for queue in (self.commands, self.plain) for call in queue)
