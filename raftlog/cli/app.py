@@ -191,5 +191,5 @@ def _load(plugin: EntryPoint) -> click.Command:
         ) from error
     if not isinstance(command, click.Command):
         raise click.ClickException(f"{plugin.value} is no click command")
-    add_connection_flags(command)
+    add_connection_flags(command, calls_machine=True)
     return command

@@ -13,6 +13,7 @@ import msgspec
 from click.core import ParameterSource
 
 from raftlog.admin import Forbidden, Operator, Refused, StatusReply, Unreachable
+from raftlog.cli.chosen_machine import choose_machine
 from raftlog.cli.exits import CommandFailed, Exit
 from raftlog.cli.output import print_json, show
 from raftlog.cli.parameters import ADDRESS, DIRECTORY, FILE, TIMEOUT
@@ -39,6 +40,8 @@ class Invocation:
     """Print results and errors to standard output as JSON."""
     nodes: tuple[Address, ...] = ()
     directory: Path | None = None
+    machine: str = ""
+    """The name of the cluster's machine that calls are for; empty: the one that has their class."""
     timeout: float = 10.0
     """Seconds that one call may take."""
     tls_ca: Path | None = None
@@ -54,16 +57,22 @@ class Invocation:
     def connect(
         self, machine: type[Machine], *, session_ttl: float = SESSION_TTL
     ) -> Iterator[BlockingClient]:
-        """A client of the nodes that the flags name; closed at the end of the block.
+        """A client of the cluster's machine of this class, or of the one that `--machine` names; closed at the end of
+        the block.
 
         Raises:
-            CommandFailed: no node answers, or the cluster runs another machine; nothing was done.
+            CommandFailed: no node answers, or the cluster has no such machine, or several; nothing was done.
         """
-        self.run(lambda operator, addresses: self._check_machine(operator, addresses, machine))
+        firsts = self.run(self._first_classes)
         with BlockingClient(
             self.addresses(), tls=self.tls(), deadline=self.timeout, session_ttl=session_ttl
         ) as client:
-            yield client
+            if (name := choose_machine(client, self.machine, machine.name)) is not None:
+                yield client.machine(name)
+            elif others := ", ".join(sorted(firsts - {machine.name})):
+                raise CommandFailed(f"this cluster runs {others}, not {machine.name}; nothing was done")
+            else:
+                yield client
 
     def answer(self, value: object, words: str | None) -> None:
         """Print `value` if JSON was asked for, else the words, if there are any."""
@@ -139,8 +148,8 @@ class Invocation:
         except BadTlsFiles as error:
             raise click.UsageError(str(error)) from None
 
-    async def _check_machine(self, operator: Operator, addresses: list[str], machine: type[Machine]) -> None:
-        """Raises CommandFailed: no member answers, or it runs another machine."""
+    async def _first_classes(self, operator: Operator, addresses: list[str]) -> set[str]:
+        """The classes that members run as the first machine. Raises CommandFailed: none answers."""
         answers = await operator.statuses(addresses, timeout=min(self.timeout, _CHECK_TIMEOUT))
         members = [answer for answer in answers.values() if isinstance(answer, StatusReply) and answer.groups]
         if not members:
@@ -152,11 +161,7 @@ class Invocation:
             )
             denied = any(isinstance(answer, Forbidden) for answer in answers.values())
             raise CommandFailed(f"{reasons}; nothing was done", Exit.FAILED if denied else Exit.UNREACHABLE)
-        others = {group.machine for member in members for group in member.groups[:1]} - {machine.name}
-        if others:
-            raise CommandFailed(
-                f"this cluster runs {', '.join(sorted(others))}, not {machine.name}; nothing was done"
-            )
+        return {member.groups[0].machine for member in members}
 
 
 def from_environment(flag: str) -> dict[str, Any]:
@@ -187,6 +192,9 @@ dir_option = _stored(
 )
 timeout_option = _stored(
     "--timeout", type=TIMEOUT, default=10.0, show_default=True, help="Seconds a call may take."
+)
+machine_option = _stored(
+    "--machine", metavar="NAME", default="", help="The machine to call, where the cluster has several."
 )
 json_option = _stored("--json", is_flag=True, is_eager=True, help="Print one JSON document.")
 tls_mutual_option = _tls_flag(
@@ -230,14 +238,17 @@ def node_arguments(function: F) -> F:
     return nodes_argument("[ADDR]...", required=False)(dir_option(function))
 
 
-def add_connection_flags(command: click.Command) -> None:
+def add_connection_flags(command: click.Command, *, calls_machine: bool = False) -> None:
     """Give every command below `command` the flags that say which nodes, how, and in what form to answer.
 
-    One with a `--dir` of its own does not call nodes but starts them.
+    One with a `--dir` of its own does not call nodes but starts them. `calls_machine`: also `--machine`, unless it has
+    its own.
     """
     if isinstance(command, click.Group):
         for below in command.commands.values():
-            add_connection_flags(below)
+            add_connection_flags(below, calls_machine=calls_machine)
     elif not any(parameter.callback is _store or "--dir" in parameter.opts for parameter in command.params):
+        if calls_machine and not any("--machine" in parameter.opts for parameter in command.params):
+            machine_option(command)
         for option in (node_option, dir_option, timeout_option, *_TLS_OPTIONS, json_option):
             option(command)

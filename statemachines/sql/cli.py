@@ -52,7 +52,7 @@ _HISTORY_LINES = 1000
 def sql(raftlog: Invocation, statements: tuple[str, ...], file: BinaryIO | None, level: Level) -> None:
     """Run SQL STATEMENTS on a replicated SQLite database, or those of a file or of standard input.
 
-    On a terminal and without statements it is a shell. The cluster runs --machine statemachines.sql:Sql. A shell's
+    On a terminal and without statements it is a shell. The cluster has the machine `sql`. A shell's
     command may be given too: `raftlog sql .import data.csv people`. `raftlog sql .help` lists them.
     """
     if statements and file is not None:

@@ -37,8 +37,11 @@ MACHINE = "statemachines.topics:Topics"
     show_default=True,
     help="Of a topic that is made because a client asked for it.",
 )
+@click.option("--machine", "name", metavar="NAME", help="What the machine is called.  [default: topics]")
 @click.pass_context
-def topics(context: click.Context, directory: Path, nodes: int | None, port: int, partitions: int) -> None:
+def topics(
+    context: click.Context, directory: Path, nodes: int | None, port: int, partitions: int, name: str | None
+) -> None:
     """Run a cluster of topics on this machine until Ctrl-C, for clients of Apache Kafka.
 
     The same as `raftlog cluster` with this machine and its front end.
@@ -48,4 +51,5 @@ def topics(context: click.Context, directory: Path, nodes: int | None, port: int
     assert isinstance(raftlog, click.Group), "it is a command of `raftlog`"
     cluster = raftlog.get_command(context, "cluster")
     assert cluster is not None, "`raftlog` has it"
-    context.invoke(cluster, directory=directory, nodes=nodes, machine=MACHINE, front_end_port=port)
+    machine = f"{name}={MACHINE}" if name else MACHINE
+    context.invoke(cluster, directory=directory, nodes=nodes, machine=(machine,), front_end_port=port)

@@ -7,6 +7,7 @@ import click
 from rich.table import Table
 from rich.text import Text
 
+from raftlog.cli.chosen_machine import choose_machine, read_directory
 from raftlog.cli.exits import CommandFailed
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.output import utc_date
@@ -35,7 +36,7 @@ def command() -> None:
 @click.pass_obj
 def list_(invocation: Invocation, limit: int) -> None:
     """Show how many timers are pending, and the first ones to be due."""
-    count, first = _call(invocation, lambda calls: calls.call(Timers.pending, limit))
+    ((count, first),) = _call(invocation, lambda calls: calls.call(Timers.pending, limit))
     rows = [{"due": _date(each.due), "method": each.method, "name": each.name} for each in first]
     table = Table("due", "command", "name", box=None, pad_edge=False)
     for row in rows:
@@ -48,16 +49,22 @@ def list_(invocation: Invocation, limit: int) -> None:
 def resume(invocation: Invocation) -> None:
     """Let the timers of a restored cluster run, the overdue ones at once. Elsewhere it changes nothing.
 
-    They wait for this because they may have run in the old cluster, after the backup was taken.
+    They wait for this because they may have run in the old cluster, after the backup was taken. Without --machine
+    it is for all machines.
     """
-    count = _call(invocation, lambda calls: calls.call(Timers.resume))
+    count = sum(_call(invocation, lambda calls: calls.call(Timers.resume), of_all=True))
     invocation.report({"pending": count}, f"timers run; {_pending(count)}")
 
 
-def _call(invocation: Invocation, call: Callable[[BlockingCalls], T]) -> T:
+def _call(invocation: Invocation, call: Callable[[BlockingCalls], T], *, of_all: bool = False) -> list[T]:
+    """Call the timer table of the machine that the flags mean. `of_all`: of each machine, unless they name one."""
     with BlockingClient(invocation.addresses(), tls=invocation.tls(), deadline=invocation.timeout) as client:
+        if of_all and not invocation.machine and (directory := read_directory(client)) is not None:
+            names = [each.name for each in directory.machines]
+        else:
+            names = [choose_machine(client, invocation.machine, "") or ""]
         try:
-            return call(client.options(machine=TIMERS))
+            return [call(client.machine(name).options(machine=TIMERS)) for name in names]
         except BadCommand as error:
             raise CommandFailed("the cluster has no timers until all its members are upgraded") from error
 
@@ -70,4 +77,4 @@ def _pending(count: int) -> str:
     return "1 timer is pending" if count == 1 else f"{count:,} timers are pending"
 
 
-add_connection_flags(command)
+add_connection_flags(command, calls_machine=True)
