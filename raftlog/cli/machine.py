@@ -6,10 +6,17 @@ from collections.abc import Sequence
 
 import click
 
+from raftlog.core.group_list import GroupList
+from raftlog.core.ids import GroupId
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
 from raftlog.server import BadMachine, load_machine
-from raftlog.server.machine_spec import load_further_machine, prefer_ours, prefer_ours_unless_here
+from raftlog.server.machine_spec import (
+    load_further_machine,
+    load_listed_machine,
+    prefer_ours,
+    prefer_ours_unless_here,
+)
 
 DEFAULT_MACHINE = SHORT_NAMES["kv"]
 MACHINES_HELP = (
@@ -51,4 +58,32 @@ def find_machines(flags: Sequence[str]) -> dict[str, type[StateMachine]]:
                 f"two machines are called {name}: give one another name, as in other={flag.spec}"
             )
         found[name] = machine
+    return found
+
+
+def find_listed_machines(listed: GroupList, flags: Sequence[str]) -> dict[GroupId, type[StateMachine]]:
+    """Import the further machines of a cluster as its nodes do: by their specs, unless a flag of that name is given.
+
+    Raises:
+        click.UsageError: one cannot be imported, or a flag is for none of them.
+    """
+    try:
+        loaded = [(flag.name, load_further_machine(flag.spec)) for flag in map(MachineFlag.parse, flags)]
+    except BadMachine as error:
+        raise click.UsageError(str(error)) from error
+    given = {name or default_name(machine.name): machine for name, machine in loaded}
+    names = [each.name for each in listed.groups]
+    if unknown := sorted(set(given) - {*names, *listed.removed_names}):
+        raise click.UsageError(
+            f"the cluster has no machine {unknown[0]!r} after its first; it has: {', '.join(names) or 'none'}"
+        )
+    found: dict[GroupId, type[StateMachine]] = {}
+    for each in listed.groups:
+        try:
+            found[each.id] = load_listed_machine(each, given)
+        except BadMachine as error:
+            raise click.UsageError(
+                f"the machine {each.name}: {error}. After the first machine's flag, --machine {each.name}=module:Class "
+                "names its class"
+            ) from error
     return found

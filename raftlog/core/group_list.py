@@ -5,7 +5,7 @@ It is part of the state of group 0, whose machine `Groups` changes it. Each node
 
 import msgspec
 
-from raftlog.core.ids import GroupId
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 
 MOST_GROUPS = 256
@@ -49,6 +49,11 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True):
     def find(self, group: GroupId) -> ListedGroup | None:
         """The group with this id, if it is listed."""
         return next((each for each in self.groups if each.id == group), None)
+
+    def name_of(self, group: GroupId) -> str:
+        """The name of a group's machine; empty: the list has none for it."""
+        found = self.find(group)
+        return self.first_name if group == META_GROUP else found.name if found else ""
 
     def has_ended(self, group: GroupId) -> bool:
         """Whether the group was listed once, and is no more."""

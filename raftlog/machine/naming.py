@@ -3,6 +3,9 @@
 import re
 from typing import Final, NamedTuple
 
+from raftlog.core.group_list import GroupList
+from raftlog.core.ids import META_GROUP, GroupId
+
 SHORT_NAMES: Final = {
     "kv": "statemachines.kv:KeyValue",
     "locks": "statemachines.lock:Locks",
@@ -44,3 +47,16 @@ def default_name(machine: str) -> str:
     """The name of a machine that was given none, by that of its class: `shop` for `Shop`, `kv` for `KeyValue`."""
     name = re.sub(r"[^a-z0-9_-]+", "-", machine.lower()).lstrip("0123456789_-")[:64]
     return {"keyvalue": "kv", "": "machine"}.get(name, name)
+
+
+def machine_names(listed: GroupList, first: str) -> dict[GroupId, str]:
+    """The names of all machines by group, for tools that read files; `first` is the name of group 0's class."""
+    return {
+        META_GROUP: listed.first_name or default_name(first),
+        **{each.id: each.name for each in listed.groups},
+    }
+
+
+def group_label(group: GroupId, name: str) -> str:
+    """`group 2 (locks)`; without a name, `group 0`."""
+    return f"group {group} ({name})" if name else f"group {group}"

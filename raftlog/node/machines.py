@@ -148,6 +148,8 @@ class NodeMachines:
             MachineNotChanged: it cannot be added.
             CallFailed, CallUnknown: it did not happen, or may have; it is safe to try again.
         """
+        if not self.listed.changes and len(self._replicas) > 1:  # the new one might get the id of one of them
+            raise MachineNotChanged("this cluster's log was made with several groups, which no list names")
         group = await add_machine(self._first, self.directory.machines[0].name, name, spec, machine)
         self.note_applied()
         return group

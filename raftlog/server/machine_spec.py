@@ -3,8 +3,10 @@
 import importlib
 import inspect
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 
+from raftlog.core.group_list import ListedGroup
 from raftlog.machine.applying.isolation import importing_apart
 from raftlog.machine.applying.readback import check_restorable
 from raftlog.machine.contract import StateMachine
@@ -20,6 +22,21 @@ _OWN_PACKAGE = "statemachines."
 
 class BadMachine(ValueError):
     """The text names no state machine that can be served; the sentence says what is wrong and what to write."""
+
+
+def load_listed_machine(listed: ListedGroup, given: Mapping[str, type[StateMachine]]) -> type[StateMachine]:
+    """The class of a further group: the one that is `given` under its name, or else that of its spec.
+
+    Raises:
+        BadMachine: it cannot be loaded, or is another one than the cluster has.
+    """
+    machine = given.get(listed.name) or load_further_machine(listed.spec)
+    if machine.name != listed.machine:
+        raise BadMachine(
+            f"its log is that of the class {listed.machine!r}, and this node has {machine.name!r} for it (a class "
+            f"that was only renamed keeps its old name with `name = {listed.machine!r}`)"
+        )
+    return machine
 
 
 def load_further_machine(spec: str) -> type[StateMachine]:

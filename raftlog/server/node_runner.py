@@ -101,7 +101,7 @@ class NodeRunner:
             offload=ThreadOffload(self._context.runner),
             scratch=directory.scratch(),
             clock=self._context.clock,
-            machines={META_GROUP: options.machine},
+            machines={group: options.machine for group in wal.groups() if wal.listed.find(group) is None},
             load_machine=options.class_of,
             first_name=options.machine_name,
             declared=options.further_machines,

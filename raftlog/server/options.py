@@ -18,7 +18,7 @@ from raftlog.node.snapshots.retention import Retention
 from raftlog.operations.discovery import InitialCluster
 from raftlog.server.access import Access
 from raftlog.server.address import Address
-from raftlog.server.machine_spec import BadMachine, load_further_machine
+from raftlog.server.machine_spec import load_listed_machine
 from raftlog.storage.directory.identity import LONGEST_NAME
 from raftlog.storage.disk import Disk
 from raftlog.storage.local import LocalDisk
@@ -151,13 +151,7 @@ class ServeOptions:
         Raises:
             BadMachine: it cannot be loaded, or is another one than the cluster has.
         """
-        machine = self.further_machines.get(listed.name) or load_further_machine(listed.spec)
-        if machine.name != listed.machine:
-            raise BadMachine(
-                f"its log is that of the class {listed.machine!r}, and this node has {machine.name!r} for it (a class "
-                f"that was only renamed keeps its old name with `name = {listed.machine!r}`)"
-            )
-        return machine
+        return load_listed_machine(listed, self.further_machines)
 
     @property
     def can(self) -> Versions:

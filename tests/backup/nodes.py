@@ -5,10 +5,11 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from pathlib import Path
 
 from raftlog.admin import Absent, GroupStatus, Refused, SnapshotProgress, StatusReply, Unreachable
-from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.ids import GroupId
+from raftlog.node.replicas import NoSuchGroup
 from raftlog.node.snapshots.retention import Retention
 from raftlog.operations.backup.taking import Backup, BackupOptions, back_up
-from raftlog.pb.admin_pb2 import Member
+from raftlog.pb.admin_pb2 import ListedMachine, Member
 from raftlog.server.services import CallRefused, Code
 from raftlog.testing.loop import run
 from raftlog.testing.network import NetworkConditions
@@ -71,15 +72,15 @@ class SimNodes:
             raise Unreachable(address, "no answer in time")
         try:
             return answering.result()
-        except CallRefused as refused:
-            kind = Absent if refused.code is Code.NOT_FOUND else Refused
+        except (CallRefused, NoSuchGroup) as refused:
+            kind = Absent if getattr(refused, "code", None) is Code.NOT_FOUND else Refused
             raise kind(f"{address} refused: {refused}") from None
 
     def _status(self, address: str) -> StatusReply | Unreachable:
         host = self.host(address)
         if host.node is None:
             return Unreachable(address, "connection refused")
-        status = host.node.status()
+        statuses = map(host.node.status, host.node.groups())
         return StatusReply(
             node_id=host.id,
             cluster_id=self.world.cluster,
@@ -88,7 +89,7 @@ class SimNodes:
             serving=host.node.serving,
             groups=[
                 GroupStatus(
-                    group=META_GROUP,
+                    group=status.group,
                     role=status.role,
                     applied=status.applied,
                     snapshot=status.snapshot,
@@ -97,6 +98,11 @@ class SimNodes:
                         for each in status.membership.members
                     ],
                 )
+                for status in statuses
+            ],
+            machines=[
+                ListedMachine(group=each.group, name=each.name)
+                for each in host.node.machines.directory.machines
             ],
         )
 

@@ -19,6 +19,7 @@ from raftlog.cli.parameters import DIRECTORY, FILE, TIMEOUT, Seconds
 from raftlog.cli.terminal import busy, bytes_bar, read_reporter, remark
 from raftlog.clock import SystemClock
 from raftlog.core.ids import Micros
+from raftlog.machine.naming import group_label
 from raftlog.machine.sql.machine import SqlMachine
 from raftlog.operations.backup.checking import GroupState, check_backup
 from raftlog.operations.backup.folder import BackupFolder, Kept
@@ -105,7 +106,7 @@ def take_command(invocation: Invocation, /, file: Path, **options: Any) -> None:
     invocation.report(
         _backup_value(file, backup),
         *(
-            f"group {each.group} at {each.last}, {each.size} bytes, from {each.node}"
+            f"{group_label(each.group, each.name)} at {each.last}, {each.size} bytes, from {each.node}"
             for each in backup.groups
         ),
         f"wrote {file}: cluster {backup.header.cluster:016x}, {backup.size} bytes",
@@ -155,9 +156,10 @@ def verify_command(invocation: Invocation, file: Path) -> None:
     """
     with bytes_bar() as bar:
         contents = check_backup(file, read_reporter(bar, "verifying", file))
-    header = contents.header
+    header, listed = contents.header, contents.listed
     groups = [
-        _group_value(group) | {"machine": group.machine, "machine_version": group.machines[-1][1]}
+        _group_value(group, listed.name_of(group.group))
+        | {"machine": group.machine, "machine_version": group.machines[-1][1]}
         for group in contents.groups
     ]
     invocation.report(
@@ -170,7 +172,7 @@ def verify_command(invocation: Invocation, file: Path) -> None:
         },
         f"{file}: cluster {header.cluster:016x}, {utc_date(header.taken_at)}, by raftlog {header.release}",
         *(
-            f"group {group.group}: {group.machine} at {group.last}, {group.size} bytes"
+            f"{group_label(group.group, listed.name_of(group.group))}: {group.machine} at {group.last}, {group.size} bytes"
             for group in contents.groups
         ),
         "sound",
@@ -180,12 +182,15 @@ def verify_command(invocation: Invocation, file: Path) -> None:
 @command.command("export")
 @click.argument("backup", metavar="BACKUP", type=FILE)
 @click.argument("file", metavar="DATABASE", type=FILE)
+@click.option(
+    "--machine", default="", metavar="NAME", help="Which machine, if the backup has several databases."
+)
 @json_option
 @click.pass_obj
-def export_command(invocation: Invocation, backup: Path, file: Path) -> None:
+def export_command(invocation: Invocation, backup: Path, file: Path, machine: str) -> None:
     """Write the database in a BACKUP of an `SqlMachine` to the SQLite file DATABASE."""
     with busy("exporting"):
-        size = export_database(backup, file)
+        size = export_database(backup, file, machine)
     invocation.report({"file": str(file), "bytes": size}, f"wrote {file}, {size} bytes")
 
 
@@ -271,7 +276,10 @@ def _step_reporter(bar: Progress) -> Callable[[BackupProgress], None]:
 
 
 def _backup_value(file: Path, backup: Backup) -> dict[str, object]:
-    groups = [_group_value(group) | {"node": group.node, "address": group.address} for group in backup.groups]
+    groups = [
+        _group_value(group, group.name) | {"node": group.node, "address": group.address}
+        for group in backup.groups
+    ]
     return {**_file_value(file, backup.size, backup.header), "groups": groups}
 
 
@@ -280,5 +288,6 @@ def _file_value(file: Path, size: int, header: Header) -> dict[str, object]:
     return {"file": str(file), "bytes": size, "cluster": cluster, "taken_at": taken_at}
 
 
-def _group_value(group: BackedUpGroup | GroupState) -> dict[str, object]:
-    return {"group": group.group, "index": group.last.index, "term": group.last.term, "bytes": group.size}
+def _group_value(group: BackedUpGroup | GroupState, name: str) -> dict[str, object]:
+    last, named = group.last, {"name": name} if name else {}
+    return {"group": group.group, **named, "index": last.index, "term": last.term, "bytes": group.size}

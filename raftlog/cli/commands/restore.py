@@ -11,13 +11,15 @@ import click
 from raftlog.cli.exits import CommandFailed
 from raftlog.cli.failpoints import failpoints_from_environment
 from raftlog.cli.invocation import Invocation, json_option
-from raftlog.cli.machine import DEFAULT_MACHINE, find_machine
+from raftlog.cli.machine import DEFAULT_MACHINE, find_listed_machines, find_machine
 from raftlog.cli.output import typed_command, utc_date
 from raftlog.cli.parameters import DIRECTORY, FILE
 from raftlog.cli.terminal import bytes_bar, read_reporter
 from raftlog.clock import SystemClock
 from raftlog.cluster import FILE as CLUSTER_FILE
 from raftlog.cluster import ClusterFailed, ClusterFile
+from raftlog.core.group_list import GroupList
+from raftlog.machine.naming import MachineFlag, group_label
 from raftlog.operations.backup.checking import Contents, check_backup
 from raftlog.operations.backup.restoring import machine_of, restore
 from raftlog.storage import DirectoryIdentity, LocalDisk
@@ -33,7 +35,10 @@ from raftlog.storage.directory.identity import INTERRUPTED_RESTORE, RESTORING
 )
 @click.option("--nodes", type=click.IntRange(1, 9), help="With --dir: how many nodes.  [default: 3]")
 @click.option(
-    "--machine", help="With --dir: the state machine, as module:Class.  [default: the key-value store]"
+    "--machine",
+    multiple=True,
+    help="With --dir: the first machine, as `raftlog cluster` takes it; then others whose class has moved, each as "
+    "NAME=module:Class.  [default: the key-value store]",
 )
 @json_option
 @click.pass_obj
@@ -43,7 +48,7 @@ def command(
     data_dir: Path | None,
     directory: Path | None,
     nodes: int | None,
-    machine: str | None,
+    machine: tuple[str, ...],
 ) -> None:
     """Make the directory of a new node from the backup FILE (--data-dir; once on each machine of the new cluster, with
     the same FILE), or those of all nodes of a new cluster on this machine (--dir).
@@ -56,7 +61,7 @@ def command(
         raise click.UsageError(
             "say where to: --data-dir for one node, or --dir for a cluster on this machine"
         )
-    if directory is None and (nodes is not None or machine is not None):
+    if directory is None and (nodes is not None or machine):
         raise click.UsageError("--nodes and --machine go with --dir: each run with --data-dir makes one node")
     with bytes_bar() as bar:
         found = check_backup(file, read_reporter(bar, "verifying", file))
@@ -67,18 +72,22 @@ def command(
             runs = "" if name == find_machine().name else f" --machine MODULE:{shlex.quote(name)}"
             next_step = (
                 f"start it with `{typed_command()} serve --data-dir {shlex.quote(str(data_dir))}{runs}` and the flags "
-                f"of its address, the others too; then `{typed_command()} init` with all their addresses"
+                f"of its address, the others too; then `{typed_command()} init` with all their addresses{_further(found.listed)}"
             )
         else:
             assert directory is not None, "one of the two was given"
-            described = _describe(directory, nodes, machine, name)
+            described = _describe(directory, nodes, machine, found)
             places = [directory / entry.name for entry in described.nodes]
             made = asyncio.run(_restore(file, found, places, read_reporter(bar, "restoring", file)))
             described.write(directory)
-            next_step = f"start it with `{typed_command()} cluster --dir {directory}`"
+            flags = "".join(f" --machine {shlex.quote(each)}" for each in machine if len(machine) > 1)
+            next_step = (
+                f"start it with `{typed_command()} cluster --dir {shlex.quote(str(directory))}{flags}`"
+            )
     if timers_held := any(each.has_timers for each in found.groups):
         next_step += f". The backup has pending timers: none runs until `{typed_command()} timers resume`"
     header, what = found.header, "a node that waits" if len(made) == 1 else f"{len(made)} nodes that wait"
+    listed = found.listed
     invocation.report(
         {
             "file": str(file),
@@ -89,23 +98,38 @@ def command(
             "nodes": [f"{each.node:016x}" for each in made],
             "groups": [
                 {"group": each.group, "index": each.last.index, "term": each.last.term}
+                | ({"name": listed.name_of(each.group), "machine": each.machine} if listed.changes else {})
                 for each in found.groups
             ],
         },
         f"made {what} with the state of cluster {header.cluster:016x} of {utc_date(header.taken_at)}",
-        *(f"group {each.group}: {each.machine} at {each.last}, {each.size} bytes" for each in found.groups),
+        *(
+            f"{group_label(each.group, listed.name_of(each.group))}: {each.machine} at {each.last}, {each.size} bytes"
+            for each in found.groups
+        ),
         next_step,
     )
 
 
-def _describe(directory: Path, nodes: int | None, machine: str | None, name: str) -> ClusterFile:
-    """The new cluster's file, once its machine is known to be the backup's."""
+def _further(listed: GroupList) -> str:
+    """What the nodes need for the machines after the first."""
+    machines = ", ".join(f"{each.name}={each.spec}" for each in listed.groups)
+    return (
+        machines
+        and f". The other machines need no flag, but each node must be able to import them: {machines}"
+    )
+
+
+def _describe(directory: Path, nodes: int | None, flags: Sequence[str], found: Contents) -> ClusterFile:
+    """The new cluster's file, once its machines are known to be the backup's."""
+    machine, name = str(MachineFlag.parse(flags[0])) if flags else None, machine_of(found)
     given = find_machine(machine or DEFAULT_MACHINE).name
     try:
         if given != name:
             raise CommandFailed(
                 f"the backup is of the machine {name!r}, not {given!r}: name it with --machine"
             )
+        find_listed_machines(found.listed, flags[1:])
         if (directory / CLUSTER_FILE).exists():
             raise CommandFailed(
                 f"{directory} holds a cluster: a restore makes a new one, in another directory"

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.core.ids import EntryId, GroupId, Micros
+from raftlog.core.group_list import NO_GROUPS, GroupList
+from raftlog.core.ids import META_GROUP, EntryId, GroupId, Micros
 from raftlog.machine.saving.shared import SharedFile
 from raftlog.machine.saving.snapshot import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.timer_table import is_chunk_of_timers
@@ -31,6 +32,8 @@ class GroupState(msgspec.Struct, frozen=True, kw_only=True):
     """Name and version of each machine; the session table is the first."""
     has_timers: bool = False
     """Whether timers are pending, which a restored cluster holds."""
+    listed: GroupList = NO_GROUPS
+    """Of group 0: the further groups of the cluster."""
 
     @property
     def machine(self) -> str:
@@ -46,12 +49,17 @@ class Contents(msgspec.Struct, frozen=True):
     size: int
     """Bytes of the file."""
 
+    @property
+    def listed(self) -> GroupList:
+        """The cluster's list of groups, with the names of their machines."""
+        return next((each.listed for each in self.groups if each.group == META_GROUP), NO_GROUPS)
+
 
 def check_backup(file: Path, on_read: Callable[[int], None] = lambda offset: None) -> Contents:
     """Read it all, down to the frames of the states; `on_read` is called with the bytes read so far.
 
     Raises:
-        BackupRefused: it is no backup, of a later format, or cannot be opened.
+        BackupRefused: it is no backup, of a later format, lacks a machine, or cannot be opened.
         BackupDamaged: it is not what was written; names the first damaged place.
     """
     try:
@@ -60,9 +68,22 @@ def check_backup(file: Path, on_read: Callable[[int], None] = lambda offset: Non
             groups = tuple(
                 _state(file, reader, manifest, parts, on_read) for manifest, parts in reader.groups()
             )
-            return Contents(reader.header, groups, reader.offset)
     except OSError as error:
         raise BackupRefused(f"{file} cannot be read: {error.strerror}") from None
+    contents = Contents(reader.header, groups, reader.offset)
+    _check_groups(file, contents)
+    return contents
+
+
+def _check_groups(file: Path, contents: Contents) -> None:
+    """An earlier release goes by the groups that nodes run, and not by the list."""
+    listed, held = contents.listed, list(contents.header.groups)
+    wanted = [META_GROUP, *(each.id for each in listed.groups)]
+    if listed.changes and held != wanted:
+        raise BackupRefused(
+            f"the backup {file} holds the groups {held}, and its cluster had {wanted} "
+            f"({', '.join(map(listed.name_of, wanted))}): take another one, with the release that the cluster runs"
+        )
 
 
 def _state(
@@ -97,6 +118,7 @@ def _state(
         size=manifest.size,
         machines=head.machines,
         has_timers=has_timers,
+        listed=head.groups or NO_GROUPS,
     )
 
 

@@ -27,7 +27,8 @@ three times: by its block, by its manifest, and by the stream that all parts of 
 (`raftlog.machine.saving.snapshot`). The content of the end is the checksum of every byte before the end's block.
 Nothing follows it: a file without an end is none, however much of it is whole.
 
-The groups are consistent each by itself: of two groups one may be taken later than the other.
+Group 0 comes first. If its state has a list of groups, the file has exactly those. Each group is consistent by itself:
+of two groups one may be taken later than the other.
 """
 
 import struct

@@ -54,6 +54,7 @@ async def restore(
             taken_at=found.header.taken_at,
             machine=machine_of(found),
             manifests=tuple(manifests),
+            listed=found.listed,
         )
         return [await making.finish(restored, NodeId(clock.entropy())) for making in begun]
     except Exception:

@@ -5,7 +5,7 @@
 
 import os
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -16,11 +16,13 @@ from raftlog import __version__
 from raftlog.clock import Clock
 from raftlog.core.durable import SnapshotMeta
 from raftlog.core.entry import EntryKind, seal
-from raftlog.core.ids import META_GROUP, ClusterId, EntryId, NodeId
+from raftlog.core.group_list import NO_GROUPS
+from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.saving.snapshot import SnapshotRefused, StreamReader
+from raftlog.machine.naming import machine_names
+from raftlog.machine.saving.snapshot import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.sql.machine import SqlMachine
 from raftlog.operations.backup.format import BackupRefused, Header
 from raftlog.operations.backup.reading import BackupReader
@@ -43,36 +45,62 @@ class NoDatabase(Exception):
     """The file is no SQLite database, or one that the machine cannot begin with; the sentence says why."""
 
 
-def export_database(backup: Path, file: Path) -> int:
+def export_database(backup: Path, file: Path, machine: str = "") -> int:
     """Write the database in a backup to an SQLite file, which is there when it is whole and durable; returns its size.
 
+    `machine` is the name of one of the backup's machines; empty: the only one that has a database.
+
     Raises:
-        BackupRefused: it is no backup, or not of an `SqlMachine`.
+        BackupRefused: it is no backup, or has no such `SqlMachine`, or several.
         BackupDamaged: it is not what was written.
         CannotWrite: the file exists, or cannot be written.
     """
+    names: dict[GroupId, str] = {}
+    databases: list[str] = []
     with backup.open("rb") as source, _new_file(file) as target:
         for manifest, parts in BackupReader(source, str(backup)).groups():
-            if manifest.group != META_GROUP:
-                for _ in parts:
-                    pass
-                continue
             try:
                 stream = StreamReader(parts)
-                *_, (name, _) = stream.head().machines
-                for _ in stream.parts():  # the sessions
-                    pass
-                database = stream.parts()
-                next(database, None)  # what the machine notes beside its database
-                first = next(database, b"")
-                if not first.startswith(_MAGIC):
-                    raise BackupRefused(f"{backup} is of the machine {name}, which keeps no SQLite database")
-                target.write(first)
-                target.writelines(database)
-                stream.end()
+                head = stream.head()
+                names = names or machine_names(head.groups or NO_GROUPS, head.machines[-1][0])
+                name = names.get(manifest.group)
+                if name and machine.lower() in ("", name) and (database := _database(stream)) is not None:
+                    databases.append(name)
+                    if len(databases) == 1:
+                        target.writelines(database)
+                        stream.end()
             except SnapshotRefused as error:
                 raise BackupRefused(f"the state in {backup} cannot be read: {error}") from error
+            for _ in parts:
+                pass
+        if len(databases) != 1:
+            raise BackupRefused(_why_not_exported(backup, machine, names.values(), databases, head))
         return target.tell()
+
+
+def _database(stream: StreamReader) -> Iterator[bytes] | None:
+    """The content of the SQLite file in a state whose head was read; None: it is another machine's."""
+    for _ in stream.parts():  # the sessions
+        pass
+    chunks = stream.parts()
+    try:
+        next(chunks, None)  # what the machine notes beside its database
+        first = next(chunks, b"")
+    except SnapshotRefused:  # it shares files
+        return None
+    return _prepend(first, chunks) if first.startswith(_MAGIC) else None
+
+
+def _why_not_exported(
+    backup: Path, machine: str, names: Collection[str], databases: Sequence[str], head: SnapshotHead
+) -> str:
+    if databases:
+        return f"{backup} has several databases: name one of {', '.join(databases)} with --machine"
+    if machine and machine.lower() not in names:
+        return f"{backup} has no machine {machine!r}; it has: {', '.join(names)}"
+    if len(names) == 1:
+        return f"{backup} is of the machine {head.machines[-1][0]}, which keeps no SQLite database"
+    return f"{backup} has no SQLite database in {machine or ', '.join(names)}"
 
 
 async def import_database(file: Path, machine: type[SqlMachine], backup: Path, *, clock: Clock) -> Manifest:

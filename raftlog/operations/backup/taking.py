@@ -4,7 +4,10 @@
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from contextlib import aclosing
+from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import Protocol
 
@@ -13,8 +16,10 @@ import msgspec
 from raftlog import __version__
 from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
 from raftlog.clock import Clock
-from raftlog.core.ids import ClusterId, EntryId, GroupId, Index
+from raftlog.core.group_list import NO_GROUPS, GroupList
+from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, Index
 from raftlog.failpoints import INERT, Failpoints
+from raftlog.machine.saving.snapshot import SnapshotRefused, StreamReader
 from raftlog.operations.backup.format import Header
 from raftlog.operations.backup.writing import BackupWriter
 from raftlog.operations.snapshot import NoSnapshot, Snapshotter, take_snapshot
@@ -28,6 +33,9 @@ _PAUSE = 0.5
 _PIECE_TRIES = 5
 _BROKEN_TRANSFERS = 10
 """How many transfers of a group may break after they had begun, until the backup is given up."""
+_LONGEST_HEAD = 8 << 20
+_ATTEMPTS = 10
+"""How often a backup begins, if the cluster's machines keep changing."""
 
 
 class CannotBackUp(Exception):
@@ -70,6 +78,8 @@ class BackedUpGroup(msgspec.Struct, frozen=True, kw_only=True):
     node: str
     """The node that it came from."""
     address: str
+    name: str = ""
+    """Of its machine; empty: the cluster has only ever had one."""
 
 
 class Backup(msgspec.Struct, frozen=True):
@@ -97,6 +107,10 @@ class _Damaged(Exception):
     """A node sent a wrong or damaged snapshot."""
 
 
+class _MachinesChanged(Exception):
+    """The snapshot of group 0 lists other machines than can be had: the backup begins again."""
+
+
 async def back_up(
     operator: BackupSource,
     addresses: Sequence[str],
@@ -111,20 +125,29 @@ async def back_up(
 
     One address is enough: its members are asked too. In memory are a manifest and a part (8 MiB) at a time.
 
+    Group 0 comes first, and the list in its snapshot says which groups follow. If one of them is removed before it was
+    copied, the backup begins again.
+
     Raises:
         CannotBackUp: no node can give a group's state.
         CannotWrite: the file cannot be written.
     """
     cluster = _Cluster(operator, await _find_cluster(operator, addresses))
     await cluster.refresh()
-    header = Header(cluster=cluster.id, taken_at=clock.wall(), release=__version__, groups=cluster.groups())
+    header = Header(cluster=cluster.id, taken_at=clock.wall(), release=__version__, groups=(META_GROUP,))
     with BackupWriter(file, header, replace=options.replace, failpoints=failpoints) as writer:
-        groups = [
-            await _GroupCopy(operator, cluster, group, writer, options, on_step).run()
-            for group in header.groups
-        ]
-        writer.commit()
-    return Backup(header, tuple(groups), writer.size)
+        copy = partial(_GroupCopy, operator, cluster, writer, options, on_step)
+        for attempt in range(_ATTEMPTS):
+            try:
+                first = await copy(META_GROUP).run(renew=attempt > 0)
+                further = [await copy(group).run() for group in writer.header.groups[1:]]
+            except _MachinesChanged:
+                await asyncio.sleep(_PAUSE)
+                await cluster.refresh()
+            else:
+                writer.commit()
+                return Backup(writer.header, (first, *further), writer.size)
+    raise CannotBackUp(f"machines were added or removed during each of {_ATTEMPTS} attempts: try again")
 
 
 async def _find_cluster(operator: BackupSource, addresses: Sequence[str]) -> dict[str, StatusReply]:
@@ -152,6 +175,10 @@ def _members(answers: Answers) -> dict[str, StatusReply]:
     }
 
 
+def _applied_of_first(status: StatusReply) -> Index:
+    return next((each.applied for each in status.groups if each.group == META_GROUP), 0)
+
+
 class _Cluster:
     """The members that are known, with the status that each had when it answered last."""
 
@@ -161,12 +188,29 @@ class _Cluster:
         self.members = members
         """By address."""
         self.id = ClusterId(next(iter(members.values())).cluster_id)
+        self.listed = NO_GROUPS
+        """The list in the snapshot of group 0 that is being backed up."""
+        self.listed_at: Index = 0
 
     def groups(self) -> tuple[GroupId, ...]:
-        """All groups of the members, sorted."""
-        return tuple(
-            sorted({GroupId(group.group) for each in self.members.values() for group in each.groups})
-        )
+        """The groups of the backup, sorted. Without a list, a program may have given its log others than group 0."""
+        unlisted = {
+            GroupId(group.group)
+            for status in self.members.values()
+            for group in status.groups
+            if not self.listed.changes and all(each.group != group.group for each in status.machines)
+        }
+        return tuple(sorted({META_GROUP, *(each.id for each in self.listed.groups), *unlisted}))
+
+    def present_groups(self) -> set[int]:
+        """The groups as the member knows them that has applied most of group 0."""
+        status = max(self.members.values(), key=_applied_of_first)
+        return {each.group for each in status.machines or status.groups}
+
+    def has_removed(self, group: GroupId) -> bool:
+        """Whether a member has applied more of group 0 than the backup holds, and knows the group no longer."""
+        is_later = any(_applied_of_first(each) > self.listed_at for each in self.members.values())
+        return is_later and self.listed.find(group) is not None and group not in self.present_groups()
 
     async def refresh(self) -> None:
         """Ask all members for their status, those too that others name."""
@@ -183,10 +227,10 @@ class _GroupCopy:
         self,
         operator: BackupSource,
         cluster: _Cluster,
-        group: GroupId,
         writer: BackupWriter,
         options: BackupOptions,
         on_step: Callable[[BackupProgress], None],
+        group: GroupId,
     ) -> None:
         self._operator = operator
         self._cluster = cluster
@@ -197,11 +241,13 @@ class _GroupCopy:
         self._loop = asyncio.get_running_loop()
         self._progress_at = self._loop.time()
         self._broken_transfers = 0
+        self._takes_snapshot = not options.latest
         self._errors: dict[str, Exception] = {}
         """The last one of each node."""
 
-    async def run(self) -> BackedUpGroup:
-        """Raises CannotBackUp or CannotWrite."""
+    async def run(self, *, renew: bool = False) -> BackedUpGroup:
+        """`renew`: no existing snapshot will do. Raises CannotBackUp, CannotWrite or _MachinesChanged."""
+        self._takes_snapshot |= renew or self._lacks_snapshot()
         start = self._writer.mark()
         while True:
             denied = False
@@ -212,13 +258,29 @@ class _GroupCopy:
                     self._errors[address] = error
                     self._broken_transfers += isinstance(error, NoSnapshot | _Damaged)
                     denied |= isinstance(error, Forbidden)
-                    self._writer.rewind(start)
+                    if self._group != META_GROUP:  # that begins the file anew
+                        self._writer.rewind(start)
+            if self._cluster.has_removed(self._group):
+                raise _MachinesChanged
             stalled = self._loop.time() - self._progress_at > self._options.stall_timeout
             if stalled or denied or self._broken_transfers > _BROKEN_TRANSFERS:
-                reasons = "; ".join(map(str, self._errors.values())) or "no member has it"
-                raise CannotBackUp(f"group {self._group} could not be had from any node: {reasons}")
+                raise self._failure()
             await asyncio.sleep(_PAUSE)
             await self._cluster.refresh()
+
+    def _lacks_snapshot(self) -> bool:
+        """Whether it is one of several machines, and has none: a quiet one may go without for long."""
+        members = self._cluster.members.values()
+        has_one = any(
+            each.snapshot for status in members for each in status.groups if each.group == self._group
+        )
+        return not has_one and any(len(status.machines) > 1 for status in members)
+
+    def _failure(self) -> CannotBackUp:
+        name = self._cluster.listed.name_of(self._group)
+        what = f"the machine {name} (group {self._group})" if name else f"group {self._group}"
+        reasons = "; ".join(map(str, self._errors.values())) or "no member runs it; `raftlog status` says why"
+        return CannotBackUp(f"{what} could not be had from any node: {reasons}")
 
     def _candidates(self) -> Iterator[tuple[str, StatusReply]]:
         """The nodes in the order to try: by the option for the leader, then healthy ones, then the most advanced."""
@@ -226,7 +288,7 @@ class _GroupCopy:
         def rank(found: tuple[str, StatusReply, GroupStatus]) -> tuple[bool, bool, int, str]:
             address, status, group = found
             healthy = status.serving and not status.impairments
-            index = group.snapshot if self._options.latest else group.applied
+            index = group.applied if self._takes_snapshot else group.snapshot
             return ((group.role == "leader") != self._options.from_leader, not healthy, -index, address)
 
         found = [
@@ -239,12 +301,12 @@ class _GroupCopy:
 
     async def _copy_from(self, address: str, status: StatusReply) -> BackedUpGroup:
         least: Index = 0
-        if not self._options.latest:
+        if self._takes_snapshot:
             snapshot = await take_snapshot(
                 self._operator,
                 address,
                 self._group,
-                linearizable=True,
+                linearizable=not self._options.latest,
                 stall_timeout=self._options.stall_timeout,
                 on_progress=lambda reply: self._report(status.name, fetching=False, done=reply.written),
             )
@@ -261,6 +323,7 @@ class _GroupCopy:
             size=manifest.size,
             node=status.name,
             address=address,
+            name=self._cluster.listed.name_of(self._group),
         )
 
     def _decode_manifest(self, address: str, content: bytes, least: Index) -> Manifest:
@@ -276,7 +339,27 @@ class _GroupCopy:
         return manifest
 
     async def _copy_parts(self, address: str, node: str, manifest: Manifest) -> None:
-        self._writer.add_manifest(manifest)
+        async with aclosing(self._fetch_parts(address, node, manifest)) as parts:
+            fetched = await self._begin_file(address, manifest, parts) if self._group == META_GROUP else []
+            self._writer.add_manifest(manifest)
+            numbers = count(1)
+            while fetched:
+                self._writer.add_part(manifest, next(numbers), fetched.pop(0))
+            async for part in parts:
+                self._writer.add_part(manifest, next(numbers), part)
+
+    async def _begin_file(self, address: str, manifest: Manifest, parts: AsyncIterator[bytes]) -> list[bytes]:
+        """Write the header, with the groups that this snapshot lists; returns the parts that were fetched for that."""
+        cluster = self._cluster
+        cluster.listed, fetched = await _read_list(address, parts)
+        cluster.listed_at = manifest.meta.last.index
+        listed = {META_GROUP, *(each.id for each in cluster.listed.groups)}
+        if not self._takes_snapshot and listed != cluster.present_groups():
+            raise _MachinesChanged
+        self._writer.restart(msgspec.structs.replace(self._writer.header, groups=cluster.groups()))
+        return fetched
+
+    async def _fetch_parts(self, address: str, node: str, manifest: Manifest) -> AsyncGenerator[bytes, None]:
         done, size = 0, PieceSize()
         for number, part in enumerate(manifest.parts, start=1):
             content = bytearray()
@@ -290,7 +373,7 @@ class _GroupCopy:
             whole = bytes(content)
             if not part.fits(whole):
                 raise _Damaged(f"{address} gave part {number} of {manifest} damaged")
-            self._writer.add_part(manifest, number, whole)
+            yield whole
 
     async def _fetch_piece(
         self, address: str, manifest: Manifest, number: int, offset: int, size: PieceSize
@@ -316,3 +399,18 @@ class _GroupCopy:
         if fetching or done:
             self._progress_at = self._loop.time()
         self._on_step(BackupProgress(node=node, group=self._group, fetching=fetching, done=done, total=total))
+
+
+async def _read_list(address: str, parts: AsyncIterator[bytes]) -> tuple[GroupList, list[bytes]]:
+    """The list in a snapshot of group 0, and the parts up to the end of its head: usually one. Raises _Damaged."""
+    fetched: list[bytes] = []
+    problem = "it is empty"
+    async for part in parts:
+        fetched.append(part)
+        try:
+            return StreamReader(fetched).head().groups or NO_GROUPS, fetched
+        except SnapshotRefused as error:
+            problem = str(error)
+            if sum(map(len, fetched)) > _LONGEST_HEAD:
+                break
+    raise _Damaged(f"{address} gave a snapshot of group {META_GROUP} that cannot be read: {problem}")

@@ -108,6 +108,12 @@ class BackupWriter:
         )
         self._write_block(BlockKind.PART, content, manifest.group, number)
 
+    def restart(self, header: Header) -> None:
+        """Forget all that was written, and begin with this header. Raises CannotWrite."""
+        self.rewind(FilePosition(0, xxhash.xxh3_64()))
+        self.header = header
+        self._write(header.encode())
+
     def mark(self) -> FilePosition:
         """The position up to which the file is written, for `rewind`."""
         return FilePosition(self.size, self._running.copy())

@@ -10,10 +10,14 @@ each durable before the next:
 
 Then `restoring` is removed. So a directory that a crash left says what to do: nothing, or empty it and begin again.
 
-Initialising writes for each group a manifest of the new cluster, with its members, and then as ever the first segment,
-whose standing says that the log begins after that snapshot, and the identity last. A crash before the segment leaves a
-directory that waits; the manifest that may be there by then belongs to nothing and is written anew. `restored` stays,
-to say where the state is from.
+Initialising writes the file `groups`, if the cluster has a list of them, and for each group a manifest of the new
+cluster, with its members. Then as ever come the first segment, whose standings say that each log begins after its
+snapshot, and the identity last. A crash before the segment leaves a directory that waits; the manifests that may be
+there by then belong to nothing and are written anew. `restored` stays, to say where the state is from.
+
+The list stays as it was, so the memberships that its groups were born with name nodes of the old cluster. A node that
+joins later begins a group with one of them. It is no member of that, so it neither dials nor counts those nodes, and
+the group's leader sends it a snapshot, which has the new members.
 
 `restored` has the magic "RAFTLRST" and holds a `Restored`, in the form of `raftlog.storage.sealed`. Its
 format is 2 where one of the snapshots has shared parts.
@@ -26,7 +30,8 @@ from typing import Final
 import msgspec
 
 from raftlog.core.durable import SnapshotMeta
-from raftlog.core.ids import ClusterId, GroupId, Micros, NodeId
+from raftlog.core.group_list import NO_GROUPS, GroupList
+from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros, NodeId
 from raftlog.core.membership import Membership, MembershipAt
 from raftlog.core.versions import HAS_TIMERS
 from raftlog.failpoints import INERT, Failpoints
@@ -37,6 +42,7 @@ from raftlog.storage.directory.identity import (
     DirectoryIdentity,
     save_identity,
 )
+from raftlog.storage.directory.listed import save_group_list
 from raftlog.storage.disk import SECTOR, Disk, DiskError
 from raftlog.storage.failpoints import at_step, reach, with_failpoints
 from raftlog.storage.sealed import load_sealed, seal_file
@@ -52,7 +58,7 @@ _MAGIC = b"RAFTLRST"
 _RETRY_ADVICE = "empty the directory and run `raftlog restore` again"
 
 
-class Restored(msgspec.Struct, frozen=True, kw_only=True):
+class Restored(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The origin of a restored directory.
 
     Invariant: one manifest per group, sorted by group, group 0 among them, each with its parts beside it.
@@ -66,6 +72,8 @@ class Restored(msgspec.Struct, frozen=True, kw_only=True):
     """The name of the machine whose state it is."""
     manifests: tuple[Manifest, ...]
     """As they were in the source."""
+    listed: GroupList = NO_GROUPS
+    """The list in the state of group 0."""
 
     def encode(self) -> bytes:
         """The content of the file."""
@@ -164,13 +172,16 @@ async def adopt(
             f"the state in this directory is from cluster {cluster:016x}: a restore makes a new cluster and never "
             "goes back into the old one, whose members hold other entries under the same indexes"
         )
+    if restored.listed.changes:
+        await save_group_list(disk, restored.listed)
     bases: dict[GroupId, SnapshotMeta] = {}
     for manifest in restored.manifests:
         await _check_parts(disk, manifest)
         # What the old cluster did is in the state: no earlier release may be let in.
         versions = manifest.meta.membership.membership.versions
         restored_at = manifest.meta.last.index if versions.level >= HAS_TIMERS else 0
-        members = msgspec.structs.replace(membership, versions=versions, restored_at=restored_at)
+        calls = membership.calls if manifest.group == META_GROUP else b""  # other leaders record their own
+        members = msgspec.structs.replace(membership, versions=versions, calls=calls, restored_at=restored_at)
         meta = msgspec.structs.replace(manifest.meta, membership=MembershipAt(0, members))
         await seal_snapshot(disk, msgspec.structs.replace(manifest, cluster=cluster, meta=meta))
         bases[manifest.group] = meta

@@ -19,7 +19,7 @@ from raftlog.storage.disk import Disk
 from raftlog.storage.failpoints import at_step, reach, with_failpoints
 from raftlog.storage.segments.batch import BatchBody
 from raftlog.storage.segments.format import SEGMENT_SIZE, SegmentHeader
-from raftlog.storage.segments.records import Standing, encode_standing
+from raftlog.storage.segments.records import Standing, encode_group_list, encode_standing
 from raftlog.storage.segments.segment import create_first_segment, remove_unfinished
 
 random_id = SystemClock().entropy
@@ -62,6 +62,8 @@ async def bootstrap(
     if restored is not None:
         bases |= await adopt(disk, restored, cluster_id, groups[META_GROUP])
     body = BatchBody()
+    if restored is not None and restored.listed.changes:
+        body.add_record(encode_group_list(restored.listed.changes))
     for group, base in sorted(bases.items()):
         last = base.last
         body.add_record(encode_standing(Standing(group, HardState(last.term, None, last.index), base)))
