@@ -92,6 +92,7 @@ def plan_for(seed: int, options: PlanOptions) -> Plan:
         learners=0,
         non_members=0,
         last_release=(),
+        founded_early=False,  # a user's class may need what the first release lacks, such as timers
         settings=usual,
         segment=1 << 20,
         snapshot=msgspec.structs.replace(drawn.snapshot, rate=Snapshotting().rate),
