@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from raftlog import BlockingClient
+from statemachines.lock import Locks
 from tests.cli.running import raftlog, serving_node
 
 pytestmark = pytest.mark.real
@@ -32,6 +34,7 @@ def test_keys_expire_and_those_of_a_restored_cluster_only_after_resume(tmp_path:
             raftlog("kv", "cas", "a", "--if-absent", "--delete", "--ttl", "1", "--node", node).code == USAGE
         )
         assert "remove_expired_key  KeyValue [long]" in raftlog("timers", "list", "--node", node).out
+        assert raftlog("timers", "list", "--machine", "locks", "--node", node).code == FAILED
         assert raftlog("backup", node, "--to", backup).code == 0
     assert (
         "none runs until `raftlog timers resume`"
@@ -47,3 +50,10 @@ def test_keys_expire_and_those_of_a_restored_cluster_only_after_resume(tmp_path:
         wait_until_gone("short", node)
         assert raftlog("kv", "get", "[long]", "--node", node).code == 0
         assert "no timer runs" not in raftlog("status", node).out
+        assert raftlog("machine", "add", "locks", "--node", node).code == 0
+        with BlockingClient([node]) as client:
+            client.call(Locks.acquire, "job", "me", 3_600_000)
+        listed = json.loads(raftlog("timers", "list", "--json", "--node", node).out)
+        assert [each["method"] for each in listed["first"]] == ["end_expired_lease", "remove_expired_key"]
+        only = raftlog("timers", "resume", "--machine", "locks", "--node", node)
+        assert only.out == "timers run; 1 timer is pending\n"

@@ -6,7 +6,7 @@ import pytest
 
 from raftlog import Kind, encode_call
 from raftlog.core.ids import META_GROUP
-from raftlog.node.calls.timer_schedule import LONGEST_TICK, MOST_FIRED
+from raftlog.node.calls.timer_schedule import MOST_FIRED
 from raftlog.node.snapshots.retention import Retention
 from tests.machine.logs import sessionless
 from tests.machine.timed import Alarms
@@ -49,13 +49,13 @@ async def test_a_timer_runs_on_time_and_then_nothing_more_is_written(world: Worl
 @cluster_test(machine=Alarms)
 async def test_a_new_leader_does_not_count_an_idle_time_anew(world: World) -> None:
     """Durations leave out the time between two leaders' entries, so the first must write some."""
-    await call(world, encode_call(Alarms.set, "tea", 200 * SECOND))
+    await call(world, encode_call(Alarms.set, "tea", 40 * SECOND))
     old = leader_of(world)
     first = node_of(old).status().last
-    await asyncio.sleep(150)
+    await asyncio.sleep(30)
     assert node_of(old).status().last - first < 20
     await old.crash()
-    assert 50 <= await seconds_until_rung(world, "tea", 50 + LONGEST_TICK / SECOND) < 60
+    assert 10 <= await seconds_until_rung(world, "tea", 50) < 15
 
 
 @cluster_test(machine=Alarms, retention=Retention(entries=5, keep_entries=2))

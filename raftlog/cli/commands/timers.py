@@ -35,10 +35,15 @@ def command() -> None:
 )
 @click.pass_obj
 def list_(invocation: Invocation, limit: int) -> None:
-    """Show how many timers are pending, and the first ones to be due."""
-    ((count, first),) = _call(invocation, lambda calls: calls.call(Timers.pending, limit))
-    rows = [{"due": _date(each.due), "method": each.method, "name": each.name} for each in first]
-    table = Table("due", "command", "name", box=None, pad_edge=False)
+    """Show how many timers are pending, and the first ones to be due. Without --machine, those of all machines."""
+    found = _call_each(invocation, lambda calls: calls.call(Timers.pending, limit))
+    count = sum(count for count, _ in found.values())
+    timers = [(name, timer) for name, (_, first) in found.items() for timer in first]
+    rows = [
+        {"due": _date(timer.due), "machine": name, "method": timer.method, "name": timer.name}
+        for name, timer in sorted(timers, key=lambda each: each[1].due)[:limit]
+    ]
+    table = Table("due", "machine", "command", "name", box=None, pad_edge=False)
     for row in rows:
         table.add_row(*(Text(printable(value or "")) for value in row.values()))
     invocation.report({"pending": count, "first": rows}, *([table] if rows else []), _pending(count))
@@ -52,19 +57,19 @@ def resume(invocation: Invocation) -> None:
     They wait for this because they may have run in the old cluster, after the backup was taken. Without --machine
     it is for all machines.
     """
-    count = sum(_call(invocation, lambda calls: calls.call(Timers.resume), of_all=True))
+    count = sum(_call_each(invocation, lambda calls: calls.call(Timers.resume)).values())
     invocation.report({"pending": count}, f"timers run; {_pending(count)}")
 
 
-def _call(invocation: Invocation, call: Callable[[BlockingCalls], T], *, of_all: bool = False) -> list[T]:
-    """Call the timer table of the machine that the flags mean. `of_all`: of each machine, unless they name one."""
+def _call_each(invocation: Invocation, call: Callable[[BlockingCalls], T]) -> dict[str, T]:
+    """Call the timer table of each machine, or of the one that the flags name; returns the answers by their names."""
     with BlockingClient(invocation.addresses(), tls=invocation.tls(), deadline=invocation.timeout) as client:
-        if of_all and not invocation.machine and (directory := read_directory(client)) is not None:
+        if not invocation.machine and (directory := read_directory(client)) is not None:
             names = [each.name for each in directory.machines]
         else:
             names = [choose_machine(client, invocation.machine, "") or ""]
         try:
-            return [call(client.machine(name).options(machine=TIMERS)) for name in names]
+            return {name: call(client.machine(name).options(machine=TIMERS)) for name in names}
         except BadCommand as error:
             raise CommandFailed("the cluster has no timers until all its members are upgraded") from error
 
