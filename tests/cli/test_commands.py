@@ -39,8 +39,8 @@ def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--help"]) == 0
     listed = re.findall(r"^  (\w+) ", capsys.readouterr().out.partition("Commands:")[2], re.MULTILINE)
     assert " ".join(listed) == (
-        "init serve cluster demo status member machine transfer compare timers snapshot backup restore readdress skip salvage "
-        "cert token log version kv lock sql topics"
+        "init serve cluster demo status member machine transfer compare timers snapshot backup restore readdress "
+        "skip salvage cert token log version kv lock sql topics"
     )
 
 
