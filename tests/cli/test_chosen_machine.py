@@ -31,11 +31,11 @@ def test_the_machine_is_found_by_its_class_or_its_name(node: str) -> None:
     assert "no such table" in raftlog("sql", "select * from t", "--machine", "old", node).error
 
 
-def test_timers_are_listed_of_one_machine_and_resumed_of_all(node: str) -> None:
+def test_timers_are_listed_and_resumed_of_one_machine_or_of_all(node: str) -> None:
     assert raftlog("kv", "put", "brief", "v", "--ttl", "6h", "--machine", "spare", node).code == 0
-    commands = ("list --machine spare", "list --machine kv", "resume", "resume --machine kv")
+    commands = ("list --machine spare", "list --machine kv", "list", "resume", "resume --machine kv")
     shown = [json.loads(raftlog("timers", *each.split(), node, "--json").out) for each in commands]
-    assert [each["pending"] for each in shown] == [1, 0, 1, 0]
+    assert [each["pending"] for each in shown] == [1, 0, 1, 1, 0]
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,6 @@ def test_timers_are_listed_of_one_machine_and_resumed_of_all(node: str) -> None:
         ("sql .tables", "it is unclear which machine of the class Sql is meant: name one of old, new"),
         ("kv count --machine old", "the machine old runs Sql, not KeyValue; nothing was done"),
         ("kv count --machine nope", "the cluster has no machine 'nope'; it has: counter (Counter), kv"),
-        ("timers list", "give --machine with one of counter, kv, spare, old, new"),
     ],
 )
 def test_a_command_for_no_machine_or_for_several_is_refused(node: str, command: str, error: str) -> None:
