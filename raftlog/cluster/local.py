@@ -18,12 +18,12 @@ from raftlog.client.cluster_file import FORMAT, LOCALHOST, ClusterFailed, Cluste
 from raftlog.clock import SystemClock
 from raftlog.cluster.foreign import refuse_foreign_nodes
 from raftlog.cluster.process import NodeProcess
-from raftlog.core.change import Remove
 from raftlog.core.ids import ClusterId, NodeId
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag
 from raftlog.node.membership.removal import EXIT_CODE
 from raftlog.operations.bootstrap import ask_all, plan_bootstrap, write_record
-from raftlog.operations.members import ChangeNotDone, ChangeUnknown, Members, Unled
+from raftlog.operations.groups import group_views, select_groups
+from raftlog.operations.members import ChangeNotDone, ChangeUnknown, Members, Unled, commands
 from raftlog.worker import refuse_if_importing
 
 _POLL_SECONDS = 0.05
@@ -205,16 +205,18 @@ class LocalCluster:
             for answer in (answers[address] for address in self.addresses)
         )
 
-    async def leader(self) -> int | None:
-        """The node that leads group 0 in the highest known term; None while there is no leader."""
-        leading = [
-            (group.term, node)
-            for node, status in enumerate(await self._ask_statuses())
-            if status is not None
-            for group in status.groups
-            if group.group == 0 and group.role == "leader"
-        ]
-        return max(leading)[1] if leading else None
+    async def leader(self, machine: str | None = None) -> int | None:
+        """The node that leads the machine of this name (None: the first) in the highest known term; None while there is
+        no leader.
+
+        Raises:
+            NoSuchMachine: the nodes that answer know of no such machine.
+        """
+        statuses = await self._ask_statuses()
+        if not (views := group_views(statuses)):
+            return None
+        leader = select_groups(views, machine)[0].leader
+        return None if leader is None else statuses.index(leader.node)
 
     async def until_serving(
         self, nodes: Iterable[int] | None = None, *, seconds: float = _START_SECONDS
@@ -280,7 +282,7 @@ class LocalCluster:
         await self._until_answering([node])
 
     async def add(self, *, seconds: float = _CHANGE_SECONDS) -> int:
-        """Start another node, add it to the cluster, and wait until it is a voter; returns its number.
+        """Start another node, add it to the cluster, and wait until it votes in every group; returns its number.
 
         Raises:
             ClusterFailed: it did not become a voter in time. It runs, and may become one later.
@@ -300,19 +302,15 @@ class LocalCluster:
         return node
 
     async def remove(self, node: int, *, seconds: float = _CHANGE_SECONDS) -> None:
-        """Remove a node from the cluster, running or not, and stop its process. Its directory stays.
+        """Remove a node from the cluster, running or not, and stop its process once no group has it. Its directory stays.
 
         Raises:
-            ClusterFailed: the cluster refused, or did not commit the change in time.
+            ClusterFailed: the cluster refused, or did not finish the change in time. The same call again goes on.
         """
         process = self._processes[node]
         members = Members(self._operator, self.addresses)
 
-        async def removed() -> None:
-            view = await members.view()
-            await members.change([Remove(view.member(process.entry.name).id)], patience=seconds)
-
-        await self._change(removed())
+        await self._change(commands.remove(members, [process.entry.name], force=False, timeout=seconds))
         self._forget(process)
         process.send(signal.SIGTERM)
         self._on_event(f"{process.entry.name} is removed")

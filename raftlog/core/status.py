@@ -81,6 +81,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """The entry that set the newest committed membership: the one in force, or the one before it."""
     is_member: bool = True
     """Whether this node is, or may be, a member of the group."""
+    preferred: NodeId | None = None
+    """The voter that the group's slot prefers as the leader; None: the cluster has one group."""
     transferring: NodeId | None = None
     """The node that it is transferring leadership to."""
     versions: Versions = Versions()

@@ -6,6 +6,7 @@ import msgspec
 
 from raftlog.core.ids import Micros
 from raftlog.core.status import Status
+from raftlog.machine.directory import ServedMachine
 from raftlog.node.counts import GroupCounts, Histogram, NodeCounts
 
 
@@ -47,6 +48,8 @@ class NodeMeasures(msgspec.Struct, frozen=True, kw_only=True):
 
     counts: NodeCounts
     groups: Sequence[GroupMeasures]
+    machines: Sequence[ServedMachine]
+    """All that the cluster has, also those that do not run here."""
     syncs: Histogram
     """Writes to the log, each with its sync."""
     unwritten: int

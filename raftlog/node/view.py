@@ -162,6 +162,7 @@ class NodeView:
         return NodeMeasures(
             counts=self.counts,
             groups=[self._replicas[group].measures() for group in self.groups()],
+            machines=self.machines.directory.machines,
             syncs=self.writer.syncs,
             unwritten=self.writer.unwritten_bytes,
             log_bytes=self.wal.size,

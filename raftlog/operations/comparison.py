@@ -9,7 +9,7 @@ from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
 from raftlog.admin.messages import read_finding
 from raftlog.admin.values import StatesOf
 from raftlog.core.digests import Difference, Finding
-from raftlog.core.ids import META_GROUP, Index, NodeId
+from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.operations.members import Members, MembersView, Unled
 
 _POLL = 0.1
@@ -51,6 +51,7 @@ async def compare(
     members: Members,
     *,
     timeout: float,
+    group: GroupId = META_GROUP,
     on_progress: Callable[[int, int], None] = lambda done, of: None,
 ) -> ComparisonResult:
     """Compare the states of all members after one entry, and wait until those that are wrong have been replaced.
@@ -61,23 +62,24 @@ async def compare(
     Args:
         members: of the cluster.
         timeout: seconds after which nodes that have no digest are left out.
+        group: whose states.
         on_progress: called with the number of nodes that have one, and of all.
 
     Raises:
         Unreachable, Unled, Refused: there is no leader to compare with.
     """
     ends = asyncio.get_running_loop().time() + timeout
-    view, begin = await members.view(), True
+    view, begin = await members.view(group), True
     since = view.last + 1
     findings: list[Finding] = []
     while True:
         over = asyncio.get_running_loop().time() >= ends
         try:
-            reply = await members.operator.compare_states(view.address, META_GROUP, begin=begin)
+            reply = await members.operator.compare_states(view.address, group, begin=begin)
         except (Unreachable, Refused) as error:
             if over or isinstance(error, Forbidden):
                 raise
-            findings += await _findings(members)  # a node forgets them if it restarts
+            findings += await _findings(members, group)  # a node forgets them if it restarts
             begin = True
         else:
             begin = False
@@ -85,19 +87,19 @@ async def compare(
             digested = len(reply.compared.digested)
             on_progress(digested, digested + len(reply.missing))
             if over or not reply.compared.unfinished:
-                findings += await _findings(members)
+                findings += await _findings(members, group)
                 return _result(view, reply, _first_of_each_node(findings, since))
         await asyncio.sleep(_POLL)
         if begin:
             with suppress(Unreachable, Unled):
-                view = await members.view()
+                view = await members.view(group)
 
 
-async def _findings(members: Members) -> list[Finding]:
+async def _findings(members: Members, of_group: GroupId) -> list[Finding]:
     """Those of all nodes that answer."""
     answers = (await members.operator.statuses(members.known)).values()
     groups = (group for answer in answers if isinstance(answer, StatusReply) for group in answer.groups)
-    return [read_finding(each) for group in groups if group.group == META_GROUP for each in group.findings]
+    return [read_finding(each) for group in groups if group.group == of_group for each in group.findings]
 
 
 def _first_of_each_node(findings: Iterable[Finding], since: Index) -> list[Finding]:

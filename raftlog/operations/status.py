@@ -3,13 +3,15 @@
 `raftlog status`, the console and backups ask for it.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Protocol
 
 import msgspec
 
 from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
 from raftlog.admin.messages import read_start
+from raftlog.core.ids import META_GROUP
+from raftlog.operations.groups import GroupView, group_views, merge_sentences, name_machines
 
 Answers = Mapping[str, StatusReply | Unreachable | Refused]
 """The answer of each node, or why there is none, by its address."""
@@ -39,7 +41,7 @@ def member_addresses(answers: Answers) -> list[str]:
 
 
 def verdict(answers: Answers) -> str | None:
-    """One sentence on what is wrong with the cluster as a whole; None if it serves."""
+    """One sentence on what is wrong with the cluster as a whole; None if all its machines serve."""
     replies = [answer for answer in answers.values() if isinstance(answer, StatusReply)]
     if not replies:
         if denied := next((answer for answer in answers.values() if isinstance(answer, Forbidden)), None):
@@ -51,14 +53,14 @@ def verdict(answers: Answers) -> str | None:
         return "the nodes belong to different clusters"
     if (copied := _copied_node(answers)) is not None:
         return copied
-    if (unlike := _divergence(answers)) is not None:
-        return unlike
-    led = [group for group in _groups(answers) if group.leader]
-    voters = max((len(group.voters) for group in led), default=0)
-    top = max((group.term for group in led), default=0)
-    following = sum(group.term == top for group in led)
-    if following * 2 <= voters or not voters:
-        return "no leader is followed by a majority of the nodes that answer"
+    views = group_views(replies)
+    for view in views:
+        if (unlike := _divergence(view)) is not None:
+            return f"{unlike}{name_machines([view.name], len(views))}"
+    unled = [view.name for view in views if not view.is_led]
+    if unled or not views:
+        which = name_machines(unled, len(views) or 1)
+        return f"no leader is followed by a majority of the nodes that answer{which}"
     return None
 
 
@@ -79,13 +81,13 @@ def _copied_node(answers: Answers) -> str | None:
     return None
 
 
-def _divergence(answers: Answers) -> str | None:
+def _divergence(view: GroupView) -> str | None:
     """One sentence if replicas that must be equal are not."""
-    machines = sorted({group.machine for group in _groups(answers)})
+    machines = sorted({status.machine for _, status in view.replicas})
     if len(machines) > 1:
         return f"the nodes run different machines, {' and '.join(machines)}: start all of them with the same --machine"
     digests: dict[tuple[int, int, int], set[int]] = {}
-    for group in _groups(answers):
+    for _, group in view.replicas:
         made_by = group.applied, group.code, group.lineage
         digests.setdefault(made_by, set()).add(group.digest)
     for (applied, *_), found in sorted(digests.items()):
@@ -101,9 +103,8 @@ def remarks(answers: Answers, *, if_unreachable: str = "") -> Iterator[str]:
     """Sentences on single nodes, and on what is under way; `if_unreachable` follows each that a node is not reached."""
     yield from _different_releases(answers)
     yield from _different_runtimes(answers)
-    yield from _waiting_versions(answers)
-    yield from _change_under_way(answers)
-    yield from _silent_voters(answers)
+    views = group_views(answers.values())
+    yield from merge_sentences({view.name: _of_group(view, views[0]) for view in views}, len(views))
     for answer in answers.values():
         if isinstance(answer, StatusReply):
             yield from (f"{answer.name}: {impairment}" for impairment in answer.impairments)
@@ -136,18 +137,30 @@ def _different_runtimes(answers: Answers) -> Iterator[str]:
             )
 
 
-def _waiting_versions(answers: Answers) -> Iterator[str]:
+def _of_group(view: GroupView, first: GroupView) -> Iterator[str]:
+    """The remarks on one group; `first` is group 0."""
+    yield from _waiting_versions(view)
+    yield from _change_under_way(view)
+    yield from _silent_voters(view)
+    for node in view.absent:
+        if not any(f"(group {view.group})" in each for each in node.impairments):  # else it says why
+            yield f"{node.name} has yet to start what the cluster lists"
+    if view is not first and view.replicas and (pending := view.pending_change(first.newest)):
+        yield f"a change of members is under way, so keep leaving nodes running: {pending}"
+
+
+def _waiting_versions(view: GroupView) -> Iterator[str]:
     """During an upgrade: the level in force, and the members that a higher one waits for."""
-    nodes = [answer for answer in answers.values() if isinstance(answer, StatusReply) and answer.groups]
-    if not nodes:
+    if not view.replicas:
         return
-    group = max(_groups(answers), key=lambda group: group.membership_index)
+    group = max((status for _, status in view.replicas), key=lambda group: group.membership_index)
+    able = {node.name: node.can if view.group == META_GROUP else status.can for node, status in view.replicas}
     for what, does, can in (
-        ("feature level", group.does.level, {node.name: node.can.level for node in nodes}),
+        ("feature level", group.does.level, {name: each.level for name, each in able.items()}),
         (
             f"version of {group.machine}",
             group.does.vocabulary,
-            {node.name: node.can.vocabulary for node in nodes},
+            {name: each.vocabulary for name, each in able.items()},
         ),
     ):
         if any(each > does for each in can.values()):
@@ -160,28 +173,24 @@ def _waiting_versions(answers: Answers) -> Iterator[str]:
             yield f"{what} {does} is in force: {waits} (docs/upgrading.md)"
 
 
-def _change_under_way(answers: Answers) -> Iterator[str]:
+def _change_under_way(view: GroupView) -> Iterator[str]:
     """During a change of the machine's class: the nodes that run other code than the leader."""
-    nodes = [answer for answer in answers.values() if isinstance(answer, StatusReply) and answer.groups]
-    leading = next((node for node in nodes if node.groups[0].role == "leader"), None)
-    if leading is None:
+    if (leader := view.leader) is None:
         return
-    code = leading.groups[0].code
-    others = [node.name for node in nodes if code and node.groups[0].code not in (0, code)]
+    code = leader.status.code
+    others = [node.name for node, status in view.replicas if code and status.code not in (0, code)]
     if others:
         yield (
-            f"{', '.join(others)} and the leader {leading.name} run different code of {leading.groups[0].machine}: "
+            f"{', '.join(others)} and the leader {leader.node.name} run different code of {leader.status.machine}: "
             "their states are compared once all run the same (docs/changing.md)"
         )
 
 
-def _silent_voters(answers: Answers) -> Iterator[str]:
+def _silent_voters(view: GroupView) -> Iterator[str]:
     """Voters that answer operators and not their leader: they do not count, and nothing else shows it."""
-    nodes = [answer for answer in answers.values() if isinstance(answer, StatusReply) and answer.groups]
-    for leader in (node for node in nodes if node.groups[0].role == "leader"):
-        group = leader.groups[0]
+    for leader, group in (each for each in view.replicas if each.status.role == "leader"):
         silent = {peer.id for peer in group.peers if peer.silent and peer.id in group.voters}
-        for node in nodes:
+        for node, _ in view.replicas:
             if node.node_id in silent:
                 yield (
                     f"the leader {leader.name} does not hear {node.name}, which answers here: until it does, there is "
@@ -190,10 +199,12 @@ def _silent_voters(answers: Answers) -> Iterator[str]:
 
 
 def as_values(answers: Answers) -> Iterator[dict[str, object]]:
-    """The status of every node as an object, for JSON and for the table."""
+    """The status of every node as an object, for JSON and for the table.
+
+    Role, term and indexes are those of group 0. Where the cluster has several machines, `groups` has them for each.
+    """
+    views = group_views(answers.values())
     members = {m.client_address: m for group in _groups(answers) for m in group.members}
-    names = {m.id: m.name for m in members.values()}
-    top = max((group.committed for group in _groups(answers)), default=0)
     for address, answer in answers.items():
         if not isinstance(answer, StatusReply):
             member = members.get(address)
@@ -222,25 +233,64 @@ def as_values(answers: Answers) -> Iterator[dict[str, object]]:
             "free_bytes": answer.load.free_bytes if answer.load.HasField("free_bytes") else None,
             "error": None,
         }
-        for group in answer.groups[:1]:
-            row |= {
-                "role": "no member" if group.outsider else group.role,
-                "voter": answer.node_id in group.voters,
-                "term": group.term,
-                "leader": names.get(group.leader, f"{group.leader:016x}") if group.leader else None,
-                "first": group.first,
-                "last": group.last,
-                "committed": group.committed,
-                "applied": group.applied,
-                "durable": group.durable,
-                "snapshot": group.snapshot,
-                "lag": max(top - group.applied, 0),
-                "digest": f"{group.digest:016x}",
-                "machine": group.machine,
-                "level_in_force": group.does.level or 1,
-                "vocabulary_in_force": group.does.vocabulary or 1,
-            }
+        groups = _replica_values(answer, views)
+        row |= groups.get(META_GROUP, {})
+        if len(views) > 1:
+            row["groups"] = [
+                {"group": view.group, "name": view.name, **groups[view.group]}
+                for view in views
+                if view.group in groups
+            ]
         yield row
+
+
+def _replica_values(node: StatusReply, views: Sequence[GroupView]) -> dict[int, dict[str, object]]:
+    """The status of each listed group that the node runs."""
+    listed: dict[int, GroupView] = {view.group: view for view in views}
+    return {
+        group.group: {
+            "role": "no member" if group.outsider else group.role,
+            "voter": node.node_id in group.voters,
+            "term": group.term,
+            "leader": view.name_of(group.leader),
+            "first": group.first,
+            "last": group.last,
+            "committed": group.committed,
+            "applied": group.applied,
+            "durable": group.durable,
+            "snapshot": group.snapshot,
+            "lag": view.lag(group),
+            "digest": f"{group.digest:016x}",
+            "machine": group.machine,
+            "level_in_force": group.does.level or 1,
+            "vocabulary_in_force": group.does.vocabulary or 1,
+        }
+        for group in node.groups
+        if (view := listed.get(group.group)) is not None
+    }
+
+
+def machine_values(answers: Answers) -> list[dict[str, object]]:
+    """The status of every machine as an object, for JSON and for tables; empty unless the cluster has several."""
+    views = group_views(answers.values())
+    return [_machine_value(view, views[0]) for view in views] if len(views) > 1 else []
+
+
+def _machine_value(view: GroupView, first: GroupView) -> dict[str, object]:
+    newest = view.newest
+    return {
+        "name": view.name,
+        "group": view.group,
+        "machine": view.machine,
+        "healthy": view.is_led and _divergence(view) is None,
+        "leader": view.name_of(newest.leader),
+        "preferred": view.name_of(newest.preferred),
+        "term": newest.term,
+        "committed": view.committed,
+        "lag": {node.name: view.lag(status) for node, status in view.replicas},
+        "absent": [node.name for node in view.absent],
+        "pending_change": (view.replicas and view.pending_change(first.newest)) or None,
+    }
 
 
 def _retention(answer: StatusReply) -> dict[str, int] | None:

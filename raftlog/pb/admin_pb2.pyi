@@ -408,7 +408,7 @@ class Load(_message.Message):
 
     @_builtins.property
     def commits(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """commands by the time to their commit; counted by the leader"""
+        """commands by the time to their commit; counted by the leader of each group"""
 
     @_builtins.property
     def syncs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -591,6 +591,8 @@ class GroupStatus(_message.Message):
     CODE_FIELD_NUMBER: _builtins.int
     LINEAGE_FIELD_NUMBER: _builtins.int
     FINDINGS_FIELD_NUMBER: _builtins.int
+    PREFERRED_FIELD_NUMBER: _builtins.int
+    CAN_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     role: _builtins.str
     term: _builtins.int
@@ -617,6 +619,8 @@ class GroupStatus(_message.Message):
     """fingerprint of the machine's code that runs; 0: unknown"""
     lineage: _builtins.int
     """over every change of it along the log: digests are comparable where both are equal"""
+    preferred: _builtins.int
+    """the voter that leads it while all is well; 0: the cluster has one machine"""
     @_builtins.property
     def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -634,6 +638,10 @@ class GroupStatus(_message.Message):
     @_builtins.property
     def findings(self) -> _containers.RepeatedCompositeFieldContainer[Global___StateFinding]:
         """the latest since the node started: about itself, and its followers while it led"""
+
+    @_builtins.property
+    def can(self) -> Global___Can:
+        """what this node can do in this group; absent: it is of a release that does not say"""
 
     def __init__(
         self,
@@ -664,10 +672,12 @@ class GroupStatus(_message.Message):
         code: _builtins.int = ...,
         lineage: _builtins.int = ...,
         findings: _abc.Iterable[Global___StateFinding] | None = ...,
+        preferred: _builtins.int = ...,
+        can: Global___Can | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["does", b"does"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["can", b"can", "does", b"does"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "code", b"code", "committed", b"committed", "decided_index", b"decided_index", "digest", b"digest", "does", b"does", "durable", b"durable", "findings", b"findings", "first", b"first", "group", b"group", "last", b"last", "leader", b"leader", "learners", b"learners", "lineage", b"lineage", "machine", b"machine", "members", b"members", "membership_index", b"membership_index", "name", b"name", "outgoing", b"outgoing", "outsider", b"outsider", "peers", b"peers", "role", b"role", "snapshot", b"snapshot", "term", b"term", "vote", b"vote", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "can", b"can", "code", b"code", "committed", b"committed", "decided_index", b"decided_index", "digest", b"digest", "does", b"does", "durable", b"durable", "findings", b"findings", "first", b"first", "group", b"group", "last", b"last", "leader", b"leader", "learners", b"learners", "lineage", b"lineage", "machine", b"machine", "members", b"members", "membership_index", b"membership_index", "name", b"name", "outgoing", b"outgoing", "outsider", b"outsider", "peers", b"peers", "preferred", b"preferred", "role", b"role", "snapshot", b"snapshot", "term", b"term", "vote", b"vote", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -158,6 +158,7 @@ class Enrolment:
                 learner=joining.learner,
                 replaces=joining.replaces,
                 on_wait=lambda why: self._report_problem(f"has not joined yet: {why}"),
+                load_class=lambda listed: asyncio.to_thread(options.class_of, listed),
             )
 
     def _report_problem(self, why: str) -> None:

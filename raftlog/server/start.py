@@ -10,7 +10,7 @@ from typing import Protocol
 
 from raftlog.admin.values import StartProgress
 from raftlog.clock import Clock
-from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
+from raftlog.core.ids import GroupId, Index, Micros
 
 _YIELD_EVERY: Micros = 20_000
 """How long reading may keep the event loop from answering."""
@@ -28,6 +28,10 @@ _MAX_SAMPLES = 10
 
 class Replaying(Protocol):
     """The part of a node that `Start` uses."""
+
+    def groups(self) -> tuple[GroupId, ...]:
+        """Every group that it runs."""
+        ...
 
     def applied(self, group: GroupId) -> Index:
         """The index up to which local state reflects the group's log."""
@@ -50,6 +54,8 @@ class Start:
         self.compared_entries: int | None = None
         """How many entries are used to compare a changed class with the one before; None: none are now."""
         self._samples: deque[tuple[Micros, Index]] = deque(maxlen=_MAX_SAMPLES)
+        self._ends: dict[GroupId, Index] = {}
+        """Up to where each group applies its log; also of those that have, so that the total does not shrink."""
 
     @property
     def is_long(self) -> bool:
@@ -86,9 +92,12 @@ class Start:
             return StartProgress(
                 "reading", done, total, _seconds_left(done, total - done, now - self._begun_at)
             )
-        if (end := node.replays_to(META_GROUP)) is None:
+        left = {group: end for group in node.groups() if (end := node.replays_to(group)) is not None}
+        if not left:
             return None
-        at = node.applied(META_GROUP)
+        self._ends |= left
+        end = sum(self._ends.values())
+        at = end - sum(last - node.applied(group) for group, last in left.items())
         since, first = self._samples[0] if self._samples else (now, at)
         return StartProgress("applying", at, end, _seconds_left(at - first, end - at, now - since))
 

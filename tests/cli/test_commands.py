@@ -164,9 +164,11 @@ def test_a_supervised_cluster_ends_with_its_command(number: signal.Signals, tmp_
 
 def test_a_cluster_shows_commands_that_fit_its_machine(tmp_path: Path) -> None:
     cluster: Any = SimpleNamespace(directory=tmp_path, addresses=["127.0.0.1:1"], front_ends=(), pids=(7,))
-    for kv, shown, other in (
-        (True, "kv put greeting hello", "raftlog.Client("),
-        (False, "raftlog.Client(['127.0.0.1:1'])", "kv put"),
+    for classes, shown, other in (
+        (["KeyValue"], "kv put greeting hello --dir", "raftlog.Client("),
+        (["Shop"], "raftlog.Client(['127.0.0.1:1'])", "kv put"),
+        (["Shop", "Sql", "Sql"], 'sql "select 1 + 1" --machine m1 --dir', "kv put"),
     ):
-        text = commands_to_try(cluster, kv=kv)
+        machines: Any = [SimpleNamespace(name=f"m{n}", machine=each) for n, each in enumerate(classes)]
+        text = commands_to_try(cluster, machines)
         assert (shown in text, other in text) == (True, False)

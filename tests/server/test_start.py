@@ -4,6 +4,7 @@ import asyncio
 import signal
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
@@ -36,6 +37,9 @@ class ReplayingNode:
 
     at = 20
 
+    def groups(self) -> tuple[int, ...]:
+        return (0,)
+
     def applied(self, group: int) -> int:
         return self.at
 
@@ -55,6 +59,21 @@ def test_the_remaining_time_is_estimated_from_the_speed() -> None:
     assert str(start.progress(replay)) == "applies its log: 20 of 100 entries, about 16 s left"
     replay.at = 100
     assert start.progress(replay) is None
+
+
+def test_the_progress_of_a_start_counts_all_groups() -> None:
+    applied, ends = {0: 5, 3: 10}, {0: 10, 3: 90}
+    node = SimpleNamespace(
+        groups=lambda: tuple(ends),
+        applied=applied.get,
+        replays_to=lambda group: ends[group] if applied[group] < ends[group] else None,
+    )
+    start = Start(ScriptedClock(0, 0, 0, 0), print)
+    assert str(start.progress(node)) == "applies its log: 15 of 100 entries"
+    applied[0] = 12
+    assert str(start.progress(node)) == "applies its log: 20 of 100 entries"
+    applied[3] = 90
+    assert start.progress(node) is None
 
 
 @pytest.mark.real

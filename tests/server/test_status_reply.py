@@ -43,6 +43,7 @@ GROUP = Status(
     membership_index=4,
     committed_membership_index=3,
     is_member=False,
+    preferred=B,
     peers=(PeerStatus(B, "probe", 4, 5, ready=True, silent=True),),
 )
 NODE = NodeStatus(

@@ -4,16 +4,11 @@ import asyncio
 
 import pytest
 
-from raftlog.admin import Operator, Refused, StatusReply, Unreachable
 from raftlog.core.ids import META_GROUP
 from raftlog.node.state_digests import StateDigests
 from raftlog.operations import comparison
 from raftlog.operations.comparison import ComparisonResult, compare
 from raftlog.operations.members import Members
-from raftlog.server.operators import answer_operator
-from raftlog.server.operators.status_reply import _group
-from raftlog.server.services import CallRefused
-from tests.service.operators import operator_service
 from tests.simulation.cluster import (
     add,
     cluster_test,
@@ -24,33 +19,11 @@ from tests.simulation.cluster import (
     until,
     wait_for_equal_states,
 )
+from tests.simulation.operator import SimOperator
 from tests.simulation.world import Host, World
 
 POLLS = pytest.mark.parametrize("poll", [0.01, 0.1, 5.0])
 TIMEOUT = 30.0
-
-
-class SimOperator(Operator):
-    """Reaches the nodes of a world without gRPC."""
-
-    def __init__(self, world: World) -> None:
-        super().__init__()
-        self._hosts = {f"{host.name}:2": host for host in world.hosts}
-
-    def _channel(self, address: str) -> None:
-        return None
-
-    async def _call(self, address, method, request, timeout) -> bytes:
-        host = self._hosts[address]
-        if host.node is None:
-            raise Unreachable(address, "connection refused")
-        if method == "Status":
-            groups = [_group(host.node.status(), "Tally")]
-            return StatusReply(node_id=host.id, name=host.name, groups=groups).SerializeToString()
-        try:
-            return await answer_operator(operator_service(host.node), method, request.SerializeToString())
-        except CallRefused as refused:
-            raise Refused(str(refused)) from None
 
 
 @pytest.fixture(autouse=True)

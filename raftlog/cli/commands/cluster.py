@@ -3,14 +3,15 @@
 import asyncio
 import shlex
 import signal
+from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 
 import click
 from rich.text import Text
 
-from raftlog.admin import Operator, StatusReply
-from raftlog.cli.commands.status import as_table
+from raftlog.admin import Operator
+from raftlog.cli.commands.status import as_document, as_table
 from raftlog.cli.exits import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.machine import MACHINES_HELP, find_machines
@@ -18,10 +19,15 @@ from raftlog.cli.output import typed_command
 from raftlog.cli.parameters import DIRECTORY
 from raftlog.cli.terminal import busy, remark
 from raftlog.cluster import ClusterFailed, LocalCluster
-from raftlog.operations.status import as_values, ask_cluster
+from raftlog.operations.groups import GroupView, group_views
+from raftlog.operations.status import ask_cluster
 
-_KV = "KeyValue"
-"""The state machine that `raftlog kv` calls."""
+_EXAMPLES = {
+    "KeyValue": ("kv put greeting hello {flags}", "kv get greeting {flags}"),
+    "Sql": ('sql "select 1 + 1" {flags}',),
+    "Locks": ("lock reports {flags} -- date",),
+}
+"""Commands that call a machine, by the name of its class."""
 
 
 @click.command("cluster")
@@ -90,12 +96,10 @@ async def _run(cluster: LocalCluster, invocation: Invocation) -> None:
             await until_serving(cluster)
         async with Operator() as operator:
             answers = await ask_cluster(operator, list(cluster.addresses))
-        replies = [answer for answer in answers.values() if isinstance(answer, StatusReply)]
-        kv = any(group.machine == _KV for reply in replies for group in reply.groups)
         invocation.report(
-            {"dir": str(cluster.directory), "nodes": list(as_values(answers))},
+            {"dir": str(cluster.directory), **as_document(answers)},
             as_table(answers),
-            Text(commands_to_try(cluster, kv=kv), style="dim"),
+            Text(commands_to_try(cluster, group_views(answers.values())), style="dim"),
         )
         # Not earlier: until now a Ctrl-C gives up the start.
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -113,15 +117,13 @@ async def until_serving(cluster: LocalCluster) -> None:
             remark(f"{failed}; waiting on")
 
 
-def commands_to_try(cluster: LocalCluster, *, kv: bool) -> str:
-    """Commands that a user can try in another terminal; `kv`: the machine is the key-value store."""
+def commands_to_try(cluster: LocalCluster, machines: Sequence[GroupView]) -> str:
+    """Commands that a user can try in another terminal."""
     program = typed_command()
     where = f"--dir {shlex.quote(str(cluster.directory))}"
-    calls = (
-        f"  {program} kv put greeting hello {where}\n  {program} kv get greeting {where}\n"
-        if kv
-        else f"  raftlog.Client({list(cluster.addresses)})    # in Python\n"
-    )
+    calls = "".join(f"  {program} {example}\n" for example in _examples(machines, where))
+    if any(each.machine not in _EXAMPLES for each in machines):
+        calls += f"  raftlog.Client({list(cluster.addresses)})    # in Python\n"
     if cluster.front_ends:
         calls += f"  {','.join(cluster.front_ends)}    # for clients of its front end\n"
     return (
@@ -131,3 +133,13 @@ def commands_to_try(cluster: LocalCluster, *, kv: bool) -> str:
         f"  kill -9 {cluster.pids[0]}    # it is started again, and catches up\n"
         f"What the nodes say is in {cluster.directory}/*.log"
     )
+
+
+def _examples(machines: Sequence[GroupView], where: str) -> Iterator[str]:
+    """For the first machine of each class that has a command."""
+    for kind, examples in _EXAMPLES.items():
+        if names := [each.name for each in machines if each.machine == kind]:
+            flags = where if len(names) == 1 else f"--machine {names[0]} {where}"
+            yield from (example.format(flags=flags) for example in examples)
+    if len(machines) > 1:
+        yield f"machine list {where}"

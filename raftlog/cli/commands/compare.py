@@ -1,14 +1,18 @@
 """`raftlog compare`: has all nodes compare their whole states."""
 
+from collections.abc import Mapping
+
 import click
 from rich.progress import MofNCompleteColumn, TimeElapsedColumn
 
+from raftlog.admin import Forbidden, Refused, Unreachable
 from raftlog.cli.exits import CommandFailed
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.parameters import TIMEOUT
 from raftlog.cli.terminal import progress
-from raftlog.operations.comparison import compare
-from raftlog.operations.members import Members
+from raftlog.operations.comparison import ComparisonResult, compare
+from raftlog.operations.groups import merge_sentences, select_groups
+from raftlog.operations.members import Members, Unled
 
 
 @click.command("compare")
@@ -20,24 +24,58 @@ from raftlog.operations.members import Members
     show_default=True,
     help="Seconds after which nodes that have not answered are left out.",
 )
+@click.option("--machine", metavar="NAME", help="Only this machine.  [default: all, one after the other]")
 @click.pass_obj
-def command(invocation: Invocation, timeout: float) -> None:
+def command(invocation: Invocation, timeout: float, machine: str | None) -> None:
     """Have all nodes compare their whole states, as they are after one entry of the log.
 
     They go on with their work meanwhile. A node whose state differs from that of a majority takes over the leader's.
     The command waits for that. Exit code 1: a state differed, or a node has not answered.
     """
+    results, machines = invocation.run(
+        lambda operator, addresses: _compare_each(Members(operator, addresses), machine, timeout)
+    )
+    compared = {name: each for name, each in results.items() if isinstance(each, ComparisonResult)}
+    problems = merge_sentences(
+        {name: [each] if isinstance(each, str) else each.sentences()[1:] for name, each in results.items()},
+        machines,
+    )
+    value = next(map(_as_value, compared.values()), {})
+    if machines > 1:
+        value["machines"] = [{"machine": name, **_as_value(each)} for name, each in compared.items()]
+    lines = (f"{f'{name}: ' * (machines > 1)}{each.sentences()[0]}" for name, each in compared.items())
+    invocation.report(value, *lines, failed=CommandFailed("; ".join(problems)) if problems else None)
+
+
+async def _compare_each(
+    members: Members, machine: str | None, timeout: float
+) -> tuple[Mapping[str, ComparisonResult | str], int]:
+    """The result for each chosen machine, or why there is none; and how many machines the cluster has."""
+    views = await members.groups()
+    chosen = select_groups(views, machine)
+    results: dict[str, ComparisonResult | str] = {}
     with progress(MofNCompleteColumn(), TimeElapsedColumn()) as bar:
-        task = bar.add_task("nodes that have digested their state", total=None)
-        result = invocation.run(
-            lambda operator, addresses: compare(
-                Members(operator, addresses),
-                timeout=timeout,
-                on_progress=lambda done, total: bar.update(task, completed=done, total=total),
-            )
-        )
+        task = bar.add_task("", total=None)
+        for view in chosen:
+            what = "their state" if len(views) == 1 else view.name
+            bar.update(task, description=f"nodes that have digested {what}", completed=0)
+            try:
+                results[view.name] = await compare(
+                    members,
+                    timeout=timeout,
+                    group=view.group,
+                    on_progress=lambda done, total: bar.update(task, completed=done, total=total),
+                )
+            except (Unreachable, Unled, Refused) as error:
+                if len(chosen) == 1 or isinstance(error, Forbidden):
+                    raise
+                results[view.name] = f"not compared: {error}"
+    return results, len(views)
+
+
+def _as_value(result: ComparisonResult) -> dict[str, object]:
     names = result.names
-    value = {
+    return {
         "index": result.index,
         "same": [names[node] for node in result.same],
         "differences": [
@@ -47,8 +85,6 @@ def command(invocation: Invocation, timeout: float) -> None:
         "missing": [names[node] for node in result.missing],
         "fenced": result.fenced,
     }
-    same, *problems = result.sentences()
-    invocation.report(value, same, failed=CommandFailed("; ".join(problems)) if problems else None)
 
 
 add_connection_flags(command)

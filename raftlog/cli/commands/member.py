@@ -1,21 +1,25 @@
 """`raftlog member`: shows and changes the members of a running cluster."""
 
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
 import click
 from rich.progress import TextColumn, TimeElapsedColumn
 from rich.table import Table
+from rich.text import Text
 
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.parameters import ADDRESS, TIMEOUT
 from raftlog.cli.terminal import progress
 from raftlog.core.ids import Index
 from raftlog.core.membership import Member
+from raftlog.operations.groups import merge_sentences
 from raftlog.operations.members import Members, MembersView, commands
+from raftlog.operations.members.changing import OnFollowing
 from raftlog.operations.members.commands import OnCatchUp
 from raftlog.server import Address, BadOptions, check_name
+from raftlog.text import printable
 
 _COLUMNS = ("node", "id", "part", "address", "entries", "behind", "remark")
 
@@ -24,7 +28,8 @@ _COLUMNS = ("node", "id", "part", "address", "entries", "behind", "remark")
 def command() -> None:
     """Show and change the members of a running cluster. A member is given by name, id or address.
 
-    Every command may be repeated: if there is nothing left to change, it succeeds.
+    Every command may be repeated: if there is nothing left to change, it succeeds. It returns once every machine of
+    the cluster has followed: only then stop a node that leaves.
 
     The nodes to ask are those of --node, of --dir, or of RAFTLOG_NODES; one that answers is enough.
     """
@@ -48,8 +53,13 @@ _force_option = click.option(
 @command.command("list")
 @click.pass_obj
 def list_(invocation: Invocation) -> None:
-    """Show the members, as their leader sees them."""
-    _run(invocation, lambda members: members.view())
+    """Show the members, as their leader sees them, and the machines that have not followed a change yet."""
+
+    async def listed(members: Members) -> tuple[MembersView, Mapping[str, str]]:
+        view = await members.view()
+        return view, await members.lagging(view) if view.further else {}
+
+    _report(invocation, *invocation.run(lambda operator, addresses: listed(Members(operator, addresses))))
 
 
 @command.command("add")
@@ -80,19 +90,18 @@ def replace(invocation: Invocation, member: str, address: Address, catch_up: flo
 
 
 def _add(invocation: Invocation, address: Address, *, learner: bool, replaces: str, catch_up: float) -> None:
-    with _catch_up_bar() as show:
-        _run(
-            invocation,
-            lambda members: commands.add(
-                members,
-                str(address),
-                learner=learner,
-                replaces=replaces,
-                timeout=invocation.timeout,
-                catch_up=catch_up,
-                on_catch_up=show,
-            ),
-        )
+    _run(
+        invocation,
+        lambda members, show: commands.add(
+            members,
+            str(address),
+            learner=learner,
+            replaces=replaces,
+            timeout=invocation.timeout,
+            catch_up=catch_up,
+            on_catch_up=show,
+        ),
+    )
 
 
 @command.command("remove")
@@ -103,7 +112,7 @@ def remove(invocation: Invocation, names: tuple[str, ...], force: bool) -> None:
     """Remove members, dead or alive, all in one step. A removed node stops by itself. Nodes that are no members are
     ignored."""
 
-    async def removed(members: Members) -> MembersView:
+    async def removed(members: Members, _: OnCatchUp) -> MembersView:
         view, ignored = await commands.remove(members, names, force=force, timeout=invocation.timeout)
         for problem in ignored:
             click.echo(f"nothing to remove: {problem}", err=True)
@@ -120,13 +129,12 @@ def remove(invocation: Invocation, names: tuple[str, ...], force: bool) -> None:
 def promote(invocation: Invocation, member: str, force: bool, catch_up: float) -> None:
     """Make a learner a voter as soon as it has everything."""
     timeout = invocation.timeout
-    with _catch_up_bar() as show:
-        _run(
-            invocation,
-            lambda members: commands.promote(
-                members, member, force=force, timeout=timeout, catch_up=catch_up, on_catch_up=show
-            ),
-        )
+    _run(
+        invocation,
+        lambda members, show: commands.promote(
+            members, member, force=force, timeout=timeout, catch_up=catch_up, on_catch_up=show
+        ),
+    )
 
 
 @command.command("demote")
@@ -137,7 +145,7 @@ def demote(invocation: Invocation, names: tuple[str, ...], force: bool) -> None:
     """Make voters learners: they go on getting everything, and do not vote."""
     _run(
         invocation,
-        lambda members: commands.demote(members, names, force=force, timeout=invocation.timeout),
+        lambda members, _: commands.demote(members, names, force=force, timeout=invocation.timeout),
     )
 
 
@@ -169,7 +177,7 @@ def update(
         except BadOptions as error:
             raise click.UsageError(str(error)) from error
 
-    async def updated(members: Members) -> MembersView:
+    async def updated(members: Members, _: OnCatchUp) -> MembersView:
         view, next_step = await commands.update(
             members,
             member,
@@ -189,24 +197,44 @@ def update(
 add_connection_flags(command)
 
 
-def _run(invocation: Invocation, work: Callable[[Members], Coroutine[Any, Any, MembersView]]) -> None:
+def _run(
+    invocation: Invocation, work: Callable[[Members, OnCatchUp], Coroutine[Any, Any, MembersView]]
+) -> None:
     """Do the work, and print the members."""
-    view = invocation.run(lambda operator, addresses: work(Members(operator, addresses)))
-    invocation.report(_as_value(view), _as_table(view))
+    with _progress_bar() as (on_catch_up, on_following):
+        view = invocation.run(
+            lambda operator, addresses: work(Members(operator, addresses, on_following), on_catch_up)
+        )
+    _report(invocation, view, {})
+
+
+def _report(invocation: Invocation, view: MembersView, lagging: Mapping[str, str]) -> None:
+    value = _as_value(view)
+    if view.further:
+        value |= {"settled": view.settled and not lagging, "lagging": lagging}
+    reasons = merge_sentences({name: [why] for name, why in lagging.items()}, 1 + len(view.further))
+    invocation.report(
+        value, _as_table(view), *(Text(printable(f"not followed yet: {why}")) for why in reasons)
+    )
 
 
 @contextmanager
-def _catch_up_bar() -> Iterator[OnCatchUp]:
-    """A progress bar in entries; on a terminal only."""
-    entries = TextColumn("{task.completed:.0f} of {task.total:.0f} entries")
-    with progress(entries, TimeElapsedColumn()) as bar:
-        task = bar.add_task("joining", total=1)
+def _progress_bar() -> Iterator[tuple[OnCatchUp, OnFollowing]]:
+    """A progress bar in entries, and then in machines; on a terminal only."""
+    counted = TextColumn("{task.completed:.0f} of {task.total:.0f} {task.fields[unit]}")
+    with progress(counted, TimeElapsedColumn()) as bar:
+        task = bar.add_task("", total=1, visible=False, unit="")
 
-        def show(member: Member, view: MembersView) -> None:
-            text, entries = f"{member.name} catches up", _entries(view, member)
-            bar.update(task, description=text, completed=entries, total=max(view.last, 1))
+        def show(text: str, done: int, total: int, unit: str) -> None:
+            bar.update(task, description=text, completed=done, total=total, unit=unit, visible=True)
 
-        yield show
+        def on_catch_up(member: Member, view: MembersView) -> None:
+            show(f"{member.name} catches up", _entries(view, member), max(view.last, 1), "entries")
+
+        def on_following(lagging: Mapping[str, str], machines: int) -> None:
+            show(f"waiting for {next(iter(lagging))}", machines - len(lagging), machines, "machines")
+
+        yield on_catch_up, on_following
 
 
 def _as_value(view: MembersView) -> dict[str, object]:

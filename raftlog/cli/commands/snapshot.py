@@ -1,17 +1,21 @@
 """`raftlog snapshot`: makes nodes take a snapshot now, and waits until it is durable."""
 
 import asyncio
+from collections.abc import AsyncIterator
 
 import click
 from rich.progress import DownloadColumn, Progress, TaskID, TimeElapsedColumn
 
-from raftlog.admin import Operator, Refused, SnapshotProgress, Unreachable
+from raftlog.admin import Forbidden, Operator, Refused, SnapshotProgress, Unreachable
 from raftlog.cli.exits import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, json_option, node_arguments, tls_options
 from raftlog.cli.parameters import TIMEOUT
 from raftlog.cli.terminal import progress
-from raftlog.core.ids import GroupId
+from raftlog.machine.directory import NoSuchMachine
+from raftlog.operations.groups import group_views, name_machines, select_groups
 from raftlog.operations.snapshot import NoSnapshot, take_snapshot
+
+_Row = dict[str, object]
 
 
 @click.command("snapshot")
@@ -25,67 +29,86 @@ from raftlog.operations.snapshot import NoSnapshot, take_snapshot
     show_default=True,
     help="Seconds for which a node may make no progress.",
 )
+@click.option("--machine", metavar="NAME", help="Only this machine.  [default: all, one after the other]")
 @json_option
 @click.pass_obj
-def command(invocation: Invocation, stall_timeout: float) -> None:
+def command(invocation: Invocation, stall_timeout: float, machine: str | None) -> None:
     """Have each node at ADDR... (default: those in RAFTLOG_NODES, else 127.0.0.1:7001) take a snapshot of its state.
 
     A node with nothing new since its last snapshot answers with that one. Exit code 0: all of them have one.
     """
 
-    async def take_all(operator: Operator, addresses: list[str]) -> list[list[dict[str, object]] | Exception]:
-        async def of_node(address: str) -> list[dict[str, object]] | Exception:
+    async def take_all(operator: Operator, addresses: list[str]) -> list[list[_Row | Exception]]:
+        async def of_node(address: str) -> list[_Row | Exception]:
+            answers: list[_Row | Exception] = []
             try:
-                return await _take_snapshots(operator, address, stall_timeout, bar)
-            except (Unreachable, Refused, NoSnapshot) as error:
-                return error
+                async for answer in _take_snapshots(operator, address, machine, stall_timeout, bar):
+                    answers.append(answer)  # noqa: PERF401 - those before an error count
+            except (Unreachable, Refused, NoSuchMachine) as error:
+                answers.append(error)
+            return answers
 
         with progress(DownloadColumn(), TimeElapsedColumn()) as bar:
             return await asyncio.gather(*map(of_node, dict.fromkeys(addresses)))
 
-    answers = invocation.run(take_all)
-    taken = [row for answer in answers if isinstance(answer, list) for row in answer]
+    answers = [answer for of_node in invocation.run(take_all) for answer in of_node]
+    taken = [answer for answer in answers if isinstance(answer, dict)]
     errors = [answer for answer in answers if isinstance(answer, Exception)]
     failed = None
     if errors:
         silent = not taken and all(isinstance(error, Unreachable) for error in errors)
-        failed = CommandFailed("; ".join(map(str, errors)), Exit.UNREACHABLE if silent else Exit.FAILED)
+        failed = CommandFailed(
+            "; ".join(dict.fromkeys(map(str, errors))), Exit.UNREACHABLE if silent else Exit.FAILED
+        )
     invocation.report(
         {"snapshots": taken, "failed": [str(error) for error in errors]},
         *(
-            f"{row['node']}: group {row['group']} at {row['index']}@{row['term']}, {row['bytes']} bytes"
+            f"{row['node']}: {_what(row)} at {row['index']}@{row['term']}, {row['bytes']} bytes"
             for row in taken
         ),
         failed=failed,
     )
 
 
+def _what(row: _Row) -> object:
+    return row.get("machine") or f"group {row['group']}"
+
+
 async def _take_snapshots(
-    operator: Operator, address: str, stall_timeout: float, bar: Progress
-) -> list[dict[str, object]]:
-    """Have one node take a snapshot of each of its groups."""
+    operator: Operator, address: str, machine: str | None, stall_timeout: float, bar: Progress
+) -> AsyncIterator[_Row | Exception]:
+    """Have one node take a snapshot of each chosen machine in turn. One that fails keeps no other from it."""
     status = await operator.status(address)
     if not status.groups:
         why = "it still reads its log" if status.cluster_id else "it waits for `raftlog init`"
         raise Refused(f"{address} ({status.name}) has nothing to take a snapshot of: {why}")
-    taken: list[dict[str, object]] = []
-    for group in (GroupId(each.group) for each in status.groups):
-        task = bar.add_task(f"{status.name}, group {group}", total=None)
+    views = group_views([status])
+    for view in select_groups(views, machine):
+        row: _Row = {"node": status.name, "address": address, "group": view.group}
+        if len(views) > 1:
+            row["machine"] = view.name
+        if view.absent:
+            yield NoSnapshot(f"{status.name} does not run the machine {view.name}: see `raftlog status`")
+            continue
+        task = bar.add_task(f"{status.name}, {_what(row)}", total=None)
 
         def show(reply: SnapshotProgress, task: TaskID = task) -> None:
             bar.update(task, completed=reply.written)
 
-        newest = await take_snapshot(operator, address, group, stall_timeout=stall_timeout, on_progress=show)
-        bar.update(task, completed=newest.size, total=newest.size)
-        taken.append(
-            {
-                "node": status.name,
-                "address": address,
-                "group": group,
+        try:
+            newest = await take_snapshot(
+                operator, address, view.group, stall_timeout=stall_timeout, on_progress=show
+            )
+        except Forbidden:
+            raise
+        except (NoSnapshot, Refused) as error:
+            yield NoSnapshot(f"{error}{name_machines([view.name], len(views))}")
+        else:
+            yield row | {
                 "index": newest.index,
                 "term": newest.term,
                 "bytes": newest.size,
                 "id": f"{newest.id:016x}",
             }
-        )
-    return taken
+        finally:
+            bar.remove_task(task)

@@ -3,8 +3,9 @@
 import asyncio
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import click
 from rich.console import Group, RenderableType
@@ -19,7 +20,15 @@ from raftlog.cli.parameters import TIMEOUT
 from raftlog.cli.terminal import output_console
 from raftlog.client.cluster_file import FILE, ClusterFile
 from raftlog.cluster.process import NodeProcess
-from raftlog.operations.status import Answers, as_values, ask_cluster, member_addresses, remarks, verdict
+from raftlog.operations.status import (
+    Answers,
+    as_values,
+    ask_cluster,
+    machine_values,
+    member_addresses,
+    remarks,
+    verdict,
+)
 from raftlog.text import printable
 
 _REFRESH_SECONDS = 0.5
@@ -42,7 +51,10 @@ _COLUMNS = (
 _IF_UNREACHABLE = (
     ". If it was started, its log says why it ended: a changed class may have been refused (docs/changing.md)"
 )
-_NUMBERS = ("term", "committed", "applied", "last", "durable", "lag", "level", "pid")
+_NODE_COLUMNS = ("node", "id", "role", "leads", "lag", "level", "pid", "address")
+"""Where the cluster has several machines."""
+_MACHINE_COLUMNS = ("machine", "group", "class", "leader", "preferred", "term", "committed")
+_NUMBERS = ("group", "leads", "term", "committed", "applied", "last", "durable", "lag", "level", "pid")
 
 
 @click.command("status")
@@ -60,7 +72,7 @@ _NUMBERS = ("term", "committed", "applied", "last", "durable", "lag", "level", "
 def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
     """Show the nodes at ADDR... (default: those in RAFTLOG_NODES, else 127.0.0.1:7001) and all others they know.
 
-    Exit code 0: a majority answers, has a leader and equal replicas; 1: not so; 4: no node answers.
+    Exit code 0: a majority answers, and each machine has a leader and equal replicas; 1: not so; 4: no node answers.
     """
     ends, directory = time.monotonic() + (wait or 0.0), invocation.directory
     while directory is not None and not (directory / FILE).exists() and time.monotonic() < ends:
@@ -83,7 +95,7 @@ def _report(invocation: Invocation, answers: Answers) -> None:
     if problem is not None:
         silent = not any(isinstance(answer, StatusReply | Forbidden) for answer in answers.values())
         failed = CommandFailed(problem, Exit.UNREACHABLE if silent else Exit.FAILED)
-    value = {"healthy": problem is None, "verdict": problem, "nodes": list(as_values(answers))}
+    value = {"healthy": problem is None, "verdict": problem, **as_document(answers)}
     invocation.report(value, as_table(answers), *_last_errors(invocation.directory, answers), failed=failed)
 
 
@@ -118,15 +130,61 @@ async def _watch(operator: Operator, addresses: list[str]) -> None:
             await asyncio.sleep(_REFRESH_SECONDS)
 
 
+def as_document(answers: Answers) -> dict[str, object]:
+    """The nodes for scripts, and the machines if there are several."""
+    machines = machine_values(answers)
+    return {"nodes": list(as_values(answers)), **({"machines": machines} if machines else {})}
+
+
 def as_table(answers: Answers) -> RenderableType:
-    """A row per node, including unreachable ones, and the problems of single nodes below."""
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    for column in _COLUMNS:
-        table.add_column(column, justify="right" if column in _NUMBERS else "left", no_wrap=True)
-    for row in as_values(answers):
-        style = "red" if row["error"] else "bold" if row["role"] == "leader" else ""
-        cells = ["" if (value := row.get(column)) is None else printable(str(value)) for column in _COLUMNS]
-        table.add_row(*cells, style=style)
-    return Group(
-        table, *(Text(printable(remark)) for remark in remarks(answers, if_unreachable=_IF_UNREACHABLE))
+    """A row per node, including unreachable ones; a row per machine if there are several; the problems below."""
+    nodes, machines = list(as_values(answers)), machine_values(answers)
+    tables: list[RenderableType] = (
+        [_table(_NODE_COLUMNS, map(_node_row, nodes)), Text(), _machine_table(machines)]
+        if machines
+        else [_table(_COLUMNS, nodes)]
     )
+    return Group(
+        *tables, *(Text(printable(remark)) for remark in remarks(answers, if_unreachable=_IF_UNREACHABLE))
+    )
+
+
+def _node_row(node: Mapping[str, Any]) -> Mapping[str, object]:
+    """A node's groups in sum."""
+    if not (groups := node.get("groups")):
+        return node
+    return {
+        **node,
+        "role": "no member" if node["role"] == "no member" else "voter" if node["voter"] else "learner",
+        "leads": sum(each["role"] == "leader" for each in groups),
+        "lag": sum(each["lag"] for each in groups),
+    }
+
+
+def _machine_table(machines: Sequence[Mapping[str, Any]]) -> Table:
+    """With a column for the lag of each node that answers."""
+    rows = (
+        {
+            **each,
+            "machine": each["name"],
+            "class": each["machine"],
+            "leader": each["leader"] or "none",
+            "error": not each["healthy"],
+            **{f"lag {node}": lag for node, lag in each["lag"].items()},
+            **{f"lag {node}": "absent" for node in each["absent"]},
+        }
+        for each in machines
+    )
+    return _table((*_MACHINE_COLUMNS, *(f"lag {node}" for node in machines[0]["lag"])), rows)
+
+
+def _table(columns: Sequence[str], rows: Iterable[Mapping[str, object]]) -> Table:
+    table = Table(box=None, pad_edge=False, header_style="bold")
+    for column in columns:
+        is_number = column.partition(" ")[0] in _NUMBERS
+        table.add_column(printable(column), justify="right" if is_number else "left", no_wrap=True)
+    for row in rows:
+        style = "red" if row["error"] else "bold" if row.get("role") == "leader" else ""
+        cells = ["" if (value := row.get(column)) is None else printable(str(value)) for column in columns]
+        table.add_row(*cells, style=style)
+    return table

@@ -2,23 +2,84 @@
 
 import click
 
+from raftlog.admin import Forbidden, Refused
+from raftlog.cli.exits import CommandFailed, Exit, exit_of
 from raftlog.cli.invocation import Invocation, add_connection_flags
-from raftlog.operations.members import Members
+from raftlog.cli.terminal import remark
+from raftlog.operations.groups import GroupView, merge_sentences, select_groups
+from raftlog.operations.members import ChangeNotDone, ChangeUnknown, Members, Unled
 from raftlog.operations.members.commands import transfer
 
 
 @click.command("transfer")
 @click.argument("node", required=False)
+@click.option("--machine", metavar="NAME", help="Only this machine.  [default: all, one after the other]")
 @click.pass_obj
-def command(invocation: Invocation, node: str | None) -> None:
-    """Have the leader hand over to NODE (a name, an id or an address), or to the best voter.
+def command(invocation: Invocation, node: str | None, machine: str | None) -> None:
+    """Have the leader of each machine hand over to NODE (a name, an id or an address), or to the best voter.
 
-    Any node may be asked. Returns when another node leads; calls of clients wait that long and go on. Exit code 1: the
+    Any node may be asked. Returns when another node leads; calls of clients wait that long and go on. Exit code 1: a
     leader leads on, and says why.
+
+    Where the cluster has several machines, each returns to its preferred node after ten election timeouts. To keep a
+    node free of leaders: raftlog member update NODE --priority -1
     """
-    new, name = invocation.run(lambda operator, addresses: transfer(Members(operator, addresses), node))
-    value = {"leader": f"{new.leader:016x}", "name": name, "term": new.term}
-    invocation.report(value, f"{name} leads, in term {new.term}")
+    invocation.run(
+        lambda operator, addresses: _transfer(invocation, Members(operator, addresses), node, machine)
+    )
 
 
 add_connection_flags(command)
+
+
+async def _transfer(invocation: Invocation, members: Members, node: str | None, machine: str | None) -> None:
+    views = await members.groups()
+    chosen = select_groups(views, machine)
+    if len(views) == 1:
+        new, name = await transfer(members, node)
+        value = {"leader": f"{new.leader:016x}", "name": name, "term": new.term}
+        return invocation.report(value, f"{name} leads, in term {new.term}")
+    done: list[dict[str, object]] = []
+    errors: dict[str, Exception] = {}
+    for view in chosen:
+        try:
+            done.append(await _transfer_one(members, node, view))
+        except Forbidden:
+            raise
+        except (ChangeNotDone, ChangeUnknown, Refused, Unled) as error:
+            errors[view.name] = error
+    if any(each["returns_to"] for each in done) and not invocation.json:
+        remark(
+            "Leaders return to their preferred nodes once these have been healthy for ten election timeouts. To keep "
+            "a node free of leaders: raftlog member update NODE --priority -1"
+        )
+    first = {key: each[key] for each in done[:1] for key in ("leader", "name", "term")}
+    return invocation.report(
+        {**first, "machines": done}, *map(_line, done), failed=_failure(errors, len(views))
+    )
+
+
+async def _transfer_one(members: Members, node: str | None, view: GroupView) -> dict[str, object]:
+    new, name = await transfer(members, node, view.group)
+    preferred = view.newest.preferred
+    return {
+        "machine": view.name,
+        "group": view.group,
+        "leader": f"{new.leader:016x}",
+        "name": name,
+        "term": new.term,
+        "returns_to": None if preferred == new.leader else view.name_of(preferred),
+    }
+
+
+def _line(done: dict[str, object]) -> str:
+    returns = f"; it will return to {done['returns_to']}" if done["returns_to"] else ""
+    return f"{done['machine']}: {done['name']} leads, in term {done['term']}{returns}"
+
+
+def _failure(errors: dict[str, Exception], machines: int) -> CommandFailed | None:
+    if not errors:
+        return None
+    sentences = merge_sentences({name: [str(error)] for name, error in errors.items()}, machines)
+    is_unknown = Exit.UNKNOWN in map(exit_of, errors.values())
+    return CommandFailed("; ".join(sentences), Exit.UNKNOWN if is_unknown else Exit.FAILED)

@@ -4,25 +4,30 @@
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from raftlog.admin import Forbidden, LeaderAt, Operator, Refused, StatusReply, Unreachable
 from raftlog.admin.values import MembershipAnswer
 from raftlog.core.change import AddLearner, Change, Demote, Describe, Promote, Remove, Replace
-from raftlog.core.ids import META_GROUP, Index, NodeId
+from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.ready import ChangeRefusal, ChangeRefused
+from raftlog.operations.groups import GroupView, group_views, merge_sentences
 from raftlog.operations.members.view import MembersView, Unled
 from raftlog.portable import Portable
 
 _POLL_SECONDS = 0.05
 """Seconds between two looks."""
+_FOLLOW_POLL_SECONDS = 0.2
+"""Longer: each look asks every node for all its groups."""
 _TRANSIENT = frozenset({ChangeRefusal.TOO_EARLY, ChangeRefusal.UNDER_WAY})
 """Refusals that end by themselves."""
 _SLOW_SECONDS = 3.0
 """Seconds for which a member that does not answer may only be slow."""
 
 OnView = Callable[[MembersView], None]
+OnFollowing = Callable[[Mapping[str, str], int], None]
+"""Called with the machines that lag, as `Members.lagging` has them, and the number of all."""
 
 
 class ChangeNotDone(Portable, Exception):
@@ -43,15 +48,25 @@ class Members:
     Whether a change has happened is read from the committed membership, not from the answers to requests. So lost
     answers and changes of leader do no harm.
 
+    The members of the cluster are those of group 0. The groups of further machines follow by themselves, and a change
+    is done once all have.
+
     Invariant: `known` grows by the members that are seen, so that a cluster is found again when all of the first ones
     are gone.
     """
 
-    def __init__(self, operator: Operator, addresses: Iterable[str]) -> None:
+    def __init__(
+        self,
+        operator: Operator,
+        addresses: Iterable[str],
+        on_following: OnFollowing = lambda lagging, of: None,
+    ) -> None:
+        """`on_following` is called again and again while a change waits for further machines."""
         self.operator = operator
         self.known: list[str] = list(dict.fromkeys(addresses))
+        self._on_following = on_following
 
-    async def view(self) -> MembersView:
+    async def view(self, group: GroupId = META_GROUP) -> MembersView:
         """The members as their leader sees them.
 
         Raises:
@@ -67,7 +82,8 @@ class Members:
             views = [
                 view
                 for address, answer in answers.items()
-                if isinstance(answer, StatusReply) and (view := MembersView.of(address, answer)) is not None
+                if isinstance(answer, StatusReply)
+                and (view := MembersView.of(address, answer, group)) is not None
             ]
             if views:
                 newest = max(views, key=lambda view: view.term)
@@ -77,6 +93,50 @@ class Members:
         raise _no_leader_error(answers)
 
     look = view  # its name in earlier releases
+
+    async def groups(self) -> list[GroupView]:
+        """The cluster's groups, as all members that answer see them. Raises as `view` does if none runs a group."""
+        answers = await self.operator.statuses(self.known)
+        self._add_known(_members_in(answers.values()))
+        answers |= await self.operator.statuses([each for each in self.known if each not in answers])
+        if not (views := group_views(answers.values())):
+            raise _no_leader_error(answers)
+        return views
+
+    async def lagging(self, view: MembersView) -> dict[str, str]:
+        """The machines that do not have the members of `view`, or later ones, each with the reason.
+
+        Raises as `groups` does.
+        """
+        first, *further = await self.groups()
+        if first.newest.membership_index < view.index:  # the groups may well agree with what it has
+            raise Unled("no node that answers knows the newest members")
+        return {each.name: why for each in further if (why := _why_lagging(each, first))}
+
+    async def until_followed(self, view: MembersView, *, patience: float) -> MembersView:
+        """Wait until every machine has the cluster's members, so that no other node is needed; returns them.
+
+        `view` is a recent one. It is returned at once where the cluster has one machine.
+
+        Raises:
+            ChangeUnknown: the time is over; they follow by themselves.
+        """
+        ends, machines = asyncio.get_running_loop().time() + patience, 1 + len(view.further)
+        while view.further:
+            try:
+                if not (lagging := await self.lagging(view)):
+                    return await self.view()
+                self._on_following(lagging, machines)
+                why = "; ".join(merge_sentences({name: [why] for name, why in lagging.items()}, machines))
+            except (Unreachable, Unled) as error:
+                why = str(error)
+            if asyncio.get_running_loop().time() >= ends:
+                raise ChangeUnknown(
+                    f"the cluster has these members, and not every machine has followed yet: {why}. That goes on by "
+                    "itself: keep leaving nodes running, and repeat the command to wait for it"
+                )
+            await asyncio.sleep(_FOLLOW_POLL_SECONDS)
+        return view
 
     def _add_known(self, addresses: Iterable[str]) -> None:
         self.known += [address for address in dict.fromkeys(addresses) if address not in self.known]
@@ -89,6 +149,7 @@ class Members:
         force: bool = False,
         patience: float = 30.0,
         on_view: OnView = lambda view: None,
+        all_groups: bool = True,
     ) -> MembersView:
         """Make the changes, all or none, and wait until they are committed and no old voter is left.
 
@@ -98,6 +159,7 @@ class Members:
             force: even if members are down or a learner has not caught up.
             patience: timeout in seconds.
             on_view: called with the members each time they are read, until it is done.
+            all_groups: also wait until every machine has followed.
 
         Raises:
             ChangeNotDone: it was refused, or never began: nothing was changed.
@@ -114,7 +176,9 @@ class Members:
                 continue
             on_view(view)
             if requested and view.settled and is_done(view.membership, changes):
-                return view
+                return (
+                    await self.until_followed(view, patience=began + patience - now) if all_groups else view
+                )
             if not requested or view.settled:  # or what was asked for is lost with its leader
                 answer = await self._request(view, changes, expected, force=force)
                 if isinstance(answer, ChangeRefused):
@@ -153,7 +217,7 @@ class Members:
     async def until_voter(
         self, node: NodeId, *, patience: float, on_view: OnView = lambda view: None
     ) -> MembersView:
-        """Wait until a node that joins, or a learner, has become a voter.
+        """Wait until a node that joins, or a learner, has become a voter of every group.
 
         Raises:
             ChangeNotDone: it is no member any more.
@@ -168,7 +232,7 @@ class Members:
                 continue
             on_view(view)
             if view.settled and node in view.membership.voters:
-                return view
+                return await self.until_followed(view, patience=until - asyncio.get_running_loop().time())
             known = view.membership.member(node) is not None
             if was_member and not known and view.settled:
                 raise ChangeNotDone(f"node {node:016x} is no member any more: it was removed")
@@ -177,6 +241,16 @@ class Members:
         raise ChangeUnknown(
             f"node {node:016x} has not caught up in {patience:g} s; it becomes a voter by itself when it has"
         )
+
+
+def _why_lagging(view: GroupView, first: GroupView) -> str:
+    """Only a leader's word counts: another node may not have heard of a later change."""
+    if (leader := view.leader) is None:
+        pending = view.pending_change(first.newest) if view.replicas else ""
+        return f"no member leads{f', and {pending}' if pending else ''}"
+    if pending := view.pending_change(first.newest):
+        return pending
+    return "" if leader.node.node_id in leader.status.voters else f"{leader.node.name} still leads"
 
 
 def is_done(membership: Membership, changes: Sequence[Change]) -> bool:

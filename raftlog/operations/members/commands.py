@@ -1,6 +1,6 @@
 """Members by name: adds, removes, promotes and changes them, and transfers leadership. Every call may be repeated.
 
-These are the commands of `raftlog member`, and `raftlog transfer`.
+These are the commands of `raftlog member`, and `raftlog transfer`. A change returns once every machine has followed.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ import msgspec
 
 from raftlog.admin import Joining, NewLeader, StatusReply, Unreachable
 from raftlog.core.change import AddLearner, Change, Demote, Describe, Promote, Remove
-from raftlog.core.ids import META_GROUP, NodeId
+from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.core.membership import Member
 from raftlog.operations.members.changing import ChangeNotDone, ChangeUnknown, Members, is_done
 from raftlog.operations.members.view import MembersView, NoSuchMember, Unled
@@ -96,8 +96,8 @@ async def remove(
                 raise
             ignored.append(str(problem))
     if changes:
-        view = await _change(members, list(changes), force=force, timeout=timeout)
-    return view, ignored
+        return await _change(members, list(changes), force=force, timeout=timeout), ignored
+    return await members.until_followed(view, patience=timeout), ignored
 
 
 async def promote(
@@ -119,7 +119,7 @@ async def promote(
         return await _change(members, [Promote(member.id)], force=True, timeout=timeout)
     if member.id not in view.membership.voters and not member.promote_when_ready:
         waiting = msgspec.structs.replace(member, promote_when_ready=True)
-        await members.change([Describe(waiting)], patience=timeout)
+        await members.change([Describe(waiting)], patience=timeout, all_groups=False)
     return await _until_voter(members, member.id, catch_up, on_catch_up)
 
 
@@ -170,9 +170,9 @@ async def add(
             await _until_member(members, address, node, timeout)
     elif not known:
         back = Member(node, new.name, new.peer_address, new.client_address, promote_when_ready=not learner)
-        await members.change([AddLearner(back)], patience=timeout)
+        await members.change([AddLearner(back)], patience=timeout, all_groups=False)
     if learner:
-        return await members.view()
+        return await members.until_followed(await members.view(), patience=timeout)
     return await _until_voter(members, node, catch_up, on_catch_up)
 
 
@@ -187,20 +187,20 @@ def _refuse_voter(view: MembersView, node: NodeId, replaces: str) -> None:
             )
 
 
-async def transfer(members: Members, key: str | None) -> tuple[NewLeader, str]:
-    """Transfer leadership to a member, or to the best voter; returns the new leader and its name.
+async def transfer(members: Members, key: str | None, group: GroupId = META_GROUP) -> tuple[NewLeader, str]:
+    """Transfer a group's leadership to a member, or to the best voter; returns the new leader and its name.
 
     Raises:
         ChangeNotDone: another member was elected meanwhile.
         ChangeUnknown: the leader's answer was lost.
         Refused: the leader stays, and says why.
     """
-    view = await _view_with_leader(members)
+    view = await _view_with_leader(members, group)
     target = None if key is None else view.member(key).id
     if target == view.leader:  # such as when the command is repeated
         return NewLeader(view.leader, view.term), view.member(f"{view.leader:016x}").name
     try:
-        new = await members.operator.transfer(view.address, META_GROUP, target)
+        new = await members.operator.transfer(view.address, group, target)
     except Unreachable as error:
         raise ChangeUnknown(f"{error}. It may have handed over: `raftlog status` shows who leads") from error
     leader = view.membership.member(new.leader)
@@ -217,7 +217,7 @@ async def _change(members: Members, changes: Sequence[Change], *, force: bool, t
     except ChangeNotDone:
         view = await members.view()
         if view.settled and is_done(view.membership, changes):
-            return view
+            return await members.until_followed(view, patience=timeout)
         raise
 
 
@@ -246,12 +246,12 @@ async def _until_voter(members: Members, node: NodeId, timeout: float, on_catch_
     return await members.until_voter(node, patience=timeout, on_view=show)
 
 
-async def _view_with_leader(members: Members) -> MembersView:
+async def _view_with_leader(members: Members, group: GroupId) -> MembersView:
     """The members, once there is a leader."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_ELECTION_SECONDS):
             while True:
                 with suppress(Unled):
-                    return await members.view()
+                    return await members.view(group)
                 await asyncio.sleep(_POLL_SECONDS)
-    return await members.view()
+    return await members.view(group)

@@ -2,7 +2,7 @@
 
 The node may crash between any two steps, and begins anew with the same command:
 
-1. find the leader, and see that the node would fit: same machine, no earlier release than the cluster needs, a name
+1. find the leader, and see that the node would fit: same machines, no earlier release than the cluster needs, a name
    and addresses of its own;
 2. have it added as a learner, unless it is a member already;
 3. write what `raftlog init` gave the others to the empty disk: the cluster, and a membership that does not name it.
@@ -12,16 +12,18 @@ learner, which delays no other node. One whose disk was wiped after it is anothe
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 import msgspec
 
 from raftlog.admin import Invitation, Operator, Refused, Unreachable
 from raftlog.core.change import AddLearner, Change, Describe, Remove
+from raftlog.core.group_list import ListedGroup
 from raftlog.core.ids import NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.ready import ChangeRefusal
 from raftlog.core.versions import Versions
+from raftlog.machine.contract import StateMachine
 from raftlog.operations.members.changing import ChangeNotDone, ChangeUnknown, Members
 from raftlog.operations.members.view import MembersView, NoSuchMember, Unled
 
@@ -32,6 +34,9 @@ _TRANSIENT = frozenset(
     {ChangeRefusal.TOO_EARLY, ChangeRefusal.UNDER_WAY, ChangeRefusal.OVERTAKEN, ChangeRefusal.UNSAFE}
 )
 """Refusals that may end, by themselves or once an operator has repaired something."""
+
+LoadClass = Callable[[ListedGroup], Awaitable[type[StateMachine]]]
+"""Finds the class of a further machine. Raises ValueError if this node does not have it, or another one."""
 
 
 class CannotJoin(Exception):
@@ -48,6 +53,7 @@ async def join(
     learner: bool = False,
     replaces: str = "",
     on_wait: Callable[[str], None] = lambda why: None,
+    load_class: LoadClass | None = None,
 ) -> Invitation:
     """Have the cluster add this node. Retries without end while no member answers or there is no leader.
 
@@ -62,6 +68,7 @@ async def join(
         learner: it stays one; otherwise it becomes a voter when it has caught up.
         replaces: the member that it replaces, by name, id or address; empty: none.
         on_wait: called with each new reason why it waits.
+        load_class: how it finds the cluster's further machines; None: they are not checked.
 
     Raises:
         CannotJoin: the cluster will not have it.
@@ -71,9 +78,11 @@ async def join(
         try:
             view = await members.view()
             _check(view, machine, can, runtime)
+            if load_class is not None:
+                await _check_further(view, load_class)
             changes = _changes(view, node, learner=learner, replaces=replaces)
             if changes:
-                view = await members.change(changes, patience=_CHANGE_SECONDS)
+                view = await members.change(changes, patience=_CHANGE_SECONDS, all_groups=False)
             return await _earliest_invitation(members.operator, view, node.id)
         except ChangeNotDone as refused:
             if refused.reason not in (None, *_TRANSIENT):
@@ -98,10 +107,32 @@ def _check(view: MembersView, machine: str, can: Versions, runtime: Mapping[str,
         if runtime.get(name) != release:
             raise CannotJoin(
                 f"cluster {view.cluster:016x} runs with {name} {release}, and this node has {runtime.get(name)}: "
-                f"{machine} needs the same on all nodes"
+                f"{'one of its machines' if view.further else machine} needs the same on all nodes"
             )
     if lacks := can.lack(view.membership.versions):
         raise CannotJoin(f"this node was not added to cluster {view.cluster:016x}: {lacks}")
+
+
+async def _check_further(view: MembersView, load_class: LoadClass) -> None:
+    for each in view.further:
+        has = f"cluster {view.cluster:016x} has the machine {each.name} ({each.spec})"
+        listed = ListedGroup(
+            id=each.group,
+            name=each.name,
+            spec=each.spec,
+            machine=each.machine,
+            membership=view.membership,
+            slot=0,
+        )
+        try:
+            found = await load_class(listed)
+        except ValueError as error:
+            raise CannotJoin(f"{has}, which this node cannot run: {error}") from None
+        if found.version < each.version:
+            raise CannotJoin(
+                f"{has} at version {each.version}, and this node has version {found.version}: give it the class that "
+                "the others run, and start it again"
+            )
 
 
 def _changes(view: MembersView, node: Member, *, learner: bool, replaces: str) -> list[Change]:

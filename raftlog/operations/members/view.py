@@ -1,11 +1,11 @@
 """A cluster's members as its leader sees them at one moment: what every change of the membership starts from."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from raftlog.admin import GroupStatus, StatusReply
 from raftlog.admin.messages import read_member, read_versions
-from raftlog.core.ids import META_GROUP, ClusterId, Index, NodeId, Term
+from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, NodeId, Term
 from raftlog.core.membership import Member, Membership
 from raftlog.portable import Portable
 
@@ -24,8 +24,21 @@ class Unled(Exception):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FurtherMachine:
+    """A machine beside that of group 0: what a new member must be able to run."""
+
+    group: GroupId
+    name: str
+    machine: str
+    """The name of its class."""
+    spec: str
+    version: int
+    """Of the class, in force; 0: not known."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class MembersView:
-    """The members of a cluster, with their progress.
+    """The members of a cluster, or of one of its further groups, with their progress.
 
     Invariant: it comes from a node that led when it was asked.
     """
@@ -46,11 +59,15 @@ class MembersView:
     """Index of the entry that set the newest committed membership."""
     followers: Mapping[NodeId, Index]
     """The last entry that each is known to have."""
+    preferred: NodeId | None = None
+    """The voter to which leadership returns; None: the cluster has one machine."""
+    further: Sequence[FurtherMachine] = ()
 
     @classmethod
-    def of(cls, address: str, status: StatusReply) -> "MembersView | None":
+    def of(cls, address: str, status: StatusReply, of_group: GroupId = META_GROUP) -> "MembersView | None":
         """The view in a node's status; None unless the node leads."""
-        group = next((each for each in status.groups if each.group == META_GROUP), None)
+        versions = {each.group: each.does.vocabulary for each in status.groups}
+        group = next((each for each in status.groups if each.group == of_group), None)
         if group is None or group.role != "leader":
             return None
         return cls(
@@ -65,6 +82,17 @@ class MembersView:
             index=group.membership_index,
             committed=group.decided_index,
             followers={NodeId(peer.id): peer.match for peer in group.peers},
+            preferred=NodeId(group.preferred) or None,
+            further=tuple(
+                FurtherMachine(
+                    group=GroupId(each.group),
+                    name=each.name,
+                    machine=each.machine,
+                    spec=each.spec,
+                    version=versions.get(each.group, 0),
+                )
+                for each in status.machines[1:]
+            ),
         )
 
     @property

@@ -11,9 +11,11 @@ from aiohttp import web
 
 from raftlog.admin import Operator, Refused, StatusReply, Unreachable
 from raftlog.core.entry import Entry
-from raftlog.core.ids import META_GROUP, NodeId
+from raftlog.core.ids import META_GROUP, GroupId, NodeId
+from raftlog.machine.directory import NoSuchMachine
+from raftlog.operations.groups import GroupView, group_views, select_groups
 from raftlog.operations.snapshot import NoSnapshot, take_snapshot
-from raftlog.operations.status import Answers, as_values, ask_cluster, remarks, verdict
+from raftlog.operations.status import Answers, as_values, ask_cluster, machine_values, remarks, verdict
 from raftlog.server.access import AccessRole
 from raftlog.server.http.entries import entry_rows
 from raftlog.server.http.history import History, NodeLoad, Sample
@@ -34,6 +36,8 @@ class ActionTarget(msgspec.Struct, frozen=True):
     node: str
     """Its id, in hexadecimal."""
     address: str
+    machine: str | None = None
+    """Its name; None: all, one after the other."""
 
 
 class Console:
@@ -43,9 +47,9 @@ class Console:
     """
 
     def __init__(
-        self, name: str, address: str, tls: TlsFiles | None, newest: Callable[[int], Sequence[Entry]]
+        self, name: str, address: str, tls: TlsFiles | None, newest: Callable[[GroupId, int], Sequence[Entry]]
     ) -> None:
-        """`name` and `address` are this node's own; `newest` gives so many of the entries that it applied last."""
+        """`name` and `address` are this node's own; `newest` gives so many of the entries of a group that it applied last."""
         self._name = name
         self._address = address
         self._newest = newest
@@ -79,7 +83,9 @@ class Console:
     async def _state(self, request: web.Request) -> web.Response:
         answers = await self._statuses()
         nodes = list(as_values(answers))
-        trouble = verdict(answers)
+        trouble, machines = verdict(answers), machine_values(answers)
+        names = {view.name: view.group for view in group_views(answers.values())}
+        shown = names.get(request.query.get("machine", ""), META_GROUP)  # it may have been removed
         return json_response(
             {
                 "now": time.time(),
@@ -90,8 +96,9 @@ class Console:
                 "verdict": trouble,
                 "problems": list(remarks(answers, if_unreachable=_ADVICE)),
                 "nodes": nodes,
+                **({"machines": machines} if machines else {}),
                 "series": self._history.series(),
-                "entries": entry_rows(self._newest(ENTRIES_SHOWN), ENTRIES_SHOWN),
+                "entries": entry_rows(self._newest(shown, ENTRIES_SHOWN), ENTRIES_SHOWN),
                 "may_act": request[CALLER_ROLE] >= AccessRole.ADMIN,
             }
         )
@@ -104,25 +111,48 @@ class Console:
             self._history.add(_sample(self._answers))
         return self._answers
 
-    async def _transfer(self, request: web.Request) -> web.Response:
-        node = await _read(request)
+    async def _chosen(self, target: ActionTarget) -> list[GroupView]:
+        """The groups that an action is for."""
+        if not (views := group_views((await self._statuses()).values())):
+            raise HttpRefused(503, verdict(self._answers) or "no node runs a machine yet")
         try:
-            reply = await self._operator.transfer(self._address, META_GROUP, NodeId(int(node.node, 16)))
-        except (Unreachable, Refused) as error:
-            raise HttpRefused(503, str(error)) from None
-        return json_response({"done": f"Node {reply.leader:016x} leads now."})
+            return select_groups(views, target.machine)
+        except NoSuchMachine as error:
+            raise HttpRefused(400, str(error)) from None
+
+    async def _transfer(self, request: web.Request) -> web.Response:
+        target = await _read(request)
+        done = []
+        for view in await self._chosen(target):
+            asked = self._address if view.leader is None else view.leader.node.client_address
+            try:
+                reply = await self._operator.transfer(asked, view.group, NodeId(int(target.node, 16)))
+            except (Unreachable, Refused) as error:
+                raise HttpRefused(503, " ".join([*done, str(error)])) from None
+            if preferred := view.newest.preferred:  # there are several machines
+                returns = (
+                    "" if preferred == reply.leader else f", until it returns to {view.name_of(preferred)}"
+                )
+                done.append(f"{view.name_of(reply.leader)} leads {view.name} now{returns}.")
+            else:
+                done.append(f"Node {reply.leader:016x} leads now.")
+        return json_response({"done": " ".join(done)})
 
     async def _snapshot(self, request: web.Request) -> web.Response:
-        node = await _read(request)
-        try:
-            if node.address not in self._answers:
-                raise HttpRefused(400, f"{node.address} is no member's address")
-            reply = await take_snapshot(
-                self._operator, node.address, META_GROUP, stall_timeout=_SNAPSHOT_SECONDS
-            )
-        except (Unreachable, Refused, NoSnapshot) as error:
-            raise HttpRefused(503, str(error)) from None
-        return json_response({"done": f"{node.address} has a snapshot at entry {reply.index}."})
+        target = await _read(request)
+        chosen, taken = await self._chosen(target), []
+        if target.address not in self._answers:
+            raise HttpRefused(400, f"{target.address} is no member's address")
+        for view in chosen:
+            try:
+                reply = await take_snapshot(
+                    self._operator, target.address, view.group, stall_timeout=_SNAPSHOT_SECONDS
+                )
+            except (Unreachable, Refused, NoSnapshot) as error:
+                raise HttpRefused(503, str(error)) from None
+            of = f"of {view.name} " if target.machine or len(chosen) > 1 else ""
+            taken.append(f"{of}at entry {reply.index}")
+        return json_response({"done": f"{target.address} has a snapshot {', '.join(taken)}."})
 
 
 async def _read(request: web.Request) -> ActionTarget:
@@ -136,7 +166,7 @@ async def _read(request: web.Request) -> ActionTarget:
 
 def _sample(answers: Answers) -> Sample:
     replies = [answer for answer in answers.values() if isinstance(answer, StatusReply) and answer.groups]
-    committed = max((reply.groups[0].committed for reply in replies), default=0)
+    views: dict[int, GroupView] = {view.group: view for view in group_views(replies)}
     return Sample(
         time.time(),
         {
@@ -145,8 +175,7 @@ def _sample(answers: Answers) -> Sample:
                 bounds=list(reply.load.bounds),
                 commits=list(reply.load.commits),
                 syncs=list(reply.load.syncs),
-                behind=max(committed - reply.groups[0].applied, 0),
-                leads=reply.groups[0].role == "leader",
+                behind=sum(views[each.group].lag(each) for each in reply.groups if each.group in views),
             )
             for reply in replies
         },

@@ -6,7 +6,7 @@ import msgspec
 
 from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
 from raftlog.core.membership import decode_membership
-from raftlog.machine.contract import SESSIONS, TIMERS
+from raftlog.machine.contract import GROUPS, SESSIONS, TIMERS
 from raftlog.machine.wire import split_call
 
 _MAX_CHARACTERS = 160
@@ -44,7 +44,7 @@ def _call(command: Command) -> str:
         name, *arguments = split_call(command.body)
     except (ValueError, RecursionError):
         return f"{len(command.body)} bytes"
-    of = {SESSIONS: "session ", TIMERS: "timer "}.get(command.machine, "")
+    of = {SESSIONS: "session ", TIMERS: "timer ", GROUPS: "machine "}.get(command.machine, "")
     return _shorten(f"{of}{name}({', '.join(map(_argument, arguments))})")
 
 

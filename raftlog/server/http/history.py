@@ -21,11 +21,10 @@ class NodeLoad(msgspec.Struct, frozen=True, kw_only=True):
     bounds: Sequence[float] = ()
     """Seconds: the upper ends of the buckets; one more bucket holds the rest."""
     commits: Sequence[int] = ()
-    """By the time from the leader's log to the commit; counted by the leader."""
+    """By the time from the leader's log to the commit; counted by the leader of each group."""
     syncs: Sequence[int] = ()
     behind: int = 0
-    """Entries that the leader has committed and this node has not applied."""
-    leads: bool = False
+    """Entries of all groups that are committed and this node has not applied."""
 
 
 class Sample(msgspec.Struct, frozen=True):
@@ -69,9 +68,11 @@ def _interval(pairs: _Pairs, seconds: float) -> Iterator[tuple[str, str, float |
         (new.applied - old.applied) / seconds for old, new in both.values() if new.applied >= old.applied
     ]
     yield "commands", "applied", max(rates, default=None)
-    leading = next((pair for pair in both.values() if pair[1].leads), None)
+    counted = [_counted_since(old, new, "commits") for old, new in both.values()]
+    commits = [sum(bucket) for bucket in zip(*filter(None, counted), strict=False)]
+    bounds = next((new.bounds for _, new in both.values() if new.bounds), ())
     for name, share in (("p50", 0.5), ("p99", 0.99)):
-        yield "commit", name, _interval_quantile(leading, "commits", share)
+        yield "commit", name, quantile(bounds, commits, share)
     for name, (_, new) in pairs.items():
         yield "sync", f"{name} p99", _interval_quantile(both.get(name), "syncs", 0.99)
         yield "behind", name, new.behind if new else None

@@ -135,6 +135,7 @@ def families(now: ServerMeasures) -> Iterator[Metric]:
     for name, text, of_server in _OF_SERVER:
         value = of_server(now)
         yield _gauge(name, text, (), {} if value is None else {(): value})
+    yield _machines(now.node)
     groups = () if now.node is None else now.node.groups
     for name, text, of_group in _OF_GROUP:
         yield _gauge(name, text, ("group",), {_label(group): of_group(group) for group in groups})
@@ -151,6 +152,14 @@ def families(now: ServerMeasures) -> Iterator[Metric]:
         ("problem",),
         {(name,): holds for name, holds in now.node.problems.items()} if now.node else {},
     )
+
+
+def _machines(node: NodeMeasures | None) -> Metric:
+    text = "The name and the class of each machine of the cluster, by its group."
+    made = InfoMetricFamily("raftlog_machine", text, labels=("group", "name", "machine"))
+    for each in () if node is None else node.machines:
+        made.add_metric((str(each.group), each.name, each.classes[0]), {})
+    return made
 
 
 def _differences(groups: Sequence[GroupMeasures]) -> Metric:

@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 from raftlog import __version__
 from raftlog.client import Client
 from raftlog.core.entry import Entry
-from raftlog.core.ids import META_GROUP
+from raftlog.core.ids import GroupId
 from raftlog.machine.typed import Machine
 from raftlog.server.address import Address
 from raftlog.server.context import ServerContext
@@ -109,9 +109,9 @@ class NodeHttp:
         """A client of this node; None while it belongs to no cluster."""
         return None if self._server.node is None else self._client
 
-    def _newest_entries(self, most: int) -> Sequence[Entry]:
+    def _newest_entries(self, group: GroupId, most: int) -> Sequence[Entry]:
         node = self._server.node
-        return () if node is None else node.newest_entries(META_GROUP, most)
+        return node.newest_entries(group, most) if node is not None and node.serves(group) else ()
 
     async def _measure(self) -> ServerMeasures:
         context, grpc, node = self._context, self._grpc, self._server.node

@@ -40,16 +40,17 @@ def _group(status: Status, served: ServedMachine | None, first: str) -> pb.Group
     group.decided_index = status.committed_membership_index
     group.outsider = not status.is_member
     group.does.MergeFrom(versions_message(status.membership.versions, status.membership.calls))
+    group.can.MergeFrom(versions_message(status.versions, b""))
     return group
 
 
 def _load(measures: NodeMeasures, free: int | None) -> pb.Load:
-    counts = measures.groups[0].counts
+    counts = [each.counts for each in measures.groups]
     return pb.Load(
         bounds=BOUNDS,
-        commits=counts.commit.counts,
+        commits=map(sum, zip(*(each.commit.counts for each in counts), strict=True)),
         syncs=measures.syncs.counts,
-        applied=sum(counts.apply.counts),
+        applied=sum(sum(each.apply.counts) for each in counts),
         log_bytes=measures.log_bytes,
         free_bytes=free,
     )

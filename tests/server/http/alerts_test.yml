@@ -111,3 +111,43 @@ tests:
           - {labels: '{alertname="RaftlogLeaderChanges"}', value: 1}
           - {labels: '{alertname="RaftlogBusy"}', value: 1}
           - {labels: '{alertname="RaftlogCertificateEnds"}', value: 1}
+
+  - name: of three machines, one is missing on a node and has no leader, and one is slow beside a busy one
+    interval: 15s
+    input_series:
+      - {series: 'up{job="raftlog", instance="n1"}', values: '1x80'}
+      - {series: 'raftlog_machine_info{job="raftlog", instance="n1", group="0", name="kv"}', values: '1x80'}
+      - {series: 'raftlog_machine_info{job="raftlog", instance="n1", group="1", name="sql"}', values: '1x80'}
+      - {series: 'raftlog_machine_info{job="raftlog", instance="n1", group="2", name="shop"}', values: '1x80'}
+      - {series: 'raftlog_leader{job="raftlog", instance="n1", group="0"}', values: '1x80'}
+      - {series: 'raftlog_leader{job="raftlog", instance="n1", group="1"}', values: '1x80'}
+      - {series: 'raftlog_problem{job="raftlog", instance="n1", problem="machine_missing"}', values: '1x80'}
+      - {series: 'raftlog_follower_lag_entries{job="raftlog", instance="n1", group="0", member="n2"}', values: '5000x80'}
+      - {series: 'raftlog_follower_lag_entries{job="raftlog", instance="n1", group="1", member="n2"}', values: '2000x80'}
+      - {series: 'raftlog_commit_duration_seconds_bucket{job="raftlog", instance="n1", group="0", le="1.0"}', values: '0+9000x80'}
+      - {series: 'raftlog_commit_duration_seconds_bucket{job="raftlog", instance="n1", group="0", le="2.0"}', values: '0+9000x80'}
+      - {series: 'raftlog_commit_duration_seconds_bucket{job="raftlog", instance="n1", group="0", le="+Inf"}', values: '0+9000x80'}
+      - {series: 'raftlog_commit_duration_seconds_bucket{job="raftlog", instance="n1", group="1", le="1.0"}', values: '0x80'}
+      - {series: 'raftlog_commit_duration_seconds_bucket{job="raftlog", instance="n1", group="1", le="2.0"}', values: '0+9x80'}
+      - {series: 'raftlog_commit_duration_seconds_bucket{job="raftlog", instance="n1", group="1", le="+Inf"}', values: '0+9x80'}
+    promql_expr_test:
+      - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="RaftlogMachineNoLeader", name="shop"}', value: 1}
+          - {labels: '{alertname="RaftlogMachineMissing"}', value: 1}
+          - {labels: '{alertname="RaftlogFollowerLags"}', value: 1}
+          - {labels: '{alertname="RaftlogCommitsSlow"}', value: 1}
+
+  - name: no machine has a leader
+    interval: 15s
+    input_series:
+      - {series: 'up{job="raftlog", instance="n1"}', values: '1x20'}
+      - {series: 'raftlog_machine_info{job="raftlog", instance="n1", group="0", name="kv"}', values: '1x20'}
+      - {series: 'raftlog_machine_info{job="raftlog", instance="n1", group="1", name="sql"}', values: '1x20'}
+      - {series: 'raftlog_leader{job="raftlog", instance="n1", group="0"}', values: '0x20'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="RaftlogNoLeader"}', value: 1}

@@ -10,9 +10,10 @@ from raftlog.cluster import free_ports
 from raftlog.core.settings import Settings
 from raftlog.operations.discovery import InitialCluster
 from raftlog.server import Address, Server
+from statemachines.counter import Counter
 from statemachines.kv import KeyValue
 from tests.server.http.browser import browser, needs_browser
-from tests.server.nodes import HERE, options, serving
+from tests.server.nodes import HERE, member, options, serving
 
 pytestmark = [pytest.mark.real, needs_browser]
 
@@ -59,6 +60,25 @@ async def test_the_console_shows_and_controls_the_cluster(tmp_path: Path) -> Non
         assert await page.run("document.documentElement.scrollWidth") == 360, (
             "a phone need not scroll sideways"
         )
+        assert page.errors == []
+
+
+async def test_the_console_shows_and_controls_each_machine(tmp_path: Path) -> None:
+    row = "document.querySelector('#machine-1')"
+    async with (
+        member(tmp_path, KeyValue, http=HERE, further_machines={"count": Counter}) as server,
+        browser() as page,
+    ):
+        await page.go(f"http://{server.http_address}/")
+        await page.until("document.querySelector('#members').innerText.includes('leads 2 of 2')")
+        await page.run(f"{row}.querySelector('[data-action=snapshot]').click()")
+        await page.run("document.querySelector('#confirm .primary').click()")
+        await page.until(
+            "document.querySelector('#note').innerText.includes('has a snapshot of count at entry')"
+        )
+        await page.until("document.querySelector('#entries').innerText.includes('machine add(')")
+        await page.run("document.querySelector('#entries-machine').value = 'count'")
+        await page.until("!document.querySelector('#entries').innerText.includes('machine add(')")
         assert page.errors == []
 
 

@@ -15,7 +15,7 @@ def test_rates_omit_a_node_that_was_unreachable_or_restarted():
 
     def add(time, **applied):
         nodes = {
-            name: NodeLoad(applied=count, bounds=(1.0,), commits=(count, 0), leads=name == "a")
+            name: NodeLoad(applied=count, bounds=(1.0,), commits=(count, 0))
             for name, count in applied.items()
         }
         history.add(Sample(time, nodes))

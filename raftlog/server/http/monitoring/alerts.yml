@@ -16,6 +16,19 @@ groups:
           summary: "{{ $labels.job }} has no leader: it takes no commands."
           description: "Bring back a majority of its {{ $value }} nodes: `raftlog status` names those that are missing."
 
+      - alert: RaftlogMachineNoLeader
+        # While no machine has a leader, the cluster is named.
+        expr: >-
+          max by (job, group, name) (raftlog_machine_info)
+          unless on (job, group) raftlog_leader == 1
+          and on (job) raftlog_leader == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The machine {{ $labels.name }} of {{ $labels.job }} has no leader: it takes no commands."
+          description: "Other machines have one. `raftlog status` says which nodes do not run it, or which members it needs."
+
       - alert: RaftlogLeaderChanges
         expr: max by (job) (increase(raftlog_leader_changes_total[15m])) > 5
         labels:
@@ -25,8 +38,10 @@ groups:
           description: "Look at the network between the nodes, their processors and the sync times of their disks."
 
       - alert: RaftlogCommitsSlow
+        # By group: a busy machine must not hide a slow one.
         expr: >-
-          histogram_quantile(0.99, sum by (job, le) (rate(raftlog_commit_duration_seconds_bucket[5m]))) > 1
+          max by (job) (
+          histogram_quantile(0.99, sum by (job, group, le) (rate(raftlog_commit_duration_seconds_bucket[5m]))) > 1)
         for: 10m
         labels:
           severity: warning
@@ -55,9 +70,9 @@ groups:
           description: "Start the node again, or replace it."
 
       - alert: RaftlogNodeCutOff
-        # While most nodes are down, the others are not to blame.
+        # While most nodes are down, the others are not to blame. All groups share their connections.
         expr: >-
-          raftlog_quorum_connected == 0
+          raftlog_quorum_connected{group="0"} == 0
           and on (job) count by (job) (up == 1) > 0.5 * count by (job) (up)
         for: 1m
         labels:
@@ -67,11 +82,11 @@ groups:
           description: "Look at the network and the firewalls between this node and the others."
 
       - alert: RaftlogFollowerLags
-        # Followers that are down, cut off, or have a full disk lag too.
+        # Followers that are down, cut off, or have a full disk lag too. A node is named once, not for each group.
         expr: >-
-          raftlog_follower_lag_entries > 1000
+          max by (job, member) (raftlog_follower_lag_entries > 1000
           unless on (job, group, member) max by (job, group, member) (raftlog_member_connected) == 0
-          unless on (job, group, member) raftlog_follower_disk_full == 1
+          unless on (job, group, member) raftlog_follower_disk_full == 1)
         for: 10m
         labels:
           severity: warning
@@ -120,6 +135,17 @@ groups:
           summary: "{{ $labels.job }} still runs the earlier class of its machine, since the migration failed."
           description: "`raftlog status` says why. Correct the migration, and start all nodes with the next version."
 
+      - alert: RaftlogMachineMissing
+        expr: >-
+          raftlog_problem{problem="machine_missing"} == 1
+          unless on (job, instance) raftlog_problem{problem="disk_full"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} does not run one of the machines, which has a replica less."
+          description: "`raftlog status` says which, and why. Most often its module is not installed there."
+
       - alert: RaftlogStatesDiffered
         expr: >-
           raftlog_state_differences_total
@@ -127,12 +153,12 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Two nodes of {{ $labels.job }} had different states, in {{ $labels.part }}."
+          summary: "Two nodes of {{ $labels.job }} had different states, in {{ $labels.part }} of group {{ $labels.group }}."
           description: "It is mended by itself; if it happens again, see docs/divergence.md for causes."
 
       - alert: RaftlogNodeImpaired
         expr: >-
-          raftlog_problem{problem!~"disk_full|fenced|states_differ|not_applying|migration_failed"} == 1
+          raftlog_problem{problem!~"disk_full|fenced|states_differ|not_applying|migration_failed|machine_missing"} == 1
           unless on (job, instance) raftlog_problem{problem="disk_full"} == 1
         for: 5m
         labels:

@@ -50,72 +50,137 @@ function showHealth(state) {
   );
 }
 
-// -- members: rows are kept and changed in place, so that the keyboard's focus stays where it is
+// -- members and machines: rows are kept and changed in place, so that the keyboard's focus stays where it is
 
-function row(node) {
-  const id = `node-${node.id ?? node.address}`;
-  const known = document.getElementById(id);
-  if (known) return known;
-  const made = document.createElement("tr");
-  made.id = id;
-  const name = Object.assign(document.createElement("th"), { scope: "row" });
-  made.append(name);
-  const labels = ["", "Behind", "Applied", "Snapshot", "Log", "Free on disk", "Release", "Address"];
+const MEMBER_CELLS = ["", "Behind#", "Applied#", "Snapshot#", "Log#", "Free on disk#", "Release", "Address"];
+const MACHINE_CELLS = ["Class", "Leader", "Preferred", "Term#", "Committed#", "Behind"];
+let nodes = [];
+
+// A row with these values; a label that ends in # is that of a number.
+function row(id, labels, values, act) {
+  const made = document.getElementById(id) ?? newRow(id, labels, act);
+  values.forEach((value, number) => {
+    if (made.children[number].textContent !== value) made.children[number].textContent = value;
+  });
+  return made;
+}
+
+function newRow(id, labels, act) {
+  const made = Object.assign(document.createElement("tr"), { id });
+  made.append(Object.assign(document.createElement("th"), { scope: "row" }));
   for (const label of labels) {
     const cell = document.createElement("td");
-    if (label) cell.dataset.label = label;
-    if (["Behind", "Applied", "Snapshot", "Log", "Free on disk"].includes(label)) cell.className = "number";
-    if (!label) cell.className = "role";
+    if (label) cell.dataset.label = label.replace("#", "");
+    cell.className = label.endsWith("#") ? "number" : ["", "Leader"].includes(label) ? "role" : "";
     made.append(cell);
   }
   const actions = Object.assign(document.createElement("td"), { className: "actions" });
-  actions.append(button("Make leader", "transfer", id), " ", button("Take snapshot", "snapshot", id));
+  const button = (label, action) => {
+    const pressed = Object.assign(document.createElement("button"), { type: "button", textContent: label });
+    pressed.dataset.action = action;
+    pressed.addEventListener("click", () => act(action, made.dataset));
+    return pressed;
+  };
+  actions.append(button("Make leader", "transfer"), " ", button("Take snapshot", "snapshot"));
   made.append(actions);
   return made;
 }
 
-function button(label, action, id) {
-  const made = Object.assign(document.createElement("button"), { type: "button", textContent: label });
-  made.dataset.action = action;
-  made.addEventListener("click", () => act(action, document.getElementById(id).dataset));
-  return made;
-}
-
-function showMembers(state) {
-  const rows = state.nodes.map((node) => {
-    const made = row(node);
-    const cells = [
-      node.node ?? node.address, node.role, count(node.lag), count(node.applied), count(node.snapshot),
-      bytes(node.log_bytes), bytes(node.free_bytes), node.version ?? "", node.address,
-    ];
-    cells.forEach((value, number) => {
-      if (made.children[number].textContent !== value) made.children[number].textContent = value;
-    });
-    made.className = node.role === "leader" ? "leader" : node.role === "unreachable" ? "away" : "";
-    Object.assign(made.dataset, { name: node.node ?? "", node: node.id ?? "", address: node.address });
-    const [transfer, snapshot] = made.querySelectorAll("button");
-    transfer.hidden = !state.may_act || node.role !== "follower";
-    snapshot.hidden = !state.may_act || !["leader", "follower", "learner"].includes(node.role);
-    return made;
-  });
-  const body = $("#members tbody");
+function showRows(selector, rows) {
+  const body = $(`${selector} tbody`);
   if (rows.length !== body.children.length || rows.some((made, n) => body.children[n] !== made)) {
     body.replaceChildren(...rows);
   }
 }
 
-async function act(action, { name, node, address }) {
-  const asked = action === "transfer" ? `Make ${name} the leader?` : `Have ${name} take a snapshot now?`;
-  text("#confirm-text", asked);
+// Whether an action makes sense at a node, by its role in a group.
+const may = (action, role) => (action === "transfer" ? ["follower"] : ["leader", "follower", "learner"]).includes(role);
+const sum = (groups, key) => groups.reduce((total, group) => total + group[key], 0);
+
+function showMembers(state) {
+  showRows("#members", state.nodes.map((node) => {
+    const groups = node.groups;
+    const leads = groups?.filter((group) => group.role === "leader").length;
+    const [role, ...indexes] = groups
+      ? [node.voter ? `leads ${leads} of ${groups.length}` : node.role, sum(groups, "lag"), sum(groups, "applied"), sum(groups, "snapshot")]
+      : [node.role, node.lag, node.applied, node.snapshot];
+    const made = row(`node-${node.id ?? node.address}`, MEMBER_CELLS, [
+      node.node ?? node.address, role, ...indexes.map(count),
+      bytes(node.log_bytes), bytes(node.free_bytes), node.version ?? "", node.address,
+    ], actOnNode);
+    made.className = leads || node.role === "leader" ? "leader" : node.role === "unreachable" ? "away" : "";
+    Object.assign(made.dataset, { name: node.node ?? "", node: node.id ?? "", address: node.address });
+    const [transfer, snapshot] = made.querySelectorAll("button");
+    transfer.hidden = !state.may_act || Boolean(groups) || !may("transfer", node.role);
+    snapshot.hidden = !state.may_act || !may("snapshot", node.role);
+    return made;
+  }));
+}
+
+// The nodes at which an action for a machine makes sense.
+const candidates = (action, machine) =>
+  nodes.filter((node) => node.groups?.some((group) => group.name === machine && may(action, group.role)));
+
+function showMachines(state) {
+  const machines = state.machines ?? [];
+  $("#machines-section").hidden = $("#entries-choice").hidden = machines.length === 0;
+  showRows("#machines", machines.map((machine) => {
+    const behind = [
+      ...Object.entries(machine.lag).filter(([, lag]) => lag).map(([node, lag]) => `${node}: ${count(lag)}`),
+      ...machine.absent.map((node) => `${node}: absent`),
+    ];
+    const made = row(`machine-${machine.group}`, MACHINE_CELLS, [
+      machine.name, machine.machine, machine.leader ?? "none", machine.preferred ?? "",
+      count(machine.term), count(machine.committed), behind.join(", "),
+    ], actOnMachine);
+    made.className = machine.healthy ? "" : "away";
+    made.dataset.machine = machine.name;
+    for (const button of made.querySelectorAll("button")) {
+      button.hidden = !state.may_act || candidates(button.dataset.action, machine.name).length === 0;
+    }
+    return made;
+  }));
+  showOptions("#entries-machine", machines.map((machine) => machine.name));
+}
+
+function showOptions(selector, names) {
+  const select = $(selector);
+  if ([...select.options].map((option) => option.value).join() === names.join()) return;
+  const chosen = select.value;
+  select.replaceChildren(...names.map((name) => new Option(name, name, false, name === chosen)));
+}
+
+// -- actions
+
+async function confirmed(question, choices = []) {
+  text("#confirm-text", question);
+  $("#confirm-choice").hidden = choices.length === 0;
+  showOptions("#confirm-node", choices);
   const dialog = $("#confirm");
   dialog.returnValue = "no";
   dialog.showModal();
   await new Promise((done) => dialog.addEventListener("close", done, { once: true }));
-  if (dialog.returnValue !== "yes") return;
+  return dialog.returnValue === "yes";
+}
+
+async function actOnNode(action, { name, node, address }) {
+  const asked = action === "transfer" ? `Make ${name} the leader?` : `Have ${name} take a snapshot now?`;
+  if (await confirmed(asked)) await send(action, asked, { node, address });
+}
+
+async function actOnMachine(action, { machine }) {
+  const asked = action === "transfer" ? `Have another node lead ${machine}?` : `Take a snapshot of ${machine} now?`;
+  const choices = candidates(action, machine);
+  if (!(await confirmed(asked, choices.map((node) => node.node)))) return;
+  const { id, address } = choices[$("#confirm-node").selectedIndex];
+  await send(action, asked, { node: id, address, machine });
+}
+
+async function send(action, asked, target) {
   text("#note", `${asked.replace("?", "")}: under way…`);
   try {
     const answer = await fetch(`console/${action}`, {
-      method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify({ node, address }),
+      method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(target),
     });
     const said = await answer.json();
     text("#note", answer.ok ? said.done : said.error);
@@ -142,10 +207,10 @@ function showPlots(state) {
   }
 }
 
-function showEntries(state) {
+function showEntries(state, machine) {
   const list = $("#entries");
-  const newest = state.entries[0]?.index ?? 0;
-  if (list.dataset.newest === String(newest)) return;
+  const newest = `${machine} ${state.entries[0]?.index ?? 0}`;
+  if (list.dataset.newest === newest) return;
   list.dataset.newest = newest;
   list.replaceChildren(
     ...state.entries.map((entry) => {
@@ -164,21 +229,27 @@ function showEntries(state) {
 
 async function refresh() {
   try {
-    const answer = await fetch("console/state");
+    const machine = $("#entries-machine").value;
+    const answer = await fetch(`console/state?${new URLSearchParams({ machine })}`);
     const state = await answer.json();
     if (!answer.ok) throw new Error(state.error);
-    text("#machine", state.machine ?? "raftlog");
+    const title = state.machines ? `${state.machines.length} machines` : (state.machine ?? "raftlog");
+    nodes = state.nodes;
+    text("#machine", title);
     text("#cluster", state.cluster ? `cluster ${state.cluster}, asked through ${state.self}` : state.self);
-    document.title = `${state.healthy ? "" : "⚠ "}${state.machine ?? "raftlog"}`;
+    document.title = `${state.healthy ? "" : "⚠ "}${title}`;
     showHealth(state);
     showMembers(state);
+    showMachines(state);
     showPlots(state);
-    showEntries(state);
+    showEntries(state, machine);
   } catch (error) {
     $("#health").className = "health bad";
     text("#health", `This node does not answer: ${error.message}`);
   }
 }
+
+$("#entries-machine").addEventListener("change", refresh);
 
 while (true) {
   if (!document.hidden) await refresh();
