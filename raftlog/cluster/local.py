@@ -302,7 +302,7 @@ class LocalCluster:
         return node
 
     async def remove(self, node: int, *, seconds: float = _CHANGE_SECONDS) -> None:
-        """Remove a node from the cluster, running or not, and stop its process once no group has it. Its directory stays.
+        """Remove a node from every group, running or not, and then stop its process. Its directory stays.
 
         Raises:
             ClusterFailed: the cluster refused, or did not finish the change in time. The same call again goes on.

@@ -5,10 +5,11 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from raftlog.admin import GroupStatus, StatusReply
+from raftlog.admin.messages import read_member
 from raftlog.core.ids import META_GROUP, GroupId, Index
+from raftlog.core.membership import Member
 from raftlog.machine.directory import MachineDirectory, ServedMachine
 from raftlog.machine.naming import default_name
-from raftlog.pb.admin_pb2 import Member
 
 
 class ReplicaStatus(NamedTuple):
@@ -135,24 +136,23 @@ def merge_sentences(sentences: Mapping[str, Iterable[str]], of: int) -> list[str
 
 def _differences(own: GroupStatus, cluster: GroupStatus) -> list[str]:
     """A learner that waits for its promotion in the cluster does not count: groups add it once it has it."""
-    members = {each.id: each for each in own.members}
+    members = {each.id: each for each in map(read_member, own.members)}
     wanted = {each.id for each in cluster.members}
     names = {each.name for each in cluster.members}
     found = []
-    for each in cluster.members:
+    for each in map(read_member, cluster.members):
         if each.promote_when_ready:
             continue
         if each.id not in members:
             found.append(f"{each.name} is no member yet")
         elif (each.id in cluster.voters) != (each.id in own.voters):
             found.append(f"{each.name} {'still votes' if each.id in own.voters else 'has not caught up yet'}")
-        elif _description(each) != _description(members[each.id]):
+        elif description_of(each) != description_of(members[each.id]):
             found.append(f"{each.name} still has its earlier name, address or priority")
-    for each in own.members:
-        if each.id not in wanted:
-            found.append(f"{'the former ' * (each.name in names)}{each.name} is still a member")
-    return found
+    leaving = (each.name for each in own.members if each.id not in wanted)
+    return [*found, *(f"{'the former ' * (name in names)}{name} is still a member" for name in leaving)]
 
 
-def _description(member: Member) -> tuple[str, str, str, int]:
+def description_of(member: Member) -> tuple[str, str, str, int]:
+    """What `raftlog member update` changes."""
     return member.name, member.peer_address, member.client_address, member.priority

@@ -58,7 +58,7 @@ def slow_digests(host: Host, seconds: float) -> None:
 
 
 def slow_restores(host: Host, seconds: float) -> None:
-    offload = node_of(host)._replicas[META_GROUP]._context.offload
+    offload = node_of(host)._replicas[META_GROUP].context.offload
     feed = offload.feed
 
     async def late(pieces, take):

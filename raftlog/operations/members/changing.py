@@ -10,9 +10,9 @@ from raftlog.admin import Forbidden, LeaderAt, Operator, Refused, StatusReply, U
 from raftlog.admin.values import MembershipAnswer
 from raftlog.core.change import AddLearner, Change, Demote, Describe, Promote, Remove, Replace
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
-from raftlog.core.membership import Member, Membership
+from raftlog.core.membership import Membership
 from raftlog.core.ready import ChangeRefusal, ChangeRefused
-from raftlog.operations.groups import GroupView, group_views, merge_sentences
+from raftlog.operations.groups import GroupView, description_of, group_views, merge_sentences
 from raftlog.operations.members.view import MembersView, Unled
 from raftlog.portable import Portable
 
@@ -271,13 +271,8 @@ def _is_done(membership: Membership, change: Change) -> bool:
         case Replace(node=node, member=member):
             return membership.member(node) is None and membership.member(member.id) is not None
         case Describe(member=member):
-            return _description_of(membership.member(member.id)) == _description_of(member)
-
-
-def _description_of(member: Member | None) -> tuple[str, str, str, int] | None:
-    if member is None:
-        return None
-    return member.name, member.peer_address, member.client_address, member.priority
+            known = membership.member(member.id)
+            return known is not None and description_of(known) == description_of(member)
 
 
 def _members_in(answers: Iterable[object]) -> list[str]:

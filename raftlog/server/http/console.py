@@ -49,7 +49,7 @@ class Console:
     def __init__(
         self, name: str, address: str, tls: TlsFiles | None, newest: Callable[[GroupId, int], Sequence[Entry]]
     ) -> None:
-        """`name` and `address` are this node's own; `newest` gives so many of the entries of a group that it applied last."""
+        """`name` and `address` are this node's own; `newest` gives so many of the last applied entries of a group."""
         self._name = name
         self._address = address
         self._newest = newest
@@ -122,7 +122,7 @@ class Console:
 
     async def _transfer(self, request: web.Request) -> web.Response:
         target = await _read(request)
-        done = []
+        done: list[str] = []
         for view in await self._chosen(target):
             asked = self._address if view.leader is None else view.leader.node.client_address
             try:
