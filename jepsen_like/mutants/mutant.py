@@ -36,6 +36,8 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Clients use compare-and-set."""
     window: int | None = None
     """The leader keeps at most this many bytes of recent entries in memory."""
+    groups: bool = False
+    """The plan has further groups, or a slot: seeds are counted from `FIRST_GROUPS_SEED` on."""
 
     def admits(self, plan: Plan) -> bool:
         """Whether the bug can have an effect in this plan."""

@@ -212,9 +212,12 @@ class RaftCluster:
 
     async def _check(self) -> Sequence[str]:
         await self._heal()
-        applied = await self._cluster.settled()
-        logs = {host.name: await read_log(host.directory) for host in self._cluster.hosts.values()}
-        return list(differences(logs, applied))
+        await self._cluster.settled()
+        found: list[str] = []
+        for group, applied in self._cluster.applied.items():
+            logs = {host.name: await read_log(host.directory, group) for host in self._cluster.hosts.values()}
+            found += (f"group {group}: {each}" if group else each for each in differences(logs, applied))
+        return found
 
 
 @contextmanager

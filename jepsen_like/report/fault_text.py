@@ -64,6 +64,10 @@ def short_fault_text(fault: AnyFault) -> str:
             return "all nodes get other addresses"
         case faults.NewCluster():
             return f"a new cluster is made from a {fault.source}"
+        case faults.AddGroup():
+            return f"add the group {fault.name}: {fault.machine}"
+        case faults.RemoveGroup():
+            return f"remove the group {fault.name}"
         case faults.ChangeClass():
             return f"{fault.node} runs class {fault.to} of the machine"
         case faults.FailAlone():

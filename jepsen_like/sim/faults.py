@@ -287,6 +287,25 @@ class NewCluster(Fault, frozen=True, kw_only=True):
     source: Literal["backup", "survivor"]
 
 
+# -- further groups
+
+MachineName: TypeAlias = Literal["key-value", "sql", "topics"]
+"""The state machine of a group, and with it what clients do (node tier)."""
+
+
+class AddGroup(Fault, frozen=True, kw_only=True):
+    """An operator adds a group with this machine, and asks again until it is listed or the faults are over."""
+
+    name: str
+    machine: MachineName = "key-value"
+
+
+class RemoveGroup(Fault, frozen=True, kw_only=True):
+    """An operator removes the group of this name while clients use it, and asks again until it has ended."""
+
+    name: str
+
+
 # -- the state machine's own code
 
 
@@ -353,6 +372,8 @@ AnyFault: TypeAlias = (
     | Upgrade
     | Readdress
     | NewCluster
+    | AddGroup
+    | RemoveGroup
     | ChangeClass
     | FailAlone
     | SlowCommands

@@ -12,15 +12,13 @@ from typing import Literal, TypeAlias
 import msgspec
 
 from jepsen_like.sim.faults import AnyFault, Drift, ends
+from jepsen_like.sim.faults import MachineName as MachineName
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
 from raftlog.testing.network import NetworkConditions
 
 Tier: TypeAlias = Literal["core", "node"]
 """core: Raft cores on modelled disks. node: whole nodes and the real client, on a simulated disk and network."""
-
-MachineName: TypeAlias = Literal["key-value", "sql", "topics"]
-"""The state machine of a run, and with it what clients do (node tier)."""
 
 FORMAT = 1
 BOUND = 83_333
@@ -94,6 +92,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Nodes that are no members at the start, and can be added."""
     priorities: tuple[int, ...] = ()
     """The voters' priorities as leaders, in the order of their names; empty: all equal."""
+    slot: int | None = None
+    """The group's place among those whose leaders are spread; None: it is the only one (core tier)."""
     settings: Settings = Settings()
     weather: NetworkConditions = NetworkConditions()
     """The network between faults."""

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol, cast
 
 from jepsen_like.sim.plan import Plan, Tier
+from jepsen_like.sim.swarm.groups import FIRST_GROUPS_SEED
 from jepsen_like.sim.swarm.later import FIRST_LATER_SEED
 from jepsen_like.sim.trace import Watch
 from jepsen_like.sim.verdict import Run
@@ -23,6 +24,8 @@ GATES = "jepsen_like.sim.campaign.gates:GATES"
 """The gates of both tiers."""
 LATER_GATES = "jepsen_like.sim.campaign.gates:LATER_GATES"
 """The same for seeds that also have what came later."""
+GROUPS_GATES = "jepsen_like.sim.campaign.gates:GROUPS_GATES"
+"""The same for seeds that also have further groups."""
 
 
 class NoSuchSimulator(Exception):
@@ -46,9 +49,8 @@ def gates(simulator_name: str, first_seed: int = 0) -> Mapping[Tier, Sequence[st
     """
     if simulator_name not in SIMULATORS.values():
         return cast(Mapping[Tier, Sequence[str]], _named(f"{simulator_name.partition(':')[0]}:GATES"))
-    return cast(
-        Mapping[Tier, Sequence[str]], _named(LATER_GATES if first_seed >= FIRST_LATER_SEED else GATES)
-    )
+    later = GROUPS_GATES if first_seed >= FIRST_GROUPS_SEED else LATER_GATES
+    return cast(Mapping[Tier, Sequence[str]], _named(later if first_seed >= FIRST_LATER_SEED else GATES))
 
 
 def _named(simulator_name: str) -> object:

@@ -100,7 +100,7 @@ def test_every_fault_lasts_until_heal(raft_cluster: RaftCluster, monkeypatch: py
         raft_cluster.check()
 
 
-async def _as_if_n2_had_forgotten(directory: Path) -> Mapping[Index, Entry]:
+async def _as_if_n2_had_forgotten(directory: Path, group: int) -> Mapping[Index, Entry]:
     """The log of a node, that of n2 with its second entry where the third should be."""
-    log = dict(await read_log(directory))
+    log = dict(await read_log(directory, group))
     return {**log, Index(3): log[Index(2)]} if directory.name == "n2" else log

@@ -24,6 +24,8 @@ SimulatedOnly: TypeAlias = (
     | faults.Upgrade
     | faults.Readdress
     | faults.NewCluster
+    | faults.AddGroup
+    | faults.RemoveGroup
     | faults.ChangeClass
     | faults.FailAlone
     | faults.SlowCommands
@@ -207,7 +209,14 @@ def _targets(fault: AnyFault, leader: str, nodes: Sequence[str]) -> Sequence[str
             named = fault.origins + fault.targets
         case faults.SlowLink():
             named = (fault.origin, fault.target)
-        case faults.Squall() | faults.Poison() | faults.Readdress() | faults.NewCluster():
+        case (
+            faults.Squall()
+            | faults.Poison()
+            | faults.Readdress()
+            | faults.NewCluster()
+            | faults.AddGroup()
+            | faults.RemoveGroup()
+        ):
             named = tuple(nodes)
         case _:
             named = (fault.node,)

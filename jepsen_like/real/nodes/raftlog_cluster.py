@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 
 from jepsen_like.real.system import HostFailed, NodeUnderTest
 from raftlog.admin import Operator, Refused, StatusReply, Unreachable
-from raftlog.core.ids import META_GROUP, Index, NodeId
+from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 
 N = TypeVar("N", bound=NodeUnderTest)
 TIMEOUT = 30.0
@@ -54,6 +54,8 @@ class RaftlogCluster(NodeCluster[N]):
     """The common part of `Nodes` that run raftlog. Subclasses start and end the nodes, and enter `operator`."""
 
     def __init__(self) -> None:
+        self.applied: dict[GroupId, Index] = {}
+        """How far all nodes had applied each group when they were `settled`."""
         self.operator = Operator()
 
     @property
@@ -96,19 +98,25 @@ class RaftlogCluster(NodeCluster[N]):
 
     async def settled(self) -> Index:
         await self.caught_up()
-        statuses = await self.statuses()
+        statuses, self.applied = await self.statuses(), {}
         for host in self.hosts.values():
             await host.stop()
-        return min(Index(status.groups[0].applied) for status in statuses.values() if status.groups)
+        for status in statuses.values():
+            for each in status.groups:
+                group = GroupId(each.group)
+                self.applied[group] = min(each.applied, self.applied.get(group, each.applied))
+        return self.applied[META_GROUP]
 
     async def caught_up(self) -> None:
-        """Wait until all members have applied the same entries and have the same state."""
+        """Wait until all members have applied the same entries and have the same state, in every group."""
         await self.until("all nodes are in the same state", self._equal)
 
     async def _equal(self) -> bool:
         statuses = await self.statuses()
         found = [statuses[host.name].groups for host in self.members if host.name in statuses]
-        states = {(group.applied, group.digest) for groups in found for group in groups[:1]}
+        states = {
+            tuple((each.group, each.applied, each.digest) for each in groups) for groups in found if groups
+        }
         return len(found) == len(self.members) and len(states) == 1
 
     async def all_answer(self) -> bool:

@@ -13,7 +13,7 @@ from jepsen_like.check import EventType, History, Verdict
 from jepsen_like.check.history import pair_events
 from jepsen_like.workloads.workload import CheckerVerdict, Request
 from raftlog.core.entry import Entry, EntryKind, decode_commands
-from raftlog.core.ids import META_GROUP, Index
+from raftlog.core.ids import META_GROUP, GroupId, Index
 from raftlog.storage.local import LocalDisk
 from raftlog.storage.recovery.inspect import BatchRow, dump
 from raftlog.storage.segments.records import EntryRecord
@@ -22,15 +22,15 @@ USER_MACHINE = 1
 MOST_SENTENCES = 20
 
 
-async def read_log(directory: Path) -> Mapping[Index, Entry]:
-    """The log of group 0, by index, as a restart would recover it. The node of this directory must not run."""
+async def read_log(directory: Path, group: GroupId = META_GROUP) -> Mapping[Index, Entry]:
+    """The log of a group, by index, as a restart would recover it. The node of this directory must not run."""
     log: dict[Index, Entry] = {}
     disk = LocalDisk(directory)
     try:
         async for row in dump(disk):
             if isinstance(row, BatchRow):
                 for record in row.records:
-                    if isinstance(record, EntryRecord) and record.entry.group == META_GROUP:
+                    if isinstance(record, EntryRecord) and record.entry.group == group:
                         _append(log, record.entry)
     finally:
         await disk.close()

@@ -50,6 +50,8 @@ def affected_layer(fault: AnyFault) -> str:
             | faults.Upgrade()
             | faults.Readdress()
             | faults.NewCluster()
+            | faults.AddGroup()
+            | faults.RemoveGroup()
             | faults.ChangeClass()
             | faults.FailAlone()
             | faults.SlowCommands()

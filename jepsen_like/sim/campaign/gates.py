@@ -90,3 +90,13 @@ LATER_GATES: Mapping[Tier, tuple[str, ...]] = {
     "node": (*GATES["node"], *_LATER.split()),
 }
 """The gates for seeds from `FIRST_LATER_SEED` on."""
+_GROUPS = """
+    fault/add-group fault/remove-group event/group-born event/group-ended event/groups-1 event/groups-2 event/groups-3
+    event/groups-4 event/groups-5 event/group-name-reused event/group-snapshot-fetched event/group-members-followed
+    event/routed-by-name event/routed-by-class event/subscription-ended-with-group effect/damage-impairs-groups
+"""
+GROUPS_GATES: Mapping[Tier, tuple[str, ...]] = {
+    "core": GATES["core"],
+    "node": (*LATER_GATES["node"], *_GROUPS.split()),
+}
+"""The gates for seeds from `FIRST_GROUPS_SEED` on."""

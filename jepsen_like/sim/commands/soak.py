@@ -12,10 +12,10 @@ from jepsen_like.sim.campaign.ledger import BadLedger, read
 from jepsen_like.sim.commands.options import span_option, workers_option
 from jepsen_like.sim.commands.sim import carry_out
 from jepsen_like.sim.plan import RESERVED, Tier
-from jepsen_like.sim.swarm import FIRST_LATER_SEED
+from jepsen_like.sim.swarm import FIRST_GROUPS_SEED
 from raftlog.core.ids import Micros
 
-FIRST_SEED = FIRST_LATER_SEED
+FIRST_SEED = FIRST_GROUPS_SEED
 """Other campaigns usually begin at seed 1, so a soak does not repeat their runs, and has all that can be drawn."""
 ROUND: dict[Tier, int] = {"core": 300, "node": 60}
 """Seeds of each tier in a round: both take about as long."""

@@ -8,7 +8,7 @@ from jepsen_like.sim.core.healing import heal
 from jepsen_like.sim.core.nodes.cluster import Cluster
 from jepsen_like.sim.core.nodes.host import Host
 from jepsen_like.sim.faults import NEXT_RELEASE, MemberChange
-from jepsen_like.sim.nemesis.quorums import raises_priority
+from jepsen_like.sim.nemesis.quorums import raises_priority, rank
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.ids import Micros, Term
 from raftlog.core.leadership.transfer import FIT_TIMEOUTS
@@ -109,8 +109,8 @@ class Recovery:
             for host in self._members
             if host.id in membership.voters and not host.running.view.state.unfit
         ]
-        first = max(fit, key=lambda host: membership.priority(host.id), default=leader)
-        return first if raises_priority(membership, leader.id, first.id) else None
+        first = max(fit, key=lambda host: rank(membership, host.id, self._plan.slot), default=leader)
+        return first if raises_priority(membership, leader.id, first.id, self._plan.slot) else None
 
     # -- membership changes
 
@@ -216,7 +216,9 @@ class Recovery:
             )
         terms = {host.name: host.running.view.state.term for host in self._members}
         core = leader.running.core
-        moved = raises_priority(leader.running.view.membership.membership, leader.id, core.leader)
+        moved = raises_priority(
+            leader.running.view.membership.membership, leader.id, core.leader, self._plan.slot
+        )
         if set(terms.values()) != {term + moved} or not (moved or core.leads):
             raise Violation(
                 "liveness", f"{leader.name}@{term} loses its leadership in a healthy cluster: {terms}"

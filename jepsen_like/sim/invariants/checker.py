@@ -193,6 +193,13 @@ class Checker:
         self.synced(node)
         self._replicas.check_newest()
 
+    def disk_found(self, node: NodeId, disk: Disk) -> None:
+        """As `crashed`, for a disk that was read afterwards; its node may never have run the group."""
+        self.log.learn(disk.durable.entries, disk.durable.base.last.term)
+        if node in self._replicas.disks:
+            self._replicas.disks[node] = disk
+            self.crashed(node)
+
     def snapshot_kept(self, node: NodeId, snapshot: Snapshot) -> None:
         """A snapshot has become durable, taken here or fetched (I13)."""
         self.log.matches(node, snapshot.meta)

@@ -34,12 +34,21 @@ def have_majorities(sets: Halves, nodes: Collection[NodeId]) -> bool:
     return all(2 * sum(voter in nodes for voter in half) > len(half) for half in sets)
 
 
-def raises_priority(membership: Membership, before: NodeId | None, after: NodeId | None) -> bool:
-    """Whether the new leader has a higher priority than the one before; leadership may move for that reason alone."""
+def rank(membership: Membership, node: NodeId | None, slot: int | None = None) -> tuple[int, bool]:
+    """A node's priority, and whether it is preferred: the voters of the highest priority get the slots in turn."""
     priorities = {member.id: member.priority for member in membership.members}
-    return after is not None and priorities.get(after, 0) > (
-        0 if before is None else priorities.get(before, 0)
+    voters = sorted(
+        (each for each in membership.members if each.id in membership.voters), key=lambda each: each.name
     )
+    best = [each.id for each in voters if each.priority == max(other.priority for other in voters)]
+    return 0 if node is None else priorities.get(node, 0), slot is not None and best[slot % len(best)] == node
+
+
+def raises_priority(
+    membership: Membership, before: NodeId | None, after: NodeId | None, slot: int | None = None
+) -> bool:
+    """Whether the new leader has a higher rank than the one before; leadership may move for that reason alone."""
+    return after is not None and rank(membership, after, slot) > rank(membership, before, slot)
 
 
 def smallest_quorum(sets: Halves, nodes: Sequence[NodeId], random: Random) -> list[NodeId]:

@@ -1,25 +1,27 @@
-"""The parts of a node-tier run that its hosts, clients and faults share: plan, time, network, trace and checker."""
+"""The parts of a node-tier run that its hosts, clients and faults share: plan, time, network, trace and groups."""
 
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from random import Random
+from typing import cast
 
-from jepsen_like.sim.faults import Failpoint
-from jepsen_like.sim.invariants import Checker
+from jepsen_like.sim.faults import Failpoint, MachineName
 from jepsen_like.sim.nemesis import quorums
 from jepsen_like.sim.nemesis.atlas import Atlas
 from jepsen_like.sim.node.effects import Effects
-from jepsen_like.sim.node.machines import MachineClasses
+from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.trace import Trace
 from jepsen_like.sim.plan import Plan
+from jepsen_like.sim.stores.classes import CLASSES
 from jepsen_like.sim.trace import Watch
+from jepsen_like.sim.verdict import Violation
 from raftlog.core.entry import CommandId, Entry
-from raftlog.core.ids import ClusterId, Micros, NodeId
+from raftlog.core.group_list import NO_GROUPS, GroupList
+from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.versions import FIRST_RELEASE, LEVEL, Versions
-from raftlog.machine.applying.applier import Applier
 from raftlog.machine.contract import StateMachine
 from raftlog.operations.backup.taking import BackupSource
 from raftlog.testing.loop import SimLoop
@@ -44,31 +46,34 @@ class NodeTierContext:
         self.loop = loop
         self.cluster = CLUSTER
         self.trace = Trace(loop, watch)
-        self.checker = Checker(leases=plan.leases_hold)
+        self.first = SimGroup(classes, leases=plan.leases_hold)
+        """Group 0."""
+        self.checker, self.machines = self.first.checker, self.first.machines
+        self.groups = {META_GROUP: self.first}
+        """All that there ever were, by id."""
+        self.listed = NO_GROUPS
+        """The latest list of groups that a node has applied."""
+        self._lists: dict[int, GroupList] = {}
         self.effects = Effects(self.trace.count)
         self.network = SimNetwork(self.draw("network"), loop, plan.weather)
         self.atlas = Atlas(plan.names[: plan.voters], plan.names[plan.voters :])
-        self.machines = MachineClasses(classes, self.checker)
         self.founders = plan.voters + plan.learners
         """How many hosts the cluster begins with; the others are non-members, which a fault may add."""
+        self.moves = 0
+        """How often all nodes have got other addresses."""
+        self.first.first_versions = self.membership.versions
         self.watches_failpoints = any(isinstance(fault, Failpoint) for fault in plan.faults)
         self.diverged: set[str] = set()
         """Hosts where a command failed that succeeded elsewhere: their state was wrong, and may have spread."""
-        self.poison = 0
-        """How many commands that no node can apply clients are still to send."""
-        self.skipped: tuple[CommandId, ...] = ()
-        """Commands that an operator has taken out of the log, for every node that starts."""
         self.outcomes: Counter[str] = Counter()
         """Calls by how they ended: acknowledged, failed, unknown."""
         self.problem: BaseException | None = None
         self.operator_calls: BackupSource
         """Asks the nodes, as operators do."""
-        self.moves = 0
-        """How often all nodes have got other addresses."""
         self.files: Path | None = None
         """The folder of this run for machines that keep their state in files; None: they keep it in memory."""
         self._main: asyncio.Task[object] | None = None
-        self._last_leader = ""
+        self._last_leaders: dict[GroupId, str] = {}
 
     def draw(self, purpose: str) -> Random:
         """The generator for one purpose."""
@@ -78,14 +83,49 @@ class NodeTierContext:
         """Call back after so much true time."""
         self.loop.call_exactly(micros, callback)
 
-    async def within(self, micros: Micros, holds: Callable[[], bool]) -> bool:
+    async def within(self, micros: Micros, holds: Callable[[], bool], every: Micros = 20_000) -> bool:
         """Wait until a condition holds. Returns False if it does not within so much virtual time."""
         until = self.loop.micros + micros
         while not holds():
             if self.loop.micros >= until:
                 return False
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(every / 1e6)
         return True
+
+    # -- the cluster's groups
+
+    @property
+    def live_groups(self) -> list[SimGroup]:
+        """The groups that have not ended, group 0 first."""
+        return [self.groups[each] for each in (META_GROUP, *(each.id for each in self.listed.groups))]
+
+    def slot(self, group: GroupId) -> int | None:
+        """A group's place among those whose leaders are spread; None: it is the only one."""
+        listed = self.groups[group].listed
+        return listed.slot if listed is not None else 0 if self.listed.groups else None
+
+    def list_applied(self, node: str, listed: GroupList) -> None:
+        """A node has come to this list of groups.
+
+        Raises:
+            Violation: another node has a different one after as many changes, or an id was used twice (G1).
+        """
+        if self._lists.setdefault(listed.changes, listed) != listed:
+            raise Violation("G1", f"{node} has the list {listed}, another has {self._lists[listed.changes]}")
+        for each in listed.groups:
+            if each.id not in self.groups:
+                classes = CLASSES[cast(MachineName, each.spec)]
+                self.groups[each.id] = SimGroup(classes, each, leases=self.plan.leases_hold)
+                self.trace.count("event/group-born")
+            elif self.groups[each.id].listed != each:
+                raise Violation("G1", f"{node} lists {each}, which was {self.groups[each.id].listed}")
+        if listed.changes > self.listed.changes:
+            self.listed = listed
+            self.trace.count(f"event/groups-{len(listed.groups) + 1}")
+        for group in self.groups.values():
+            if group.ended_at is None and self.listed.has_ended(group.id):
+                group.ended_at = self.loop.micros
+                self.trace.count("event/group-ended")
 
     # -- the cluster's members
 
@@ -111,6 +151,10 @@ class NodeTierContext:
         name, priority = self.plan.names[node - 1], sum(self.plan.priorities[node - 1 : node])
         return Member(node, name, peer_address(name, moves), client_address(name, moves), priority=priority)
 
+    def possible_memberships(self) -> list[Membership]:
+        """Those that are in force in any group, or may come into force by an entry on some disk."""
+        return [each for group in self.live_groups for each in group.checker.possible_memberships()]
+
     def halves(self, memberships: Iterable[Membership]) -> list[frozenset[str]]:
         """The sets of hosts, by name, of which each must have a majority for these memberships to commit."""
         names = self.plan.names
@@ -122,30 +166,30 @@ class NodeTierContext:
 
     @property
     def needed_release(self) -> int:
-        """The earliest release that can do all that the group may use, counted from this one; 1 is the next."""
-        return max(each.versions.level for each in self.checker.possible_memberships()) - LEVEL
+        """The earliest release that can do all that the groups may use, counted from this one; 1 is the next."""
+        return max(each.versions.level for each in self.possible_memberships()) - LEVEL
 
     @property
     def uses_next_release(self) -> bool:
-        """Whether the group may use what only the next release can: this one then refuses its backups."""
+        """Whether a group may use what only the next release can: this one then refuses its backups."""
         return self.needed_release > 0
 
     # -- the committed log
 
     def committed_log(self) -> tuple[Entry, ...]:
-        """All entries that are known to be committed, in order."""
-        entries = (self.checker.log.entry(index) for index in range(1, len(self.checker.log) + 1))
-        return tuple(entry for entry in entries if entry is not None)
+        """All entries of group 0 that are known to be committed, in order."""
+        return self.first.committed_log()
 
-    def replay(self) -> Applier:
-        """A new replica, to apply the log to, of the class that runs at the end."""
-        return Applier(self.machines.latest, versions=self.membership.versions, skipped=self.skipped)
+    @property
+    def skipped(self) -> tuple[CommandId, ...]:
+        """Commands that an operator has taken out of the log of group 0."""
+        return self.first.skipped
 
-    def leader_elected(self, name: str) -> None:
-        """A node has become leader."""
-        if self._last_leader not in ("", name):
+    def leader_elected(self, name: str, group: GroupId) -> None:
+        """A node has become the leader of a group."""
+        if self._last_leaders.get(group, name) != name:
             self.trace.count("event/leader-change")
-        self._last_leader = name
+        self._last_leaders[group] = name
 
     # -- violations
 

@@ -13,11 +13,14 @@ from raftlog.machine.contract import StateMachine
 class MachineClasses:
     """A class is named by its place in `classes`."""
 
-    def __init__(self, classes: Sequence[Callable[[], StateMachine]], checker: Checker) -> None:
+    def __init__(
+        self, classes: Sequence[Callable[[], StateMachine]], checker: Checker, born_at: int = 0
+    ) -> None:
+        """`born_at`: the version that the group began with, if that is later than the first class's."""
         self.classes = classes
-        self.used = {0}
-        """Classes that some node has run."""
         self._generations = [Generations(make) for make in classes]
+        self.used = {next(code for code, each in enumerate(self._generations) if each.version >= born_at)}
+        """Classes that some node has run."""
         self._checker = checker
 
     @property
@@ -35,8 +38,13 @@ class MachineClasses:
         """The latest version of the machine that the group may use: every node has it."""
         return max(each.versions.command_version for each in self._checker.possible_memberships())
 
+    def nearest(self, code: int) -> int:
+        """The class in a node's installation of this number: machines have different numbers of classes."""
+        return min(code, len(self.classes) - 1)
+
     def allowed(self, wanted: int) -> int:
         """The class that a node starts with: a later one than `wanted` where the upgrade cannot be taken back."""
+        wanted = self.nearest(wanted)
         versions = [each.version for each in self._generations]
         if versions[wanted] == max(versions[code] for code in self.used) or versions[wanted] >= self.spoken:
             return wanted

@@ -11,7 +11,7 @@ from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.stores.first import ALONE
 from raftlog.core.entry import CommandId
-from raftlog.core.ids import META_GROUP, Index, Micros, NodeId
+from raftlog.core.ids import Index, Micros, NodeId
 from raftlog.core.raft import Raft
 
 REACTION_TIME: Micros = 1_000_000
@@ -39,8 +39,9 @@ class SimOperator:
 
     def _compare(self) -> None:
         for host in self._hosts:
-            if host.node is not None and host.node.core.leads:
-                _ = host.node.request(META_GROUP, Raft.compare_states)
+            if (node := host.node) is not None:
+                for group in [each for each in node.groups() if node.core_of(each).leads]:
+                    _ = node.request(group, Raft.compare_states)
         self._context.later(COMPARISON_INTERVAL, self._compare)
 
     def read_log_line(self, node: NodeId, text: str) -> None:
@@ -60,7 +61,7 @@ class SimOperator:
         command = CommandId(entry.id, ordinal)
         if command in self._context.skipped:
             return
-        self._context.skipped = (*self._context.skipped, command)
+        self._context.first.skipped = (*self._context.skipped, command)
         self._context.trace.note("net", "heal", f"command {command} is taken out")
         self._context.effects.count("command-taken-out")
         for host in self._hosts:

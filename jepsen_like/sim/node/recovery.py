@@ -3,15 +3,16 @@
 import asyncio
 from collections.abc import Sequence
 
-from jepsen_like.sim.faults import MemberChange, Poison, Readdress
+from jepsen_like.sim.faults import AddGroup, MemberChange, Poison, Readdress
 from jepsen_like.sim.nemesis.quorums import raises_priority
 from jepsen_like.sim.node.clients.callers import Caller, ClientWorkload, run_client_process, run_on_hosts
-from jepsen_like.sim.node.hosts.host import Host
+from jepsen_like.sim.node.group_recovery import check_ended_groups, check_groups_follow, check_placement
+from jepsen_like.sim.node.hosts.host import Host, describe_hosts
 from jepsen_like.sim.node.operator import REACTION_TIME
 from jepsen_like.sim.node.repair import repair
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
-from raftlog.core.ids import Micros
+from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.core.settings import MAX_VOTE_SPAN
 from raftlog.core.status import Status
 
@@ -40,12 +41,35 @@ async def recover(world: World, workload: ClientWorkload) -> None:
         await _wait_for_skipped_commands(world, hosts)
     members = await _complete_changes(world, hosts)
     await _check_leader(world, members)
-    await _check_states_replaced(world, members)
-    await _check_majority(world, members)
+    for group in await _settled_groups(world, members):
+        await _check_states_replaced(world, world.members(members, group), group)
+        await _check_majority(world, hosts if group else members, group)
     await _check_calls(world, workload, members)
-    await _check_equal_states(world, members)
+    for group in _live(world):
+        await _check_equal_states(world, world.members(members, group), group)
+    if world.listed.changes:
+        await check_placement(world, members, _long_timeout(world))
+        await check_ended_groups(world, members, _long_timeout(world))
     await _check_idle(world, members)
     await _restart_all(world, members)
+
+
+def _live(world: World) -> list[GroupId]:
+    return [group.id for group in world.live_groups]
+
+
+async def _settled_groups(world: World, members: Sequence[Host]) -> list[GroupId]:
+    """The groups, once the list of them stays as it is, and each has the cluster's members and a leader."""
+    if any(isinstance(fault, AddGroup) for fault in world.plan.faults):
+        await _check_states_replaced(world, members, META_GROUP)
+        await check_groups_follow(world, members, GROWTH_FACTOR * _long_timeout(world))
+        for group in _live(world):
+            await _check_leader(world, members, group)
+    return _live(world)
+
+
+def _long_timeout(world: World) -> Micros:
+    return TIMEOUTS * world.plan.settings.election_timeout + _transfer_timeout(world)
 
 
 async def _wait_for_skipped_commands(world: World, hosts: Sequence[Host]) -> None:
@@ -57,11 +81,11 @@ async def _wait_for_skipped_commands(world: World, hosts: Sequence[Host]) -> Non
         await _check_leader(world, hosts)
 
 
-async def _check_leader(world: World, hosts: Sequence[Host]) -> None:
+async def _check_leader(world: World, hosts: Sequence[Host], group: GroupId = META_GROUP) -> None:
     """There is a leader within 20 election timeouts after the longest promise not to vote."""
     timeout = MAX_VOTE_SPAN + TIMEOUTS * world.plan.settings.election_timeout
-    if not await world.within(timeout, lambda: _follow_one_leader(world, hosts)):
-        raise Violation("liveness", f"no leader after {timeout / 1e6} s: {_describe_all(world, hosts)}")
+    if not await world.within(timeout, lambda: _follow_one_leader(world, hosts, group)):
+        raise Violation("liveness", f"no leader after {timeout / 1e6} s: {describe_hosts(hosts, group)}")
 
 
 async def _complete_changes(world: World, hosts: Sequence[Host]) -> list[Host]:
@@ -87,46 +111,50 @@ async def _complete_changes(world: World, hosts: Sequence[Host]) -> list[Host]:
     return world.members(hosts)
 
 
-def _follow_one_leader(world: World, hosts: Sequence[Host]) -> bool:
+def _follow_one_leader(world: World, hosts: Sequence[Host], group: GroupId) -> bool:
     """All members among them follow one leader.
 
     That may be an abandoned one with a stalled disk, which steps down once it has something to write.
     """
-    members = world.members(hosts)
-    statuses = world.statuses(members)
+    members = world.members(hosts, group)
+    statuses = world.statuses(members, group)
     able = [*members, *(host for host in world.hosts if host.drive.stalls and host not in hosts)]
-    leaders = {status.node for status in world.statuses(able) if status.role == "leader"}
+    if group != META_GROUP:  # a node that has left the cluster leads until the others have caught up
+        able += [host for host in world.hosts if not host.abandoned]
+    leaders = {status.node for status in world.statuses(able, group) if status.role == "leader"}
     known = {status.leader for status in statuses}
     return len(statuses) == len(members) and len(known) == 1 and known <= leaders
 
 
-async def _check_states_replaced(world: World, hosts: Sequence[Host]) -> None:
+async def _check_states_replaced(world: World, hosts: Sequence[Host], group: GroupId) -> None:
     """A node whose state is wrong, or made by other code, gets another one, however slowly this run makes snapshots."""
     timeout = TIMEOUTS * world.plan.settings.election_timeout + SNAPSHOT_STEPS * max(
         world.plan.snapshot.takes
     )
-    if not await world.within(timeout, lambda: not any(map(_needs_state, hosts))):
+    if not await world.within(timeout, lambda: not any(_needs_state(host, group) for host in hosts)):
         raise Violation(
-            "liveness", f"no state was taken over in {timeout / 1e6} s: {_describe_all(world, hosts)}"
+            "liveness", f"no state was taken over in {timeout / 1e6} s: {describe_hosts(hosts, group)}"
         )
 
 
-def _needs_state(host: Host) -> bool:
-    return host.node is not None and host.node.core.state.fence.takes_state
+def _needs_state(host: Host, group: GroupId) -> bool:
+    return (core := host.core_of(group)) is not None and core.state.fence.takes_state
 
 
-async def _check_majority(world: World, hosts: Sequence[Host]) -> None:
+async def _check_majority(world: World, hosts: Sequence[Host], group: GroupId) -> None:
     """A majority has all that is committed, however slowly this run sends snapshots: without one, no call ends."""
-    committed = max(status.committed for status in world.statuses(hosts))
-    quorum = world.checker.log.membership.membership.quorum
-    timeout = TIMEOUTS * world.plan.settings.election_timeout + _transfer_timeout(world)
+    committed = max(status.committed for status in world.statuses(hosts, group))
+    quorum = world.groups[group].membership.quorum
+    timeout = _long_timeout(world)
 
     def is_there() -> bool:
-        return quorum.agrees({s.node for s in world.statuses(hosts) if s.last >= committed}.__contains__)
+        return quorum.agrees(
+            {s.node for s in world.statuses(hosts, group) if s.last >= committed}.__contains__
+        )
 
     if not await world.within(timeout, is_there):
         raise Violation(
-            "liveness", f"no majority has the log after {timeout / 1e6} s: {_describe_all(world, hosts)}"
+            "liveness", f"no majority has the log after {timeout / 1e6} s: {describe_hosts(hosts, group)}"
         )
 
 
@@ -135,7 +163,7 @@ async def _check_calls(world: World, workload: ClientWorkload, hosts: Sequence[H
 
     The latter may take many more calls: a long topic is read piece by piece.
     """
-    timeout = max(TIMEOUTS * world.plan.settings.election_timeout / 1e6, 2.0)
+    timeout = max(TIMEOUTS * world.plan.settings.election_timeout / 1e6, 2.0) * len(world.live_groups)
     called: list[str] = []
     passed: list[str] = []
 
@@ -160,24 +188,26 @@ async def _check_calls(world: World, workload: ClientWorkload, hosts: Sequence[H
         missing = [name for name in works if name not in passed]
         raise Violation(
             "liveness",
-            f"{CALLS} calls took more than {timeout} s through {missing}: {_describe_all(world, hosts)}",
+            f"{CALLS} calls took more than {timeout} s through {missing}: {_describe_groups(world, hosts)}",
         ) from None
 
 
-async def _check_equal_states(world: World, hosts: Sequence[Host]) -> None:
+async def _check_equal_states(world: World, hosts: Sequence[Host], group: GroupId) -> None:
     """All nodes reach equal states, and equal digests."""
-    timeout = TIMEOUTS * world.plan.settings.election_timeout + _transfer_timeout(world)
-    if not await world.within(timeout, lambda: _have_equal_states(world, hosts)):
-        raise Violation("liveness", f"states differ after {timeout / 1e6} s: {_describe_all(world, hosts)}")
-    world.states.equal([(host.name, host.node.applier) for host in hosts if host.node is not None])
+    timeout = _long_timeout(world)
+    if not await world.within(timeout, lambda: _have_equal_states(world, hosts, group)):
+        raise Violation("liveness", f"states differ after {timeout / 1e6} s: {describe_hosts(hosts, group)}")
+    with world.groups[group].naming_violations():
+        world.states.equal(group, [(host.name, host.node.applier_of(group)) for host in hosts if host.node])
 
 
 def _transfer_timeout(world: World) -> Micros:
     """The time to fetch and restore a state, after asking one node that does not answer."""
     snapshots = world.plan.snapshot
-    fetches = snapshots.entries or world.diverged or len(world.machines.used) > 1
+    upgraded = any(len(group.machines.used) > 1 for group in world.live_groups)
+    fetches = snapshots.entries or world.diverged or upgraded
     sent = 1_000_000 * max(map(_snapshot_bytes, world.hosts)) // snapshots.rate
-    return 5_000_000 + 4 * max(snapshots.takes) + sent if fetches else 0
+    return 5_000_000 + 4 * max(snapshots.takes) * len(world.live_groups) + sent if fetches else 0
 
 
 def _snapshot_bytes(host: Host) -> int:
@@ -185,34 +215,43 @@ def _snapshot_bytes(host: Host) -> int:
     return sum(len(file.durable) for name, file in files if name.endswith((".part", ".shared")))
 
 
-def _have_equal_states(world: World, hosts: Sequence[Host]) -> bool:
-    states = {(status.applied, status.committed, status.digest) for status in world.statuses(hosts)}
-    return len(states) == 1 and not any(status.impaired for status in world.statuses(hosts))
+def _have_equal_states(world: World, hosts: Sequence[Host], group: GroupId) -> bool:
+    statuses = world.statuses(hosts, group)
+    states = {(status.applied, status.committed, status.digest) for status in statuses}
+    is_run = all(host.node is None or host.node.serves(group) for host in hosts)
+    return is_run and len(states) == 1 and not any(status.impaired for status in statuses)
 
 
 async def _check_idle(world: World, hosts: Sequence[Host]) -> None:
-    """An idle cluster sends few messages and stays in its term, unless a node of higher priority takes over."""
-    await _check_leader(world, hosts)  # a transfer by priority may be under way
+    """An idle cluster sends few messages and stays in its terms, unless a node of higher rank takes over."""
+    members = {group: world.members(hosts, group) for group in _live(world)}
+    for group in members:
+        await _check_leader(world, hosts, group)  # a transfer by priority may be under way
     settings = world.plan.settings
-    then, frames = world.statuses(hosts), world.trace.frames
+    then, frames = {group: world.statuses(members[group], group) for group in members}, world.trace.frames
     span = IDLE_TIMEOUTS * settings.election_timeout
     await asyncio.sleep(span / 1e6)
-    now = world.statuses(hosts)
-    if len({(status.term, status.leader) for status in now}) > 1 or now[0].leader is None:
-        # Leadership is just moving, and some nodes do not know the new leader yet.
-        await asyncio.sleep(settings.election_timeout / 1e6)
-        now = world.statuses(hosts)
-    before, after = {status.term for status in then}, {status.term for status in now}
-    moved = raises_priority(now[0].membership, then[0].leader, now[0].leader)
-    if len(after) != 1 or after != {term + moved for term in before}:
-        raise Violation("liveness", f"terms went from {sorted(before)} to {sorted(after)} without a fault")
+    sent = world.trace.frames - frames
+    for group in members:
+        await _check_term(world, members[group], group, then[group])
     # Per heartbeat: the leader to each other node and back. As much again for abandoned nodes that send requests.
     rounds = span // settings.heartbeat + 2
-    allowed = 4 * rounds * (len(world.hosts) - 1) + 50
-    if world.trace.frames - frames > allowed:
-        raise Violation(
-            "liveness",
-            f"{world.trace.frames - frames} messages in {span / 1e6} s without a fault, more than {allowed}",
+    allowed = len(members) * (4 * rounds * (len(world.hosts) - 1) + 50)
+    if sent > allowed:
+        raise Violation("liveness", f"{sent} messages in {span / 1e6} s without a fault, more than {allowed}")
+
+
+async def _check_term(world: World, hosts: Sequence[Host], group: GroupId, then: Sequence[Status]) -> None:
+    now = world.statuses(hosts, group)
+    if len({(status.term, status.leader) for status in now}) > 1 or now[0].leader is None:
+        # Leadership is just moving, and some nodes do not know the new leader yet.
+        await asyncio.sleep(world.plan.settings.election_timeout / 1e6)
+        now = world.statuses(hosts, group)
+    before, after = {status.term for status in then}, {status.term for status in now}
+    moved = raises_priority(now[0].membership, then[0].leader, now[0].leader, world.slot(group))
+    if len(after) != 1 or after != {term + moved for term in before}:
+        raise world.groups[group].with_name(
+            Violation("liveness", f"terms went from {sorted(before)} to {sorted(after)} without a fault")
         )
 
 
@@ -227,24 +266,15 @@ async def _restart_all(world: World, hosts: Sequence[Host]) -> None:
     for host in hosts:
         host.kill()
         host.start()
-    await _check_leader(world, hosts)
-    await _check_equal_states(world, hosts)
+    for group in _live(world):
+        await _check_leader(world, hosts, group)
+        await _check_equal_states(world, world.members(hosts, group), group)
 
 
 def _has_entries(host: Host) -> bool:
-    expected = host.integrity.expected
-    return expected is None or bool(expected.durable.entries)
+    groups = host.integrity.groups
+    return not groups or any(each.durable.entries for each in groups.values())
 
 
-def _describe_all(world: World, hosts: Sequence[Host]) -> str:
-    return "; ".join(_describe(host) for host in hosts)
-
-
-def _describe(host: Host) -> str:
-    if host.node is None:
-        return f"{host.name} does not run{' (lost)' if host.lost_reason else ''}"
-    status: Status = host.node.status()
-    return (
-        f"{host.name} {status.role} term {status.term} leader {status.leader} committed {status.committed}"
-        f" applied {status.applied} last {status.last}"
-    )
+def _describe_groups(world: World, hosts: Sequence[Host]) -> str:
+    return ". ".join(describe_hosts(hosts, group) for group in _live(world))

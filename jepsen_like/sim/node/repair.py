@@ -47,7 +47,7 @@ def _repair(world: World, random: Random) -> list[Host]:
     ):  # a node with a wrong state needs all the others to notice
         # Nodes that have lost entries do not count: they give no vote until they have them again.
         whole = [host.id for host in healed if not host.integrity.damaged]
-        enough = smallest_quorum(halves(world.checker.possible_memberships()), whole, random)
+        enough = smallest_quorum(halves(world.possible_memberships()), whole, random)
         healed = [host for host in healed if host.id in enough]
     for host in world.hosts:
         if host not in healed and not host.lost_reason:
@@ -73,10 +73,11 @@ def _upgrade(hosts: Sequence[Host], needed: int) -> None:
 
 
 def _finish_upgrade(world: World, healed: Sequence[Host], random: Random) -> None:
-    """Restart nodes until all run one class of the state machine, which some of them run already."""
+    """Restart nodes until all run one class of each state machine, which some of them run already."""
     code = world.machines.allowed(random.choice(sorted({host.code for host in healed})))
     for host in healed:
-        if host.code != code:
+        others = (each for each in world.live_groups if each.id in host.codes)
+        if host.code != code or any(host.codes[each.id] != each.machines.allowed(code) for each in others):
             host.code = code
             host.kill()
             host.start()

@@ -7,7 +7,7 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
-from jepsen_like.sim.faults import NewCluster
+from jepsen_like.sim.faults import AddGroup, NewCluster
 from jepsen_like.sim.node.clients.callers import (
     OUTCOME_GRACE,
     Caller,
@@ -16,8 +16,8 @@ from jepsen_like.sim.node.clients.callers import (
     run_client_process,
     run_on_hosts,
 )
-from jepsen_like.sim.node.clients.workloads import workload_for
-from jepsen_like.sim.node.disks.images import image_of, synced_content
+from jepsen_like.sim.node.clients.workloads import Workloads
+from jepsen_like.sim.node.disks.images import content_of, synced_content
 from jepsen_like.sim.node.effects import Leak
 from jepsen_like.sim.node.nemesis.nemesis import Nemesis
 from jepsen_like.sim.node.new_cluster import check_new_cluster
@@ -55,7 +55,7 @@ class Simulation:
     ) -> None:
         self.plan = plan
         self._own_workload = workload is None
-        self.workload = workload or workload_for(plan)
+        self.workload = workload or Workloads(plan)
         self._new_cluster = next((each for each in plan.faults if isinstance(each, NewCluster)), None)
         self.loop = SimLoop(Random(f"{plan.seed}/node/order"))
         self.world = World(plan, (self.workload.machine, *self.workload.later), self.loop, watch)
@@ -63,7 +63,8 @@ class Simulation:
 
     def run(self) -> Run:
         """See `run`."""
-        if not self._own_workload or (self.plan.machine == "key-value" and self._new_cluster is None):
+        has_files = any(isinstance(each, NewCluster | AddGroup) for each in self.plan.faults)
+        if not self._own_workload or (self.plan.machine == "key-value" and not has_files):
             return self._run()
         memory = _MEMORY if os.access(_MEMORY, os.W_OK) else None
         with TemporaryDirectory(prefix="jepsen-like-", dir=memory) as folder:
@@ -153,13 +154,10 @@ class Simulation:
             if host.lost_reason or host.integrity.damaged or host.integrity.expected is None:
                 continue  # without expected content it still waits to be a member
             try:
-                found = image_of(synced_content(host.drive.disk.platter))
+                found = content_of(synced_content(host.drive.disk.platter))
             except (LogDamaged, StorageRefused) as refused:
                 raise Violation("recovery", f"{host.name}: its log would be refused: {refused}") from refused
-            host.integrity.expected.check_recovered(host.name, found)
-            host.integrity.expected.durable = found
-            world.checker.learn_entries(found.entries, found.base.last.term)
-            world.checker.crashed(host.id)
+            host.integrity.check_after_crash(found)
 
     def _count_sessions(self) -> None:
         """Count the commands by which leaders expire sessions."""

@@ -6,6 +6,7 @@ import xxhash
 
 from jepsen_like.sim.notation import message_text
 from jepsen_like.sim.trace import Kind, TraceEvent, Watch
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.message import Message
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.platter import (
@@ -40,7 +41,7 @@ class Trace:
         self._watch = watch
         self._hash = xxhash.xxh3_64()
         self._fold = self._hash.update
-        self._flights: list[tuple[str, str]] = [("", "")]
+        self._flights: list[tuple[str, str, GroupId]] = [("", "", META_GROUP)]
         self._sending: tuple[str, Sent] | None = None
         self._serial = 0
         self._lines: list[str] = []
@@ -108,16 +109,16 @@ class Trace:
 
     def sent(self, origin: str, target: str, lane: str, frame: bytes) -> int:
         """See `Observer.sent`."""
-        kind, text = lane, ""
+        kind, text, group = lane, "", META_GROUP
         if self._sending is not None and lane not in ("client", "events"):
-            kind = self._sending[0]
+            kind, group = self._sending[0], self._sending[1].group
             if self._watch is not None:
-                text = _text(kind, self._sending[1])
+                text = _text(kind, self._sending[1]) + (f" in group {group}" if group else "")
         elif self._watch is not None:
             text = f"{len(frame)} bytes"
         self._sending = None
         flight = len(self._flights)
-        self._flights.append((kind, text))
+        self._flights.append((kind, text, group))
         self._tell(origin, "send", text, target, flight)
         return flight
 
@@ -135,9 +136,10 @@ class Trace:
             self._fold(f"{self._loop.micros} {origin}|{target} {flight}\n".encode())
             self._tell(target, "lost", self._flights[flight][1], origin, flight)
 
-    def kind(self, flight: int) -> str:
-        """The kind of a frame: a message's as golden scripts name it, `forward`, `forward-answer` or `client`."""
-        return self._flights[flight][0]
+    def kind(self, flight: int) -> tuple[str, GroupId]:
+        """A frame's kind and group: a message's as golden scripts name it, `forward`, `forward-answer` or `client`."""
+        kind, _, group = self._flights[flight]
+        return kind, group
 
     # -- disks
 

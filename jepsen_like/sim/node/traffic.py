@@ -7,6 +7,7 @@ import msgspec
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.entry import Command
+from raftlog.core.ids import GroupId
 from raftlog.machine.result import Kind, Result
 from raftlog.transport.clients.client_frames import (
     decode_client_frame,
@@ -34,9 +35,9 @@ class ClientTraffic:
     def __init__(self, context: NodeTierContext) -> None:
         self._context = context
         self._count = context.trace.count
-        self._calls: dict[tuple[str, int], tuple[int, int]] = {}
-        """The session and sequence number of each call, by client and call."""
-        self._answers: dict[tuple[int, int], Result] = {}
+        self._calls: dict[tuple[str, GroupId, int], tuple[int, int]] = {}
+        """The session and sequence number of each call, by client, group and call."""
+        self._answers: dict[tuple[GroupId, int, int], Result] = {}
         self._asked: set[tuple[int, int]] = set()
         """Commands that have arrived somewhere, by session and sequence."""
         self._at: dict[int, str] = {}
@@ -53,7 +54,7 @@ class ClientTraffic:
             for number, command in enumerate(_commands.decode(asked.commands), asked.first_call):
                 self._command(target, command)
                 if command.client_id:
-                    self._calls[origin, number] = command.client_id, command.sequence
+                    self._calls[origin, asked.group, number] = command.client_id, command.sequence
 
     def node_frame(self, origin: str, client: str, frame: bytes) -> None:
         """A node's frame has reached a client.
@@ -66,13 +67,13 @@ class ClientTraffic:
             self._count("event/redirect")
         for first, results in decode_runs(answered.replies):
             for number, result in enumerate(results, first):
-                name = self._calls.get((client, number))
+                name = self._calls.get((client, answered.group, number))
                 if name is not None and result.kind in _ANSWERS:
-                    self._compare(origin, name, result)
+                    self._compare(origin, answered.group, name, result)
 
-    def _compare(self, node: str, name: tuple[int, int], result: Result) -> None:
-        known = self._answers.setdefault(name, result)
-        if known != result and not (self._context.machines.edited or self._context.diverged):
+    def _compare(self, node: str, group: GroupId, name: tuple[int, int], result: Result) -> None:
+        known = self._answers.setdefault((group, *name), result)
+        if known != result and not (self._context.groups[group].machines.edited or self._context.diverged):
             raise Violation(
                 "C1", f"{node} answers command {name[1]} of session {name[0]:x} with {result}, it was {known}"
             )

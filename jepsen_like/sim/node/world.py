@@ -15,7 +15,7 @@ from jepsen_like.sim.node.traffic import ClientTraffic
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.trace import Watch
 from jepsen_like.sim.verdict import Violation
-from raftlog.core.ids import NodeId
+from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.core.status import Status
 from raftlog.machine.contract import StateMachine
 from raftlog.testing.loop import SimLoop
@@ -43,6 +43,7 @@ class World(NodeTierContext):
             )
         self.operator_calls = OperatorCalls(self.cluster, self.hosts)
         self._by_name = {host.name: host for host in self.hosts}
+        self._choices = self.draw("groups of faults")
         self._traffic = ClientTraffic(self)
         self.network.observer = self
 
@@ -70,14 +71,18 @@ class World(NodeTierContext):
         """The host of this name."""
         return self._by_name[name]
 
-    def leader(self) -> Host | None:
+    def leader(self, group: GroupId = META_GROUP) -> Host | None:
         """The running leader of the highest term."""
         leading = [
-            (host.node.core.status().term, host)
+            (core.state.term, host)
             for host in self.hosts
-            if host.node is not None and host.node.core.leads
+            if (core := host.core_of(group)) is not None and core.leads
         ]
         return max(leading, key=lambda each: each[0])[1] if leading else None
+
+    def any_group(self) -> GroupId:
+        """One of the groups that have not ended, for a fault that hits one."""
+        return self._choices.choice(self.live_groups).id
 
     def named(self, names: Sequence[str]) -> list[str]:
         """The names, with `leader` replaced by the leader's name, or left out while there is none."""
@@ -99,14 +104,14 @@ class World(NodeTierContext):
             return host
         raise Skipped("no node leads")
 
-    def members(self, hosts: Iterable[Host]) -> list[Host]:
-        """Those of the hosts that the newest committed membership has."""
-        ids = self.checker.log.membership.membership.ids
+    def members(self, hosts: Iterable[Host], group: GroupId = META_GROUP) -> list[Host]:
+        """Those of the hosts that the newest committed membership has: that of the cluster, and that of the group."""
+        ids = {*self.first.membership.ids} & {*self.groups[group].membership.ids}
         return [host for host in hosts if host.id in ids and not host.wiped]
 
-    def statuses(self, hosts: Sequence[Host]) -> list[Status]:
-        """The status of each node that runs."""
-        return [host.node.status() for host in hosts if host.node is not None]
+    def statuses(self, hosts: Sequence[Host], group: GroupId = META_GROUP) -> list[Status]:
+        """The status of each node that runs the group."""
+        return [core.status() for host in hosts if (core := host.core_of(group)) is not None]
 
     # -- the network's observer
 
@@ -144,9 +149,9 @@ class World(NodeTierContext):
     def _node_frame_arrived(self, flight: int, target: str) -> None:
         self.trace.frames += 1
         host = self._by_name.get(target)
-        if host is not None and host.node is not None:
-            role = host.node.core.role.name
-            self.trace.count(f"role/{role}/{self.trace.kind(flight)}")
+        kind, group = self.trace.kind(flight)
+        if host is not None and (core := host.core_of(group)) is not None:
+            self.trace.count(f"role/{core.role.name}/{kind}")
 
     def lost(self, flight: int, origin: str, target: str) -> None:
         """See `Observer.lost`."""

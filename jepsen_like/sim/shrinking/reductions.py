@@ -6,7 +6,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from jepsen_like.sim.faults import LEADER, AnyFault, Partition, Squall
+from jepsen_like.sim.faults import LEADER, AddGroup, AnyFault, Partition, Squall
 from jepsen_like.sim.plan import Plan, Snapshotting, Workload
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
@@ -150,6 +150,8 @@ def defaults(plan: Plan) -> Iterator[Plan]:
     usual = Plan(seed=0, tier=plan.tier, span=plan.span)
     if plan.last_release:
         yield with_changes(plan, last_release=())
+    if plan.slot is not None:
+        yield with_changes(plan, slot=None)
     if plan.machine != usual.machine:
         yield with_changes(plan, machine=usual.machine)
     yield with_changes(plan, settings=usual.settings, started=usual.started, segment=usual.segment)
@@ -210,6 +212,8 @@ def _milder(fault: AnyFault) -> Iterator[AnyFault]:
         for number, side in enumerate(fault.sides):
             for fewer in (side[:at] + side[at + 1 :] for at in range(len(side)) if len(side) > 1):
                 yield replace(fault, sides=(*fault.sides[:number], fewer, *fault.sides[number + 1 :]))
+    if isinstance(fault, AddGroup) and fault.machine != "key-value":
+        yield replace(fault, machine="key-value")
     if isinstance(fault, Squall):
         yield from (replace(fault, weather=better) for better in _more_reliable(fault.weather))
     if (at := _round(fault.at)) != fault.at:

@@ -5,11 +5,13 @@ Testing (ISSTA 2012).
 """
 
 from jepsen_like.sim.swarm.draw import SPAN, draw
+from jepsen_like.sim.swarm.groups import FIRST_GROUPS_SEED
 from jepsen_like.sim.swarm.kinds import FAULT_KINDS, LATER_KINDS, base_kind, draw_fault
 from jepsen_like.sim.swarm.later import FIRST_LATER_SEED, seeds_with
 
 __all__ = [
     "FAULT_KINDS",
+    "FIRST_GROUPS_SEED",
     "FIRST_LATER_SEED",
     "LATER_KINDS",
     "SPAN",

@@ -4,8 +4,10 @@ from random import Random
 
 import msgspec
 
+from jepsen_like.sim.faults import NewCluster
 from jepsen_like.sim.plan import Plan, Tier
 from jepsen_like.sim.swarm.chance import SECOND
+from jepsen_like.sim.swarm.groups import FIRST_GROUPS_SEED, group_changes, slot
 from jepsen_like.sim.swarm.later import machine, open_transactions, operator_acts
 from jepsen_like.sim.swarm.mixture import later_faults, mixture
 from jepsen_like.sim.swarm.scenarios import scenarios
@@ -53,6 +55,10 @@ def draw(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan:
         faults += later_faults(separate("later faults"), names, span)
     last_release, acts = operator_acts(seed, names, span) if tier == "node" else ((), [])
     faults += acts
+    if tier == "node":
+        faults += group_changes(seed, span)
+    if seed >= FIRST_GROUPS_SEED:  # backups hold one group
+        faults = [each for each in faults if not isinstance(each, NewCluster)]
     return Plan(
         seed=seed,
         tier=tier,
@@ -61,6 +67,7 @@ def draw(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan:
         learners=learners,
         non_members=non_members,
         priorities=_priorities(separate("priorities"), voters),
+        slot=slot(seed) if tier == "core" else None,
         settings=chosen,
         weather=network_conditions(random, calm=random.random() < 0.4),
         sync=random.choice(((200, 300, 500), (200, 300, 500, 2_000, 20_000), (1_000, 5_000, 30_000, 80_000))),

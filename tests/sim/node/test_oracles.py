@@ -11,6 +11,7 @@ from jepsen_like.sim.faults import LEADER, Crash, Hang, Kill, Partition, Pause
 from jepsen_like.sim.node import Simulation, recovery
 from jepsen_like.sim.node.clients.callers import Caller
 from jepsen_like.sim.node.clients.registers import Registers
+from jepsen_like.sim.node.clients.workloads import Workloads
 from jepsen_like.sim.node.hosts.hardware import Drive
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.world import World
@@ -31,7 +32,7 @@ NAMES = ("n1", "n2", "n3")
 
 
 def run_plan(made: Plan, machine: Callable[[], KeyValue] = KeyValue) -> Run:
-    workload = Registers(made.workload)
+    workload = Workloads(made)
     workload.machine = machine
     return Simulation(made, workload=workload).run()
 
@@ -208,8 +209,8 @@ def test_a_transfer_by_priority_may_be_under_way_when_the_quiet_time_begins(
 ) -> None:
     equal, moving = recovery._check_equal_states, []
 
-    async def equal_and_moving(world: World, hosts: Sequence[Host]) -> None:
-        await equal(world, hosts)
+    async def equal_and_moving(world: World, hosts: Sequence[Host], group: int) -> None:
+        await equal(world, hosts, group)
         while not moving and world.statuses(hosts)[0].leader is not None:  # noqa: ASYNC110 - virtual time
             await asyncio.sleep(0.0001)
         moving.append(world.statuses(hosts)[0].term)

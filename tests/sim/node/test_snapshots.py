@@ -7,7 +7,7 @@ import pytest
 
 from jepsen_like.sim.faults import AnyFault, DamageSnapshot, DiskFull, Failpoint, Kill, Partition, Squall
 from jepsen_like.sim.node import Simulation, run
-from jepsen_like.sim.node.clients.registers import Registers
+from jepsen_like.sim.node.clients.workloads import Workloads
 from jepsen_like.sim.node.disks.expected import ExpectedDisk
 from jepsen_like.sim.plan import Plan, Snapshotting
 from raftlog.testing.network import NetworkConditions
@@ -102,13 +102,13 @@ class LosesLastKey(KeyValue):
 
     def capture(self) -> object:
         captured: Any = super().capture()
-        version, keys, items = captured
-        return version, keys[: len(keys) - self._forgets], items
+        version, keys, *rest = captured
+        return version, keys[: len(keys) - self._forgets], *rest
 
 
 def test_a_snapshot_that_differs_from_the_state_is_a_violation() -> None:
     made = scene(seed=2, span=4 * SECOND)
-    workload = Registers(made.workload)
+    workload = Workloads(made)
     workload.machine = LosesLastKey
     assert Simulation(made, workload=workload).run().oracle in ("I13", "I5")  # whichever comes first
 

@@ -106,6 +106,8 @@ class Nemesis:
                 | faults.Failpoint()
                 | faults.Readdress()
                 | faults.NewCluster()
+                | faults.AddGroup()
+                | faults.RemoveGroup()
                 | faults.ChangeClass()
                 | faults.FailAlone()
                 | faults.SlowCommands()

@@ -82,15 +82,19 @@ class Cluster:
         plan, recovered = self._context.plan, host.store.open()
         if recovered.last == 0 and recovered.hard_state.term == 0:
             recovered = empty_log(first_membership(plan))
-        return Raft(
+        now = host.clock.monotonic(self._timeline.now)
+        core = Raft(
             node=host.id,
             group=GROUP,
             recovered=recovered,
             settings=plan.settings,
             random=plan.random(f"{host.name}/{host.boots}"),
-            now=host.clock.monotonic(self._timeline.now),
+            now=now,
             versions=host.versions,
         )
+        if plan.slot is not None:
+            core.place(plan.slot, now)
+        return core
 
     def crash(self, host: Host, *, power: bool) -> None:
         """End a process at once. If the `power` fails, only a random number of the first unsynced writes survive."""

@@ -1,6 +1,6 @@
 """Client processes of a node-tier run: each call of the real client is counted and recorded.
 
-What they call is a `ClientWorkload`: `Registers`, or the code of a user's test.
+What they call is a `ClientWorkload`: `Workloads`, or the code of a user's test.
 """
 
 import asyncio
@@ -8,11 +8,13 @@ from collections.abc import Callable, Coroutine, Sequence
 from random import Random
 from typing import ParamSpec, Protocol, TypeVar
 
+from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.trace import Kind
 from jepsen_like.sim.verdict import Violation
 from raftlog.client import Client
+from raftlog.core.ids import Micros
 from raftlog.machine.calls import CallError, CallFailed, CallUnknown
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.errors import MachineError
@@ -26,6 +28,8 @@ R = TypeVar("R")
 
 OUTCOME_GRACE = 3.0
 """Seconds after its deadline by which a call must have an outcome."""
+CALLS_AFTER_END: Micros = 1_500_000
+"""How long clients go on to call a group that was removed."""
 
 
 class Caller:
@@ -42,7 +46,10 @@ class Caller:
         random: Random,
         deadline: float,
         level: Level = Level.LINEARIZABLE,
+        group: SimGroup | None = None,
     ) -> None:
+        """`group` is the one that `client` calls; by default group 0."""
+        self.group = group or world.first
         self.world = world
         self.deadline = deadline
         self.name = name
@@ -52,7 +59,19 @@ class Caller:
 
     def at(self, level: Level) -> "Caller":
         """The same client, with queries of another consistency level."""
-        return Caller(self.world, self.name, self.client, self.random, self.deadline, level)
+        return Caller(self.world, self.name, self.client, self.random, self.deadline, level, self.group)
+
+    def of(self, group: SimGroup, *, by_name: bool) -> "Caller":
+        """The same client, for calls to a further group: by its name, or by the class of each method."""
+        assert group.listed is not None, "group 0 gets the calls that name no machine"
+        client = self.client.machine(group.listed.name) if by_name else self.client
+        random = self.world.draw(f"caller {self.name} of {group.id}")
+        return Caller(self.world, self.name, client, random, self.deadline, self.level, group)
+
+    def is_over(self, until: float) -> bool:
+        """Whether the loop's time is past `until`, or the group has ended a while ago."""
+        ended, loop = self.group.ended_at, self.world.loop
+        return loop.time() >= until or (ended is not None and loop.micros >= ended + CALLS_AFTER_END)
 
     @property
     def nanos(self) -> int:
@@ -68,7 +87,7 @@ class Caller:
             CallUnknown: it may have happened.
         """
         world, flight = self.world, self.world.trace.serial()
-        name = method.name
+        name = method.name if self.group.listed is None else f"{self.group.listed.name}.{method.name}"
         self._note("invoke", f"{name}{_arguments(args)}", flight)
         try:
             async with asyncio.timeout(self.deadline + OUTCOME_GRACE):
@@ -128,6 +147,26 @@ class ClientWorkload(Protocol):
         ...
 
 
+class GroupWorkload(Protocol):
+    """The calls that clients make to one group, and checks of the results; see `ClientWorkload`."""
+
+    async def run_client(self, caller: Caller, until: float) -> None:
+        """See `ClientWorkload.run_client`; it also ends soon after the group."""
+        ...
+
+    async def try_node(self, caller: Caller, calls: int) -> None:
+        """See `ClientWorkload.try_node`."""
+        ...
+
+    async def audit(self, caller: Caller) -> None:
+        """See `ClientWorkload.audit`."""
+        ...
+
+    def check_group(self, world: World, group: SimGroup) -> None:
+        """See `ClientWorkload.check_run`."""
+        ...
+
+
 async def run_client_process(
     world: World,
     name: str,
@@ -172,7 +211,7 @@ async def call_repeatedly(
     while True:
         due = max(due, loop.time() - 1.0) + random.expovariate(rate)
         await asyncio.sleep(due - loop.time())
-        if loop.time() >= until:
+        if caller.is_over(until):
             return
         await call(caller)
 

@@ -1,19 +1,18 @@
 """The workload of node-tier runs with topics: producers, and consumers that store how far they have read."""
 
 import itertools
-from collections.abc import Callable, Sequence
 from pathlib import Path
 from random import Random
 
 from jepsen_like.check import History
 from jepsen_like.check.specialized.offset_log import check_offset_log
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
+from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Workload
 from jepsen_like.sim.stores.records import Records
 from jepsen_like.sim.verdict import Violation
 from raftlog.machine.calls import CallError, CallFailed, CallUnknown
-from raftlog.machine.contract import StateMachine
 from statemachines.topics.batch import HEADER_BYTES, Batch, batches, with_records
 from statemachines.topics.content import Folder
 from statemachines.topics.errors import Code, TopicsError
@@ -51,28 +50,30 @@ class Client:
 class Producers:
     """Each record's key is unique, so that a read shows which append it saw."""
 
-    machine: Callable[[], StateMachine] = Records
-    later: Sequence[Callable[[], StateMachine]] = ()
-
     def __init__(self, workload: Workload, levels: Random | None = None) -> None:
         """`levels` is not used: every read is linearizable."""
         self._workload = workload
         self._clients: dict[str, Client] = {}
         self._numbers = itertools.count(1)
         self._created = False
-        Folder(Path())  # starts the thread that removes files: no thread may start within a run
         self.history = History()
+        self.prepare()
+
+    @staticmethod
+    def prepare() -> None:
+        """Start the thread that removes files, unless it runs: no thread may start within a run."""
+        Folder(Path())
 
     async def run_client(self, caller: Caller, until: float) -> None:
-        """See `ClientWorkload.run_client`. Nobody subscribes: topics emit no events."""
+        """See `GroupWorkload.run_client`. Nobody subscribes: topics emit no events."""
         if int(caller.name[1:]) <= self._workload.clients:
             await call_repeatedly(caller, self._workload.rate, until, self._call_any)
 
     async def _call_any(self, caller: Caller) -> None:
         client, random = self._clients.setdefault(caller.name, Client(caller.name)), caller.random
         try:
-            if caller.world.poison:
-                caller.world.poison -= 1
+            if caller.group.poison:
+                caller.group.poison -= 1
                 await caller.call(Records.exhaust)
             elif not self._created:
                 await self._create(caller)
@@ -171,7 +172,7 @@ class Producers:
     # -- after the faults
 
     async def try_node(self, caller: Caller, calls: int) -> None:
-        """See `ClientWorkload.try_node`."""
+        """See `GroupWorkload.try_node`."""
         client = self._clients.setdefault(caller.name, Client(caller.name))
         while not self._created:
             await self._create(caller)
@@ -182,14 +183,14 @@ class Producers:
                 await self._append(caller, client)
 
     async def audit(self, caller: Caller) -> None:
-        """See `ClientWorkload.audit`: reads the whole log, for `check_run`."""
+        """See `GroupWorkload.audit`: reads the whole log, for `check_group`."""
         reader = Client(caller.name)
         for partition in range(_PARTITIONS):
             while await self._read(caller, reader, partition, _SIZES[-1]) > reader.positions[partition]:
                 pass
 
-    def check_run(self, world: World) -> None:
-        """See `ClientWorkload.check_run`: no acknowledged record is lost, moved or there twice."""
+    def check_group(self, world: World, group: SimGroup) -> None:
+        """See `GroupWorkload.check_group`: no acknowledged record is lost, moved or there twice."""
         if anomalies := check_offset_log(self.history).anomalies:
             raise Violation("offset-log", str(anomalies[0]))
 

@@ -1,12 +1,12 @@
 """The default workload of node-tier runs: clients read, write and compare-and-set keys of the key-value store."""
 
-from collections.abc import Callable, Sequence
 from random import Random
 
 from jepsen_like.check import History, Verdict, check_linearizable
 from jepsen_like.check import KeyValue as KeyValueModel
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
 from jepsen_like.sim.node.clients.watchers import Watchers
+from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Workload
 from jepsen_like.sim.stores.first import Store, Way
@@ -15,7 +15,6 @@ from jepsen_like.sim.stores.migrated import Migrated
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.entry import EntryKind
 from raftlog.machine.calls import CallError, CallFailed, CallUnknown, MachineFault
-from raftlog.machine.contract import StateMachine
 from raftlog.transport.clients.levels import Level
 from statemachines.kv import KeyValue, Mismatch, Versioned
 
@@ -31,9 +30,6 @@ class Registers:
     Invariants: `_sent_values` holds every value that was ever sent; `_acknowledged` those of acknowledged writes,
     with their versions; per client and key, versions never go back.
     """
-
-    machine: Callable[[], StateMachine] = Store
-    later: Sequence[Callable[[], StateMachine]] = (Mended, Migrated)
 
     def __init__(self, workload: Workload, levels: Random | None = None) -> None:
         """`levels` draws which reads a lease may answer; None: no read, because clocks differ too much."""
@@ -53,7 +49,7 @@ class Registers:
     # -- what clients do
 
     async def run_client(self, caller: Caller, until: float) -> None:
-        """See `ClientWorkload.run_client`. The last clients only subscribe."""
+        """See `GroupWorkload.run_client`. The last clients only subscribe."""
         if int(caller.name[1:]) > self._workload.clients:
             return await self.watchers.run_client(caller, until)
         return await call_repeatedly(caller, self._workload.rate, until, self._call_any)
@@ -62,8 +58,8 @@ class Registers:
         work, random = self._workload, caller.random
         key = f"k{random.randrange(work.keys)}"
         try:
-            if caller.world.poison:
-                caller.world.poison -= 1
+            if caller.group.poison:
+                caller.group.poison -= 1
                 await self._call_failing(caller, key, "memory")
             elif work.others and random.random() < work.others:
                 await self._call_other(caller, key)
@@ -121,7 +117,7 @@ class Registers:
         if fate < 0.4:
             await self._call_tell(caller)
         elif fate < 0.5:
-            later = Migrated if 2 in caller.world.machines.used else Mended
+            later = Migrated if 2 in caller.group.machines.used else Mended
             await caller.call(later.round_up)
         else:
             await self._call_failing(caller, key, caller.random.choice(FAILURE_WAYS))
@@ -133,7 +129,7 @@ class Registers:
             count = (await caller.call(Store.tell)).count
         except MachineFault as fault:
             raise Violation("client", f"{caller.name} is told what one node met alone: {fault}") from fault
-        if count in self._counts and not (world.machines.edited or world.diverged):
+        if count in self._counts and not (caller.group.machines.edited or world.diverged):
             raise Violation("client", f"{caller.name} is given the count {count}, which was given before")
         self._counts.add(count)
 
@@ -203,12 +199,12 @@ class Registers:
     # -- after the faults
 
     async def try_node(self, caller: Caller, calls: int) -> None:
-        """See `ClientWorkload.try_node`."""
+        """See `GroupWorkload.try_node`."""
         for at in range(calls):
             await (self._read if at % 3 == 2 else self._write)(caller, f"k{at % self._workload.keys}")
 
     async def audit(self, caller: Caller) -> None:
-        """See `ClientWorkload.audit`: each key has the newest acknowledged value, or a newer one."""
+        """See `GroupWorkload.audit`: each key has the newest acknowledged value, or a newer one."""
         newest: dict[str, int] = {}
         for value, version in self._acknowledged.items():
             key = self._sent_values[value]
@@ -222,20 +218,20 @@ class Registers:
                 )
         await self.watchers.audit(caller)
 
-    def check_run(self, world: World) -> None:
-        """See `ClientWorkload.check_run`: acknowledged writes are in the log, subscribers got its events, and
+    def check_group(self, world: World, group: SimGroup) -> None:
+        """See `GroupWorkload.check_group`: acknowledged writes are in the log, subscribers got its events, and
         the history is linearizable."""
-        self._check_log(world)
-        self.watchers.check_run(world)
+        self._check_log(group)
+        self.watchers.check_group(group)
         judged = check_linearizable(self.history, KeyValueModel(), budget=BUDGET)
         if judged.verdict is Verdict.UNKNOWN:
             world.trace.count("event/not-judged")
         if judged.verdict is Verdict.INVALID:
             raise Violation("linearizable", f"{judged.impossible}")
 
-    def _check_log(self, world: World) -> None:
+    def _check_log(self, group: SimGroup) -> None:
         payloads = b"".join(
-            entry.payload for entry in world.committed_log() if entry.kind is EntryKind.COMMANDS
+            entry.payload for entry in group.committed_log() if entry.kind is EntryKind.COMMANDS
         )
         for value in self._acknowledged:
             if value not in payloads:

@@ -2,20 +2,20 @@
 
 import asyncio
 import sqlite3
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from random import Random
 from typing import Any
 
 from jepsen_like.check import History, check_list_append
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
 from jepsen_like.sim.node.clients.open_transactions import OpenTransaction
+from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Workload
-from jepsen_like.sim.stores.tables import Tables, WiderTables
+from jepsen_like.sim.stores.tables import Tables
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.workloads.appends import Appends
 from raftlog.machine.calls import CallError, CallFailed, CallUnknown
-from raftlog.machine.contract import StateMachine
 from raftlog.transport.clients.levels import Level
 from statemachines.sql import Rows, SqlError, Statement
 from statemachines.sql.dbapi import Conflict
@@ -38,9 +38,6 @@ _UNDONE = ("savepoint one", "insert into lists values ('{}', 1000, -1)", "rollba
 class Transactions:
     """Each element is appended once. Invariant: `_acknowledged` has those of acknowledged transactions, by list."""
 
-    machine: Callable[[], StateMachine] = Tables
-    later: Sequence[Callable[[], StateMachine]] = (WiderTables,)
-
     def __init__(self, workload: Workload, levels: Random | None = None) -> None:
         """`levels` draws which reads a lease may answer; None: no read, because clocks differ too much."""
         self._workload = workload
@@ -50,14 +47,14 @@ class Transactions:
         self.history = History()
 
     async def run_client(self, caller: Caller, until: float) -> None:
-        """See `ClientWorkload.run_client`. Nobody subscribes: the database emits no events."""
+        """See `GroupWorkload.run_client`. Nobody subscribes: the database emits no events."""
         if int(caller.name[1:]) <= self._workload.clients:
             await call_repeatedly(caller, self._workload.rate, until, self._call_any)
 
     async def _call_any(self, caller: Caller) -> None:
         try:
-            if caller.world.poison:
-                caller.world.poison -= 1
+            if caller.group.poison:
+                caller.group.poison -= 1
                 await caller.call(Tables.exhaust)
             elif self._workload.open and caller.random.random() < self._workload.open:
                 await self._keep_open(caller, self._appends.next(caller.random, 0).value)
@@ -144,12 +141,12 @@ class Transactions:
     # -- after the faults
 
     async def try_node(self, caller: Caller, calls: int) -> None:
-        """See `ClientWorkload.try_node`."""
+        """See `GroupWorkload.try_node`."""
         for _ in range(calls):
             await self._run(caller, self._appends.next(caller.random, 0).value)
 
     async def audit(self, caller: Caller) -> None:
-        """See `ClientWorkload.audit`: every list has all elements whose transactions were acknowledged."""
+        """See `GroupWorkload.audit`: every list has all elements whose transactions were acknowledged."""
         known = {key: set(elements) for key, elements in sorted(self._acknowledged.items())}
         keys = list(known)
         for at in range(0, len(keys), _READS_AT_ONCE):
@@ -161,7 +158,7 @@ class Transactions:
                         "client", f"{caller.name} does not find {min(missing)} in {key}: it was acknowledged"
                     )
 
-    def check_run(self, world: World) -> None:
-        """See `ClientWorkload.check_run`: the transactions are strictly serializable."""
+    def check_group(self, world: World, group: SimGroup) -> None:
+        """See `GroupWorkload.check_group`: the transactions are strictly serializable."""
         if anomalies := check_list_append(self.history).anomalies:
             raise Violation("list-append", str(anomalies[0]))

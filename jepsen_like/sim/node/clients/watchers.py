@@ -6,12 +6,14 @@ from collections.abc import Iterator
 import msgspec
 
 from jepsen_like.sim.node.clients.callers import Caller
-from jepsen_like.sim.node.world import World
+from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.workloads.subscriptions import Received, check_subscriptions
-from raftlog.client import Compacted
+from raftlog.client import Compacted, SubscriptionRefused
 from raftlog.machine.event import BEGINNING, Position
 from statemachines.kv import Changed, KeyValue
+
+_PAUSE_AFTER_END = 0.5
 
 
 class Watchers:
@@ -24,7 +26,7 @@ class Watchers:
         """Be one subscriber: sometimes slow, sometimes away, and back at the position where it left."""
         loop, random = caller.world.loop, caller.random
         prefix, gaps, at = random.choice(("", "k0", "k")), 0, BEGINNING
-        while loop.time() < until:
+        while not caller.is_over(until):
             told = self._begin(f"{caller.name}.{gaps}", at, prefix)
             leaves = min(until, loop.time() + random.choice((0.5, 3.0, 30.0)) * random.random())
             pause = random.choice((0.0, 0.0, 0.05, 0.5))
@@ -41,6 +43,11 @@ class Watchers:
             except Compacted as gone:
                 caller.world.trace.count("event/events-gone")
                 gaps, at = gaps + 1, gone.first
+            except SubscriptionRefused:
+                if caller.group.ended_at is None:
+                    raise
+                caller.world.trace.count("event/subscription-ended-with-group")
+                await asyncio.sleep(_PAUSE_AFTER_END)
             await changes.close()
             await asyncio.sleep(min(max(0.0, until - loop.time()), random.choice((0.0, 0.2, 2.0))))
 
@@ -64,21 +71,21 @@ class Watchers:
         self._told.append(Received(watcher, start, prefix, []))
         return self._told[-1]
 
-    def check_run(self, world: World) -> None:
+    def check_group(self, group: SimGroup) -> None:
         """Judge every subscription.
 
         Raises:
             Violation: a subscriber got events that the log does not give, missed some, or got some twice.
         """
-        found = check_subscriptions(_changes(world), self._told)
+        found = check_subscriptions(_changes(group), self._told)
         if found.anomalies:
             raise Violation("C9", f"subscribers were told another story: {found.anomalies[0]}")
 
 
-def _changes(world: World) -> Iterator[tuple[Position, Changed]]:
+def _changes(group: SimGroup) -> Iterator[tuple[Position, Changed]]:
     """The events that a replay of the committed log emits."""
-    applier = world.replay()
-    for entry in world.committed_log():
+    applier = group.replay()
+    for entry in group.committed_log():
         applier.apply(entry)
         for row in applier.emitted:
             yield row.position, msgspec.msgpack.decode(row.body, type=Changed)

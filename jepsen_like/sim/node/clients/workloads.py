@@ -1,22 +1,111 @@
-"""The workload of a node-tier run for each state machine that a plan can name."""
+"""`Workloads`: what the clients of a plan do, with a workload and a history for each group."""
 
-from collections.abc import Callable, Mapping
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
+from typing import cast
 
-from jepsen_like.sim.node.clients.callers import ClientWorkload
+import msgspec
+
+from jepsen_like.sim.faults import AddGroup
+from jepsen_like.sim.node.clients.callers import Caller, GroupWorkload
 from jepsen_like.sim.node.clients.producers import Producers
 from jepsen_like.sim.node.clients.registers import Registers
 from jepsen_like.sim.node.clients.transactions import Transactions
+from jepsen_like.sim.node.group import SimGroup
+from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import MachineName, Plan, Workload
+from jepsen_like.sim.stores.classes import CLASSES
+from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.machine.contract import StateMachine
 
-_WORKLOADS: Mapping[MachineName, Callable[[Workload, Random | None], ClientWorkload]] = {
+_WORKLOADS: Mapping[MachineName, Callable[[Workload, Random | None], GroupWorkload]] = {
     "key-value": Registers,
     "sql": Transactions,
     "topics": Producers,
 }
+_FURTHER_RATE = 0.4
+"""Of calls to a further group, against those to group 0."""
+_NOTICE = 0.1
+"""Seconds within which a client begins to call a new group, mostly before all nodes have it."""
 
 
-def workload_for(plan: Plan) -> ClientWorkload:
-    """What the clients of a plan do."""
-    levels = plan.random("node/levels") if plan.leases_hold else None
-    return _WORKLOADS[plan.machine](plan.workload, levels)
+class Workloads:
+    """A `ClientWorkload`. Each client calls all groups at once, through one `Client`."""
+
+    def __init__(self, plan: Plan) -> None:
+        self._plan = plan
+        self.machine: Callable[[], StateMachine] = CLASSES[plan.machine][0]
+        self.later: Sequence[Callable[[], StateMachine]] = CLASSES[plan.machine][1:]
+        self._levels = plan.random("node/levels") if plan.leases_hold else None
+        self._groups = {META_GROUP: _WORKLOADS[plan.machine](plan.workload, self._levels)}
+        self._added = Counter(each.machine for each in plan.faults if isinstance(each, AddGroup))
+        if "topics" in self._added:
+            Producers.prepare()
+
+    async def run_client(self, caller: Caller, until: float) -> None:
+        """See `ClientWorkload.run_client`."""
+        if not self._added:
+            return await self._groups[META_GROUP].run_client(caller, until)
+        world, called = caller.world, set[GroupId]()
+        async with asyncio.TaskGroup() as tasks:
+            while not caller.is_over(until):
+                for group in world.live_groups:
+                    if group.id not in called:
+                        called.add(group.id)
+                        group.callers += 1
+                        tasks.create_task(self._call_group(caller, group, until))
+                await asyncio.sleep(_NOTICE)
+
+    async def _call_group(self, caller: Caller, group: SimGroup, until: float) -> None:
+        with group.naming_violations():
+            await self._workload(group).run_client(self._caller(caller, group), until)
+        group.callers -= 1
+
+    async def try_node(self, caller: Caller, calls: int) -> None:
+        """See `ClientWorkload.try_node`."""
+        for group in self._served(caller):
+            with group.naming_violations():
+                await self._workload(group).try_node(
+                    self._caller(caller, group), calls if not group.id else 3
+                )
+
+    async def audit(self, caller: Caller) -> None:
+        """See `ClientWorkload.audit`."""
+        for group in self._served(caller):
+            with group.naming_violations():
+                await self._workload(group).audit(self._caller(caller, group))
+
+    def check_run(self, world: World) -> None:
+        """See `ClientWorkload.check_run`; also for the groups that have ended."""
+        for id, workload in self._groups.items():
+            with world.groups[id].naming_violations():
+                workload.check_group(world, world.groups[id])
+
+    def _served(self, caller: Caller) -> Iterator[SimGroup]:
+        """The groups that this client's node must serve: a learner that waits for its promotion has group 0 alone."""
+        host = next((each for each in caller.world.hosts if caller.name == f"probe-{each.name}"), None)
+        for group in caller.world.live_groups:
+            if host is None or not group.id or host.id in group.membership.ids:
+                yield group
+
+    def _workload(self, group: SimGroup) -> GroupWorkload:
+        if group.id not in self._groups:
+            work = self._plan.workload
+            slower = msgspec.structs.replace(work, rate=work.rate * _FURTHER_RATE)
+            self._groups[group.id] = _WORKLOADS[_machine(group)](slower, self._levels)
+        return self._groups[group.id]
+
+    def _caller(self, caller: Caller, group: SimGroup) -> Caller:
+        """A machine is called by its class if no other one of the run has that."""
+        if group.listed is None:
+            return caller
+        is_alone = self._added[_machine(group)] == 1 and _machine(group) != self._plan.machine
+        caller.world.trace.count(f"event/routed-by-{'class' if is_alone else 'name'}")
+        return caller.of(group, by_name=not is_alone)
+
+
+def _machine(group: SimGroup) -> MachineName:
+    assert group.listed is not None, "the plan names the machine of group 0"
+    return cast(MachineName, group.listed.spec)

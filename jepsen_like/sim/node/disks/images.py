@@ -3,14 +3,15 @@
 So the checks see what a node would recover if it started now.
 """
 
-from collections.abc import Coroutine
-from typing import Any, TypeVar, cast
+from collections.abc import Coroutine, Mapping
+from typing import Any, NamedTuple, TypeVar, cast
 
 import msgspec
 import xxhash
 
 from jepsen_like.sim.image import Image, Snapshot
 from raftlog.core.entry import Entry
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.saving.snapshot import StreamReader
 from raftlog.storage.damage import LogDamaged, StorageRefused
@@ -64,12 +65,30 @@ def image_of(platter: Platter, group: GroupId = META_GROUP) -> Image:
     Raises:
         LogDamaged, StorageRefused: as `examine`.
     """
-    log = examine_platter(platter).groups[group]
-    base = log.recovered().base
-    entries = _entries(platter, log, base.last.index + 1)
-    sound = [each for each in snapshots_on(platter) if each.manifest.group == group]
-    newest = sound[-1].snapshot if sound else None
-    return Image(base, log.hard_state, entries, newest, bool(log.impairment))
+    return content_of(platter).images[group]
+
+
+class DiskContent(NamedTuple):
+    """What a node that starts from a disk finds."""
+
+    listed: GroupList
+    images: Mapping[GroupId, Image]
+    """Of the groups that are born here, and have not ended."""
+
+
+def content_of(platter: Platter) -> DiskContent:
+    """The list of groups, and each group's log and newest intact snapshot.
+
+    Raises:
+        LogDamaged, StorageRefused: as `examine`.
+    """
+    found = examine_platter(platter)
+    newest = {each.manifest.group: each.snapshot for each in snapshots_on(platter)}
+    images = {}
+    for group, log in sorted(found.groups.items()):
+        entries = _entries(platter, log, log.base.last.index + 1)
+        images[group] = Image(log.base, log.hard_state, entries, newest.get(group), bool(log.impairment))
+    return DiskContent(found.listed, images)
 
 
 class StoredSnapshot(msgspec.Struct, frozen=True):

@@ -1,23 +1,25 @@
 """Checks that a host's disk keeps everything that its node was told is durable, through damage and restarts."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from jepsen_like.sim.image import Image
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.expected import ExpectedDisk
-from jepsen_like.sim.node.disks.images import StoredSnapshot, image_of, snapshots_on
+from jepsen_like.sim.node.disks.images import DiskContent, StoredSnapshot, content_of, image_of, snapshots_on
 from jepsen_like.sim.node.disks.states import SnapshotStates
 from jepsen_like.sim.verdict import Violation
-from raftlog.core.ids import NodeId
+from raftlog.core.durable import HardState, empty_log
+from raftlog.core.group_list import NO_GROUPS, GroupList
+from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.storage import LogDamaged, StorageRefused
 from raftlog.storage.snapshots.manifest import is_manifest
 from raftlog.testing.platter import DiskEvent, NameRemoved, NamesSynced, Platter, Renamed
 
 
 class DiskIntegrity:
-    """Reports to the checker what each start, crash and snapshot shows of the disk.
+    """Reports to the checkers what each start, crash and snapshot shows of the disk.
 
-    Invariants: `expected` is None until the disk was first written; `damaged_now` implies `damaged`.
+    Invariants: `groups` is empty until the disk was first written; `damaged_now` implies `damaged`.
     """
 
     def __init__(
@@ -34,13 +36,16 @@ class DiskIntegrity:
         self._name = name
         self._id = id
         self._platter = platter
-        self.expected: ExpectedDisk | None = None
+        self.groups: dict[GroupId, ExpectedDisk] = {}
+        """What it must hold of each group that was born here, and has not ended here."""
+        self._listed = NO_GROUPS
+        """The latest list of groups that was durable on it."""
         self.damaged = False
         """Synced data was damaged, and has not been replaced."""
         self.damaged_now = False
         """Synced data was damaged, and no node has started since."""
-        self._impaired = False
-        """The node started without some entries, and the checker was told."""
+        self._impaired: set[GroupId] = set()
+        """Groups that the node started without some entries of, whose checkers were told."""
         self._damaged_files: frozenset[str] = frozenset()
         """Damaged files that a node may still read."""
         self._snapshots: SnapshotWatch | None = None
@@ -48,10 +53,46 @@ class DiskIntegrity:
         self._known: set[int] = set()
         """The ids of all snapshots that were ever on this disk."""
 
+    @property
+    def expected(self) -> ExpectedDisk | None:
+        """What it must hold of group 0; None until the disk was first written."""
+        return self.groups.get(META_GROUP)
+
     def initialised(self) -> None:
         """The disk was initialised."""
-        self.expected = ExpectedDisk(image_of(self._platter()))
-        self._context.checker.prepared(self._id, self.expected.durable, ())
+        expected = self.groups[META_GROUP] = ExpectedDisk(image_of(self._platter()))
+        self._context.checker.prepared(self._id, expected.durable, ())
+
+    def opened(self, group: GroupId) -> ExpectedDisk:
+        """The node begins to run a group, which may just have been born here.
+
+        Raises:
+            Violation: it had ended here (G2).
+        """
+        if self._listed.has_ended(group):
+            raise Violation("G2", f"{self._name} runs the group again, which had ended there")
+        if group not in self.groups:
+            self.groups[group] = ExpectedDisk(self._newborn(group))
+        return self.groups[group]
+
+    def _newborn(self, group: GroupId) -> Image:
+        listed = self._context.groups[group].listed
+        assert listed is not None, "group 0 is not born"
+        return Image(empty_log(listed.membership).base, HardState())
+
+    def list_durable(self, listed: GroupList) -> None:
+        """The disk has this list of groups: nothing is expected any more of those that have ended.
+
+        Raises:
+            Violation: it had a later one (G2).
+        """
+        if listed.changes < self._listed.changes:
+            raise Violation("G2", f"{self._name} had the list {self._listed}, and comes back with {listed}")
+        if listed.changes > self._listed.changes:
+            self._context.list_applied(self._name, listed)
+            self._listed = listed
+            self.groups = {group: each for group, each in self.groups.items() if not listed.has_ended(group)}
+            self._check_repaired()
 
     def disk_event(self, event: DiskEvent) -> None:
         """Something happened to the disk."""
@@ -69,59 +110,81 @@ class DiskIntegrity:
         self.damaged = self.damaged_now = True
         self._damaged_files = frozenset(files)
 
-    def recovered(self, found: Image) -> ExpectedDisk:
+    def recovered(self, content: DiskContent) -> None:
         """A node's recovery has found this: everything expected, unless the log reports that entries are missing."""
         context = self._context
-        if self.expected is not None:
-            try:
-                self.expected.check_recovered(self._name, found, damaged=self.damaged_now)
-            except Violation as violation:
-                context.fail_run(violation)
-        if self.damaged_now:
-            context.effects.count("damage-impairs" if found.impaired else "damage-mended")
-        if self.damaged_now and found.impaired and self.expected is not None:
-            context.checker.damaged(self._id, self.expected.durable.copy())
-            self._impaired = True
-        self.damaged_now = False
-        self.expected = ExpectedDisk(found)
         try:
+            found = self._compare(content, damaged=self.damaged_now)
+            if self.damaged_now:
+                self._report_damage(found)
+            self.damaged_now = False
+            self.groups = {group: ExpectedDisk(image) for group, image in found.items()}
             self._snapshots = SnapshotWatch(self._platter(), self._snapshots_changed)
             self._check_repaired()
         except AssertionError as violation:
             context.fail_run(violation)
-        return self.expected
+
+    def _compare(self, content: DiskContent, *, damaged: bool = False) -> dict[GroupId, Image]:
+        """Returns what is there of each group. One that is missing counts as one that has just been born."""
+        self.list_durable(content.listed)
+        if back := [group for group in content.images if self._listed.has_ended(group)]:
+            raise Violation("G2", f"{self._name} recovers the groups {back}, which have ended")
+        found = {group: self._newborn(group) for group in self.groups if group not in content.images}
+        found |= content.images
+        for group, expected in self.groups.items():
+            with self._context.groups[group].naming_violations():
+                expected.check_recovered(self._name, found[group], damaged=damaged)
+        return found
+
+    def _report_damage(self, found: Mapping[GroupId, Image]) -> None:
+        impaired = [group for group, image in found.items() if image.impaired]
+        self._context.effects.count("damage-impairs" if impaired else "damage-mended")
+        if len(impaired) > 1:
+            self._context.effects.count("damage-impairs-groups")
+        for group in impaired:
+            if self.expected is not None:
+                before = self.groups[group].durable.copy() if group in self.groups else self._newborn(group)
+                self._context.groups[group].checker.damaged(self._id, before)
+                self._impaired.add(group)
 
     def _snapshots_changed(self, kept: Sequence[StoredSnapshot]) -> None:
         """These snapshots are durable now."""
-        assert self.expected is not None, "a disk that was read has an expected content"
         for each in kept:
             if each.manifest.id.value not in self._known:
                 self._known.add(each.manifest.id.value)
-                if not self._context.diverged:
-                    self._context.checker.snapshot_kept(self._id, each.snapshot)
-                new = self._states.kept(self._name, each)
-                self._context.trace.count("event/snapshot-taken" if new else "event/snapshot-fetched")
-        self.expected.set_snapshot(kept[-1].snapshot if kept else None)
+                self._check_snapshot(each)
+        newest = {each.manifest.group: each.snapshot for each in kept}
+        for group, expected in self.groups.items():
+            expected.set_snapshot(newest.get(group))
 
-    def node_started(self) -> None:
-        """The checker knows the node: report a repair that was completed before."""
-        if self._impaired and self.expected is not None and not self.expected.durable.impaired:
-            self.healed()
+    def _check_snapshot(self, kept: StoredSnapshot) -> None:
+        group = self._context.groups[kept.manifest.group]
+        with group.naming_violations():
+            if not self._context.diverged:
+                group.checker.snapshot_kept(self._id, kept.snapshot)
+            new = self._states.kept(self._name, kept)
+        self._context.trace.count("event/snapshot-taken" if new else "event/snapshot-fetched")
+        if group.listed is not None and not new:
+            self._context.trace.count("event/group-snapshot-fetched")
 
-    def healed(self) -> None:
-        """The log reports that no entries are missing any more."""
-        assert self.expected is not None, "a node that runs has an expected disk"
-        self.expected.healed()
-        self._impaired = False
-        self._context.checker.healed(self._id)
+    def group_started(self, group: GroupId) -> None:
+        """The group's checker knows the node: report a repair that was completed before."""
+        if group in self._impaired and not self.groups[group].durable.impaired:
+            self.healed(group)
+
+    def healed(self, group: GroupId) -> None:
+        """The log reports that no entries of the group are missing any more."""
+        self.groups[group].healed()
+        self._impaired.discard(group)
+        self._context.groups[group].checker.healed(self._id)
         self._context.trace.count("event/impaired-healed")
         self._check_repaired()
 
     def _check_repaired(self) -> None:
         """Damage is over when all entries are here again and no damaged file is left."""
-        assert self.expected is not None, "a disk that was read has an expected content"
-        left = self._damaged_files & self._platter().names.keys()
-        if not self.damaged or self.damaged_now or left or self.expected.durable.impaired:
+        if not self.damaged or self.damaged_now or self._damaged_files & self._platter().names.keys():
+            return
+        if any(each.durable.impaired for each in self.groups.values()):
             return
         self.damaged = False
         if self._damaged_files:
@@ -139,17 +202,28 @@ class DiskIntegrity:
         if self.expected is None or self.damaged_now:
             return
         try:
-            found = image_of(self._platter())
-            self.expected.check_recovered(self._name, found)
-            self.expected.durable, self.expected.written = found, found.copy()
-            self._context.checker.crashed(self._id)
+            self.check_after_crash(content_of(self._platter()))
         except (LogDamaged, StorageRefused) as refused:
             self._context.fail_run(
                 Violation("recovery", f"{self._name} lost power, and its log is refused: {refused}")
             )
         except AssertionError as violation:
             self._context.fail_run(violation)
-        self.expected = ExpectedDisk(self.expected.durable)
+        for group, each in self.groups.items():
+            each.written = each.durable.copy()  # the checker keeps this one until the node starts again
+            self.groups[group] = ExpectedDisk(each.durable)
+
+    def check_after_crash(self, content: DiskContent) -> None:
+        """This is left of the disk: all that was called durable, and a quorum of each group has what is committed.
+
+        Raises:
+            Violation: something is missing.
+        """
+        for id, found in self._compare(content).items():
+            group, expected = self._context.groups[id], self.groups.setdefault(id, ExpectedDisk(found))
+            expected.durable = found
+            with group.naming_violations():
+                group.checker.disk_found(self._id, expected)
 
 
 class SnapshotWatch:

@@ -7,27 +7,29 @@ import xxhash
 
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.images import StoredSnapshot
+from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.digests import Origin
-from raftlog.core.ids import Index
+from raftlog.core.ids import GroupId, Index
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.contract import ApplyStopped, StateMachine
 from raftlog.machine.saving.shared import SharedFile
 
 EncodedState: TypeAlias = tuple[bytes, bytes]
+_NO_STATE: tuple[Index, str, EncodedState] = 0, "", (b"", b"")
 
 
 class SnapshotStates:
-    """Invariant: for each index and origin of a snapshot one hash is known, with the first node that had it.
+    """Invariant: for each group, index and origin of a snapshot one hash is known, with the first node that had it.
 
     States made by other code may differ, and all states may once a command has failed on one node alone.
     """
 
     def __init__(self, context: NodeTierContext) -> None:
         self._context = context
-        self._hashes: dict[tuple[Index, Origin], tuple[int, str]] = {}
+        self._hashes: dict[tuple[GroupId, Index, Origin], tuple[int, str]] = {}
         self._ids: set[int] = set()
-        self._ended: tuple[Index, str, EncodedState] = 0, "", (b"", b"")
+        self._ended: dict[GroupId, tuple[Index, str, EncodedState]] = {}
 
     def kept(self, name: str, kept: StoredSnapshot) -> bool:
         """A snapshot is durable on a node; returns whether no node had it before.
@@ -37,7 +39,7 @@ class SnapshotStates:
         """
         snapshot = kept.snapshot
         index, state = snapshot.meta.last.index, snapshot.state
-        known, whose = self._hashes.setdefault((index, snapshot.origin), (state, name))
+        known, whose = self._hashes.setdefault((kept.manifest.group, index, snapshot.origin), (state, name))
         if known != state and not self._context.diverged:
             raise Violation(
                 "I13", f"{name} keeps a state at {index} of hash {state:x}, that of {whose} is {known:x}"
@@ -46,44 +48,48 @@ class SnapshotStates:
         self._ids.add(kept.manifest.id.value)
         return new
 
-    def equal(self, appliers: Sequence[tuple[str, Applier]]) -> None:
+    def equal(self, group: GroupId, appliers: Sequence[tuple[str, Applier]]) -> None:
         """Compare the whole states of nodes, by name, that have applied the same entries and have equal digests.
 
         Raises:
             Violation: they differ.
         """
         for name, applier in appliers:
-            index, first, state = self._ended
+            index, first, state = self._ended.get(group, _NO_STATE)
             if index != applier.applied.index:
-                self._ended = applier.applied.index, name, encoded_state(applier)
+                self._ended[group] = applier.applied.index, name, encoded_state(applier)
             elif encoded_state(applier) != state:
                 raise Violation(
                     "I5", f"{first} and {name} differ after {index}, and their digests do not say so"
                 )
 
     def compare_with_log(self) -> None:
-        """Replay the committed log once and compare.
+        """Replay the committed log of each group once and compare.
 
         Raises:
             Violation: a snapshot, or the state of the recovered nodes, differs from what the log gives.
         """
-        if self._context.machines.edited or self._context.diverged:
-            return
-        applier = self._context.replay()
-        last, name, state = self._ended
+        for group in self._context.groups.values():
+            if not (group.machines.edited or self._context.diverged):
+                with group.naming_violations():
+                    self._replay(group)
+
+    def _replay(self, group: SimGroup) -> None:
+        applier = group.replay()
+        last, name, state = self._ended.get(group.id, _NO_STATE)
         try:
-            for entry in self._context.committed_log():
+            for entry in group.committed_log():
                 applier.apply(entry)
-                if (entry.index, applier.origin) in self._hashes:
-                    self._compare(entry.index, applier)
+                if (group.id, entry.index, applier.origin) in self._hashes:
+                    self._compare(group.id, entry.index, applier)
                 if entry.index == last and encoded_state(applier) != state:
                     raise Violation("I13", f"{name} has another state after {last} than the log gives")
         except ApplyStopped:
             return  # a machine that stops its replicas stops this one as well
 
-    def _compare(self, index: Index, applier: Applier) -> None:
+    def _compare(self, group: GroupId, index: Index, applier: Applier) -> None:
         state = hash_of(applier)
-        known, whose = self._hashes[index, applier.origin]
+        known, whose = self._hashes[group, index, applier.origin]
         if known != state:
             raise Violation(
                 "I13", f"{whose} keeps a state at {index} of hash {known:x}, the log gives {state:x}"

@@ -1,7 +1,8 @@
 """A simulated host: starts, stops and kills its node's process, and checks that faults explain each crash."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextvars import Context
 
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.states import SnapshotStates
@@ -11,8 +12,9 @@ from jepsen_like.sim.node.hosts.process import Process
 from jepsen_like.sim.stores.first import TROUBLE
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.entry import EntryKind
-from raftlog.core.ids import Micros, NodeId
+from raftlog.core.ids import GroupId, Micros, NodeId
 from raftlog.core.membership import decode_membership
+from raftlog.core.raft import Raft
 from raftlog.core.versions import OutdatedRelease
 from raftlog.failpoints import FailpointCrash, FailpointError, Failpoints, Rule
 from raftlog.node.membership import removal
@@ -58,6 +60,16 @@ class Host(Hardware):
         """Its node, while that serves."""
         return None if self._process is None else self._process.node
 
+    @property
+    def codes(self) -> Mapping[GroupId, int]:
+        """The class that its process has loaded for each group."""
+        return {} if self._process is None else self._process.codes
+
+    def core_of(self, group: GroupId) -> Raft | None:
+        """The core of a group, while its node serves and runs that."""
+        node = self.node
+        return node.core_of(group) if node is not None and node.serves(group) else None
+
     def start(self) -> None:
         """Start a process, unless there is one or the host can have none."""
         if self._process is not None or (self.lost_reason and not self.wiped) or self.abandoned:
@@ -68,11 +80,20 @@ class Host(Hardware):
         self.context.trace.note(self.name, "start", "starts")
         process = self._process = Process(self, lambda text: self._operator(self.id, text))
         process.failpoints = self.failpoints.of_process(lambda name: self._crash_at(process, name))
-        loop = self.context.loop
-        context = loop.context_of(self.name)
-        context.run(TROUBLE.set, self.local_errors)
-        process.task = loop.create_task(process.run(self._ending), name=self.name, context=context)
+        process.task = self.context.loop.create_task(
+            process.run(self._ending), name=self.name, context=self._new_context()
+        )
         process.task.add_done_callback(lambda task: self._ended(process, task))
+
+    def run_aside(self, work: Callable[[], Coroutine[object, object, None]]) -> None:
+        """Have the node do something, as one of its services would: it ends with the process."""
+        assert self.node is not None, f"{self.name} does not run"
+        self._new_context().run(self.node.start_aside, work())
+
+    def _new_context(self) -> Context:
+        context = self.context.loop.context_of(self.name)
+        context.run(TROUBLE.set, self.local_errors)
+        return context
 
     # -- ends
 
@@ -216,6 +237,21 @@ class Host(Hardware):
             down = self.failpoints.outage([name], DEFAULT_OUTAGE)
             self.lose_power()
             self.context.later(down, self.start)
+
+
+def describe_hosts(hosts: Sequence[Host], group: GroupId) -> str:
+    """How far each has come in a group, for the text of a violation."""
+    return (f"group {group}: " if group else "") + "; ".join(_describe(host, group) for host in hosts)
+
+
+def _describe(host: Host, group: GroupId) -> str:
+    if (core := host.core_of(group)) is None:
+        return f"{host.name} does not run{' it' if host.node else ''}{' (lost)' if host.lost_reason else ''}"
+    status = core.status()
+    return (
+        f"{host.name} {status.role} term {status.term} leader {status.leader} committed {status.committed}"
+        f" applied {status.applied} last {status.last}"
+    )
 
 
 def _single_errors(error: BaseException) -> Iterator[BaseException]:

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
 from pathlib import Path
+from typing import cast
 
 from jepsen_like.sim.faults import NEXT_RELEASE
 from jepsen_like.sim.node.context import NodeTierContext, client_address
-from jepsen_like.sim.node.disks.expected import ExpectedDisk
-from jepsen_like.sim.node.disks.images import image_of
+from jepsen_like.sim.node.disks.images import content_of
 from jepsen_like.sim.node.hosts.decisions import Decisions, apply_decisions
 from jepsen_like.sim.node.hosts.directory import join, naming_clock
 from jepsen_like.sim.node.hosts.hardware import Hardware
@@ -17,9 +17,11 @@ from jepsen_like.sim.node.hosts.slow_work import ObservedBulk, SlowOffload
 from jepsen_like.sim.plan import Snapshotting
 from jepsen_like.sim.stores.first import ALONE
 from jepsen_like.sim.verdict import Violation
-from raftlog.core.ids import META_GROUP, Boot, Micros
+from raftlog.core.group_list import ListedGroup
+from raftlog.core.ids import META_GROUP, Boot, GroupId, Micros
 from raftlog.core.versions import LEVEL
 from raftlog.failpoints import INERT, FailpointCrash
+from raftlog.machine.contract import StateMachine
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server.moving import agree_on_new_addresses
 from raftlog.server.services import EventService, Service
@@ -54,6 +56,8 @@ class Process:
         self.failpoints = INERT
         self.task: asyncio.Task[None] | None = None
         self.node: ObservedNode | None = None
+        self.codes: dict[GroupId, int] = {}
+        """The class that it has loaded for each group."""
         self.stop = asyncio.Event()
         """Set to end it in good order."""
         self.dead = False
@@ -88,9 +92,8 @@ class Process:
             self._context.fail_run(
                 Violation("D10", f"{host.name} takes a sound disk for damaged: {wal.damage[0]}")
             )
-        node = self._node(wal, identity, boot, decisions, host.integrity.recovered(image_of(disk.platter)))
-        host.integrity.node_started()
-        await self._serve(node)
+        host.integrity.recovered(content_of(disk.platter))
+        await self._serve(self._node(wal, identity, boot, decisions))
 
     async def _serve(self, node: ObservedNode) -> None:
         service, events, host = Service(node), EventService(node), self._host
@@ -158,7 +161,6 @@ class Process:
         identity: DirectoryIdentity,
         boot: Boot,
         decisions: Decisions,
-        expected: ExpectedDisk,
     ) -> ObservedNode:
         host, context = self._host, self._context
         assert identity.cluster is not None, "a node that waits runs no log"
@@ -169,7 +171,7 @@ class Process:
             on_failure=self._failed,
         )
         host.code = context.machines.allowed(host.code)
-        context.machines.used.add(host.code)
+        self.codes[META_GROUP] = host.code
         snapshots = context.plan.snapshot
         bulk = ObservedBulk(
             context.network,
@@ -180,8 +182,9 @@ class Process:
         )
         return ObservedNode(
             context,
-            expected,
-            host.integrity.healed,
+            host.name,
+            host.integrity,
+            lambda group: context.groups[group].machines.used.add(self.codes[group]),
             identity=identity,
             boot=boot,
             wal=wal,
@@ -192,6 +195,7 @@ class Process:
             scratch=self._scratch_folder(boot),
             clock=host.clock,
             machines={META_GROUP: context.machines.classes[host.code]},
+            load_machine=self._load_machine,
             skipped=decisions.skipped,
             new_addresses=decisions.new_addresses,
             settings=context.plan.settings,
@@ -200,6 +204,15 @@ class Process:
             failpoints=self.failpoints,
             level=_LEVELS[host.release],
         )
+
+    def _load_machine(self, listed: ListedGroup) -> Callable[[], StateMachine]:
+        """The class that the host has; if that has proved too old for the group, an operator has installed another."""
+        machines, code = self._context.groups[listed.id].machines, self._host.code
+        if listed.id in self.codes:
+            self._context.effects.count("machine-loaded-again")
+        is_new = self.node is not None and listed.id not in self.codes
+        self.codes[listed.id] = machines.nearest(code) if is_new else machines.allowed(code)
+        return machines.classes[self.codes[listed.id]]
 
     def _scratch_folder(self, boot: Boot) -> Path | None:
         """An empty folder for the machine's files: what an earlier process left means nothing."""
@@ -243,7 +256,8 @@ class EventLog:
             self._role_changed(text.removeprefix("role: "), fields)
         else:
             self._happened(text)
-            self._context.trace.note(self._name, "event", text, detail=str(dict(fields)))
+            of = f"group {fields['group']}: " if fields.get("group") else ""
+            self._context.trace.note(self._name, "event", of + text, detail=str(dict(fields)))
 
     def _happened(self, text: str) -> None:
         context = self._context
@@ -264,6 +278,8 @@ class EventLog:
     def _role_changed(self, role: str, fields: Mapping[str, object]) -> None:
         term, leader = fields["term"], fields["leader"]
         following = f", following n{int(str(leader), 16)}" if leader and role == "follower" else ""
-        self._context.trace.note(self._name, "role", f"{role} in term {term}{following}: {fields['reason']}")
+        group = cast(GroupId, fields.get("group", META_GROUP))
+        text = f"{role}{f' of group {group}' if group else ''} in term {term}{following}: {fields['reason']}"
+        self._context.trace.note(self._name, "role", text)
         if role == "leader":
-            self._context.leader_elected(self._name)
+            self._context.leader_elected(self._name, group)

@@ -14,7 +14,7 @@ from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.nemesis.under_way import FaultsUnderWay
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.stores.first import ALONE
-from raftlog.core.ids import Micros
+from raftlog.core.ids import META_GROUP, Micros
 from raftlog.failpoints import parse
 
 STOP_TIMEOUT: Micros = 15_000_000
@@ -159,7 +159,8 @@ class HostFaults:
         host = self._world.target(fault.node)
         if host.node is None or self._world.loop.is_paused(host.name):
             raise Skipped(f"{host.name} does not run")
-        host.node.campaign()
+        group = self._world.any_group()
+        host.node.campaign(group if host.node.serves(group) else META_GROUP)
         return host.name
 
     # -- the state machine
@@ -272,7 +273,7 @@ class HostFaults:
         if host.integrity.expected is None:
             raise Skipped(f"{host.name} waits to be a member, and has nothing to lose")
         world = self._world
-        world.atlas.halves = world.halves(world.checker.possible_memberships())
+        world.atlas.halves = world.halves(world.possible_memberships())
         if not world.atlas.claim(host.name):
             world.trace.note("net", "note", f"the atlas forbids to destroy {host.name}")
             raise Skipped(f"{host.name} must keep its disk")

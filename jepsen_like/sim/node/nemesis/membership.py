@@ -8,6 +8,7 @@ from jepsen_like.sim.nemesis.membership_changes import changes_for
 from jepsen_like.sim.node.hosts.observed import ObservedNode
 from jepsen_like.sim.node.world import World
 from raftlog.core.change import ImpossibleChange, step
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.ready import ChangeRefused, TransferBegun
 
 
@@ -39,16 +40,17 @@ class OperatorRequests:
 
     def transfer(self, fault: Transfer) -> str:
         """Request a leadership transfer."""
-        name, leader = self._leader()
+        group = self._world.any_group()
+        name, leader = self._leader(group)
         target = None if fault.node == LEADER else self._world.host(fault.node)
-        answer = leader.transfer_leadership(None if target is None else target.id)
+        answer = leader.transfer_leadership(None if target is None else target.id, group)
         word = "begun" if isinstance(answer, TransferBegun) else "refused"
         self._world.trace.count(f"event/transfer-{word}")
         return f"{name} to {'anybody' if target is None else target.name}: {word}"
 
-    def _leader(self) -> tuple[str, ObservedNode]:
+    def _leader(self, group: GroupId = META_GROUP) -> tuple[str, ObservedNode]:
         """The leader and its host's name."""
-        host = self._world.leader()
+        host = self._world.leader(group)
         if host is None or host.node is None or self._world.loop.is_paused(host.name):
             raise Skipped("no node leads that could answer")
         return host.name, host.node

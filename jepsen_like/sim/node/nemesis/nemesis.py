@@ -6,6 +6,7 @@ from functools import partial
 from jepsen_like.sim import faults
 from jepsen_like.sim.faults import AnyFault, Skipped, name
 from jepsen_like.sim.node.nemesis.backups import Backups
+from jepsen_like.sim.node.nemesis.groups import GroupChanges
 from jepsen_like.sim.node.nemesis.hosts import HostFaults
 from jepsen_like.sim.node.nemesis.links import LinkFaults
 from jepsen_like.sim.node.nemesis.membership import OperatorRequests
@@ -25,6 +26,7 @@ class Nemesis:
         self._links = LinkFaults(world, self.under_way)
         self._operator = OperatorRequests(world)
         self._backups = Backups(world)
+        self._groups = GroupChanges(world)
         self._serial = 0
         self._over = False
 
@@ -45,6 +47,7 @@ class Nemesis:
         self._over = True
         self.under_way.take_back()
         self._backups.give_up()
+        self._groups.give_up()
         for host in self.world.hosts:
             host.drive.disk.fail_no_more()
             host.local_errors.clear()
@@ -83,6 +86,8 @@ class Nemesis:
                 return self._hosts.readdress(fault)
             case faults.NewCluster():
                 return self._backups.take(fault)
+            case faults.AddGroup() | faults.RemoveGroup():
+                return self._groups.request(fault)
             case faults.ChangeClass():
                 return self._hosts.change_class(fault)
             case faults.FailAlone():
@@ -116,7 +121,7 @@ class Nemesis:
             case faults.Transfer():
                 return self._operator.transfer(fault)
             case faults.Poison():
-                self.world.poison += 1
+                self.world.first.poison += 1
                 return "the next client"
             case faults.IsolatedLeader():
                 raise Skipped("it strikes within an election: run it on the core tier")
