@@ -15,8 +15,12 @@ from rich.table import Table
 from bench.cluster import RaftlogNodes
 from bench.command import Steps, command, json_option, print_result, scratch_directory, table
 from bench.processes import ChildFailed, cpu_used
-from raftlog import Client, Context, Method, Subscription
+from raftlog import Client, Context, Method, Subscription, encode_call
 from raftlog.client.outcome import Ok
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.checking.command_log import entry_of
+from raftlog.machine.timer_table import command_to_fire
+from raftlog.node.calls.timer_schedule import MOST_FIRED
 from statemachines.kv import Changed, KeyValue
 from statemachines.lock import Locks
 from statemachines.queue import Queue
@@ -124,6 +128,23 @@ def time_claim_expiry(count: int) -> float:
     return _longest_call_ms([lambda: machine.claim(_context_at(2_000), 1_000)] * 3_000)
 
 
+def time_key_expiry(count: int) -> float:
+    """The longest entry of timers, while those of so many keys run that have expired together."""
+    applier = Applier(KeyValue)
+    for start in range(0, count, 1_000):
+        keys = (f"key {number}" for number in range(start, min(start + 1_000, count)))
+        puts = [encode_call(KeyValue.put_with_ttl, key, b"", 1) for key in keys]
+        applier.apply(entry_of(puts, applier.applied.index + 1, 0))
+
+    def run_timers() -> None:
+        due = [command_to_fire(timer) for timer in applier.timers.due_by(1_000, MOST_FIRED)]
+        applier.apply(entry_of([], applier.applied.index + 1, 1_000), due)
+
+    longest = _longest_call_ms([run_timers] * (count // MOST_FIRED + 1))
+    assert not applier.timers, f"{len(applier.timers)} keys have not expired"
+    return longest
+
+
 def time_group_joins(members: int) -> float:
     """So many consumers join one group."""
     topics = Topics()
@@ -143,6 +164,7 @@ WITHOUT_NODES: tuple[tuple[str, str, Callable[[int], float], tuple[int, ...]], .
     ("names of locks used once: still stored", "locks", count_stored_locks, (10_000, 100_000)),
     ("consumers that join one group", "ms", time_group_joins, (300, 3_000)),
     ("claims that expire together: longest command", "ms", time_claim_expiry, (100_000, 1_000_000)),
+    ("keys that expire together: longest entry of timers", "ms", time_key_expiry, (100_000, 1_000_000)),
 )
 
 

@@ -6,9 +6,10 @@ from random import Random
 
 import pytest
 
-from jepsen_like import simulate
+from jepsen_like import faults, simulate
 from tests.machine.timed import Alarms
 
+SECOND = 1_000_000
 LONGEST = 4.0
 """Seconds of a timer."""
 
@@ -36,8 +37,18 @@ async def each_has_run_once(client) -> None:
     assert {name: rung[name] for name in sure} == sure
 
 
+def jumps_and_new_leaders(random: Random) -> list[faults.Fault]:
+    """Every three seconds all clocks are set, by up to a day and most of them forward, and the leader loses power."""
+    found: list[faults.Fault] = []
+    for at in range(2 * SECOND, 9 * SECOND, 3 * SECOND):
+        for node in ("n1", "n2", "n3"):
+            found.append(faults.WallJump(at=at, node=node, by=random.randint(-3_600, 86_400) * SECOND))
+        found.append(faults.Crash(at=at + SECOND // 10, nodes=("leader",), down=random.randint(1, SECOND)))
+    return found
+
+
 @pytest.mark.slow
 def test_each_timer_runs_once_and_never_early() -> None:
     """Without `drift`: a leader whose monotonic clock runs fast measures each duration short by as much."""
-    faults = ("wall-jump", "crash")
-    simulate(Alarms, workload, seeds=3, span="12s", faults=faults, afterwards=each_has_run_once)
+    plan = jumps_and_new_leaders(Random(1))
+    simulate(Alarms, workload, seeds=3, span="10s", faults=plan, afterwards=each_has_run_once)

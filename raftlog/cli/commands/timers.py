@@ -69,6 +69,8 @@ def _call_each(invocation: Invocation, call: Callable[[BlockingCalls], T]) -> di
         else:
             names = [choose_machine(client, invocation.machine, "") or ""]
         try:
+            if len(names) == 1 and not invocation.machine:  # nodes of an earlier release refuse a name
+                return {names[0]: call(client.options(machine=TIMERS))}
             return {name: call(client.machine(name).options(machine=TIMERS)) for name in names}
         except BadCommand as error:
             raise CommandFailed("the cluster has no timers until all its members are upgraded") from error
