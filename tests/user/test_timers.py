@@ -41,8 +41,8 @@ def jumps_and_new_leaders(random: Random) -> list[faults.Fault]:
     """Every three seconds all clocks are set, by up to a day and most of them forward, and the leader loses power."""
     found: list[faults.Fault] = []
     for at in range(2 * SECOND, 9 * SECOND, 3 * SECOND):
-        for node in ("n1", "n2", "n3"):
-            found.append(faults.WallJump(at=at, node=node, by=random.randint(-3_600, 86_400) * SECOND))
+        jumps = {node: random.randint(-3_600, 86_400) * SECOND for node in ("n1", "n2", "n3")}
+        found += [faults.WallJump(at=at, node=node, by=by) for node, by in jumps.items()]
         found.append(faults.Crash(at=at + SECOND // 10, nodes=("leader",), down=random.randint(1, SECOND)))
     return found
 
