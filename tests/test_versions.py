@@ -15,6 +15,7 @@ import xxhash
 
 from raftlog import cluster
 from raftlog.cluster import ClusterFailed, ClusterFile
+from raftlog.core.entry import CommandId
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, EntryId, NodeId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.saving import snapshot as stream
@@ -34,6 +35,7 @@ from raftlog.transport.nodes.port import Lane
 from statemachines.counter import Counter
 from tests.backup import samples
 from tests.service.memory import MemoryConnection
+from tests.storage.disks import open_log
 from tests.storage.tracked_storage import FixedClock
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -46,7 +48,7 @@ VERSIONS = {
     "raftlog/storage/snapshots/manifest.py": f"{manifest.FORMAT}; {manifest.WITH_SHARED} with shared parts",
     "raftlog/storage/directory/restored.py": f"{restored.FORMAT}; 2 with shared parts",
     "raftlog/storage/directory/new_addresses.py": new_addresses.FORMAT,
-    "raftlog/storage/directory/skipped.py": skipped.FORMAT,
+    "raftlog/storage/directory/skipped.py": f"{skipped.FORMAT}; {skipped.WITH_GROUPS} with commands of further machines",
     "raftlog/storage/directory/listed.py": listed.FORMAT,
     "raftlog/machine/saving/snapshot.py": f"{stream.FORMAT}; {stream.WITH_FILES} with files beside it",
     "raftlog/operations/backup/format.py": backup.FORMAT,
@@ -132,8 +134,10 @@ def of_format_1(disk: SimDisk) -> Awaitable[Wal]:
             lambda disk: Snapshots.open(disk, ClusterId(0xC0FFEE), entropy=lambda: 1),
         ),
         ("restored-1", "restored", sealed, restored.load_restored),
+        ("groups-1", "groups", sealed, open_log),
+        ("groups-1", "skipped", sealed, skipped.load_all_skipped),
     ],
-    ids=["segment", "identity", "manifest in a log's directory", "manifest", "restored"],
+    ids=["segment", "identity", "manifest in a log's directory", "manifest", "restored", "groups", "skipped"],
 )
 def test_a_file_of_another_version_is_refused_by_name_and_left_alone(
     directory: str,
@@ -231,3 +235,12 @@ def test_what_earlier_releases_cannot_read_has_a_later_version() -> None:
     for encode in (manifest.encode_manifest, marker):
         versions = [struct.unpack_from("<I", encode(each), 8)[0] for each in (plain, shares)]
         assert versions == [1, 2], encode
+
+
+async def test_skipped_commands_of_further_machines_have_a_later_version() -> None:
+    """An earlier release would apply them."""
+    disk, command = SimDisk(Random(1)), CommandId(EntryId(1, 2), 0)
+    for group, version in ((0, 1), (1, 2)):
+        await skipped.save_skipped(disk, {group: [command]})
+        assert struct.unpack_from("<I", disk.platter.contents()["skipped"], 8)[0] == version
+        assert await skipped.load_all_skipped(disk) == {group: (command,)}

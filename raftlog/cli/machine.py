@@ -2,12 +2,11 @@
 
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import click
 
-from raftlog.core.group_list import GroupList
-from raftlog.core.ids import GroupId
+from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
 from raftlog.server import BadMachine, load_machine
@@ -61,11 +60,13 @@ def find_machines(flags: Sequence[str]) -> dict[str, type[StateMachine]]:
     return found
 
 
-def find_listed_machines(listed: GroupList, flags: Sequence[str]) -> dict[GroupId, type[StateMachine]]:
-    """Import the further machines of a cluster as its nodes do: by their specs, unless a flag of that name is given.
+def listed_machine_loader(
+    listed: GroupList, flags: Sequence[str]
+) -> Callable[[ListedGroup], type[StateMachine]]:
+    """Imports further machines of a cluster as its nodes do: by their specs, unless a flag of that name is given.
 
     Raises:
-        click.UsageError: one cannot be imported, or a flag is for none of them.
+        click.UsageError: one that is `listed` cannot be imported, or a flag is for none of them. So does the loader.
     """
     try:
         loaded = [(flag.name, load_further_machine(flag.spec)) for flag in map(MachineFlag.parse, flags)]
@@ -77,13 +78,16 @@ def find_listed_machines(listed: GroupList, flags: Sequence[str]) -> dict[GroupI
         raise click.UsageError(
             f"the cluster has no machine {unknown[0]!r} after its first; it has: {', '.join(names) or 'none'}"
         )
-    found: dict[GroupId, type[StateMachine]] = {}
-    for each in listed.groups:
+
+    def load(group: ListedGroup) -> type[StateMachine]:
         try:
-            found[each.id] = load_listed_machine(each, given)
+            return load_listed_machine(group, given)
         except BadMachine as error:
             raise click.UsageError(
-                f"the machine {each.name}: {error}. After the first machine's flag, --machine {each.name}=module:Class "
-                "names its class"
+                f"the machine {group.name}: {error}. After the first machine's flag, --machine "
+                f"{group.name}=module:Class names its class"
             ) from error
-    return found
+
+    for each in listed.groups:
+        load(each)
+    return load

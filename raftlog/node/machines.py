@@ -28,6 +28,8 @@ from raftlog.transport.nodes.events import OnEvent
 MakeMachine: TypeAlias = Callable[[], StateMachine]
 LoadMachine: TypeAlias = Callable[[ListedGroup], MakeMachine]
 """Finds the class of a listed group, perhaps in another thread. Raises ValueError if this node does not have it."""
+RemoveEnded: TypeAlias = Callable[[GroupList], None]
+"""Called in another thread, at each start and after each change of the list. Raises nothing."""
 
 _DECLARED_SECONDS = 0.1
 _RETRY_SECONDS = 5.0
@@ -68,6 +70,7 @@ class NodeMachines:
         first_name: str,
         declared: Mapping[str, type[StateMachine]],
         on_event: OnEvent,
+        remove_ended: RemoveEnded | None = None,
     ) -> None:
         """`first_name`: what the machine of group 0 is called until the list says so; empty: by its class.
 
@@ -79,6 +82,7 @@ class NodeMachines:
         self._replicas = replicas
         self._first = replicas[META_GROUP]
         self._load = load
+        self._remove_ended = remove_ended
         self._first_name = first_name or default_name(self._first.applier.generations.name)
         self._on_event = on_event
         self._changed = asyncio.Event()
@@ -239,6 +243,8 @@ class NodeMachines:
         for each in self._missing():
             self._open(each, await self._node.offload.run(partial(self._try_to_load, each)))
         self._place()
+        if self._remove_ended is not None:
+            await self._node.offload.run(partial(self._remove_ended, listed))
         try:
             await wal.remove_ended_files()
         except DiskError as problem:

@@ -16,7 +16,7 @@ from typing import Self, TypeVar
 import msgspec
 
 from raftlog.clock import Clock
-from raftlog.core.entry import Command, CommandId
+from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, Boot, GroupId, Index, Micros, NodeId
 from raftlog.core.message import Message
 from raftlog.core.raft import Raft
@@ -37,7 +37,7 @@ from raftlog.node.counts import NodeCounts
 from raftlog.node.disk_health import DiskMonitor
 from raftlog.node.following import MembershipFollower
 from raftlog.node.limits import NodeLimits
-from raftlog.node.machines import LoadMachine, NodeMachines, load_nothing
+from raftlog.node.machines import LoadMachine, NodeMachines, RemoveEnded, load_nothing
 from raftlog.node.membership.removal import MembershipWatch
 from raftlog.node.membership.transfer import LeadsOn, TransferEnd
 from raftlog.node.offload import Offload, ThreadOffload
@@ -53,6 +53,7 @@ from raftlog.node.writer import LogWriter
 from raftlog.replay import SnapshotBuilder
 from raftlog.storage import DirectoryIdentity, Wal
 from raftlog.storage.directory.new_addresses import NewAddresses
+from raftlog.storage.directory.skipped import Skipped, by_group
 from raftlog.transport.clients.client_frames import MISROUTED, Routing
 from raftlog.transport.clients.levels import Level
 from raftlog.transport.nodes.bulk import Bulk, NoBulk
@@ -114,8 +115,9 @@ class Node(NodeView):
         failpoints: Failpoints = INERT,
         new_addresses: NewAddresses | None = None,
         level: int = LEVEL,
-        skipped: Sequence[CommandId] = (),
+        skipped: Skipped = (),
         load_machine: LoadMachine = load_nothing,
+        remove_ended: RemoveEnded | None = None,
         first_name: str = "",
         declared: Mapping[str, type[StateMachine]] | None = None,
     ) -> None:
@@ -144,8 +146,9 @@ class Node(NodeView):
             failpoints: for tests.
             new_addresses: members that are at other addresses than the log says.
             level: the feature level; only tests name one, to act as another release.
-            skipped: commands that operators have taken out of the log.
+            skipped: commands that operators have taken out of the logs, by group; a sequence is of group 0.
             load_machine: finds the classes of the groups that the cluster's list names.
+            remove_ended: removes what the program keeps of groups that have ended by a list.
             first_name: of the machine of group 0, unless the list has one; empty: by its class.
             declared: further machines by name, which are added unless the cluster has or had one of that name.
 
@@ -187,7 +190,7 @@ class Node(NodeView):
         self.turns = Turns(clock.monotonic, FULL_TURN_EVERY * self.settings.heartbeat)
         self.snapshot_turns = asyncio.Semaphore(_SNAPSHOTS_AT_ONCE)
         self._retention = retention or Retention()
-        self._skipped = skipped
+        self._skipped = by_group(skipped)
         self._started = False
         self._on_joined = on_joined
         self._serving = False
@@ -202,7 +205,9 @@ class Node(NodeView):
         for group in wal.groups():
             if group in machines:
                 self.open_group(group, machines[group])
-        self.machines = NodeMachines(self, self._replicas, load_machine, first_name, declared or {}, on_event)
+        self.machines = NodeMachines(
+            self, self._replicas, load_machine, first_name, declared or {}, on_event, remove_ended
+        )
         self.machines.open_known()
         self.snapshot_source = SnapshotSource(wal.snapshots, self.newest_snapshot, clock)
         self.peers = Peers(
@@ -283,7 +288,7 @@ class Node(NodeView):
             retention=self._retention,
             random=Random(self.clock.entropy()),
             on_event=self._on_event if group == META_GROUP else partial(self._on_event_of, group),
-            skipped=self._skipped if group == META_GROUP else (),
+            skipped=self._skipped.get(group, ()),
         )
         if self.wal.listed.find(group) is not None:
             self._followers[group] = MembershipFollower(replica, self._replicas[META_GROUP])

@@ -2,7 +2,7 @@
 
 import asyncio
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -10,7 +10,8 @@ from random import Random
 
 import msgspec
 
-from raftlog.core.ids import META_GROUP
+from raftlog.core.group_list import GroupList
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.checking.check import CheckFailed
@@ -20,6 +21,7 @@ from raftlog.machine.checking.fewest import fewest_commands
 from raftlog.machine.checking.reproduction import as_test
 from raftlog.machine.checking.source_text import list_source
 from raftlog.machine.contract import Context, StateMachine
+from raftlog.machine.naming import machine_names
 from raftlog.machine.saving.shared import SharedFile
 from raftlog.machine.saving.snapshot import StreamReader, write_stream
 from raftlog.machine.typed import Machine, name_in
@@ -28,7 +30,8 @@ from raftlog.machine.upgrades.declared import Declared, DeclaredType, declared
 from raftlog.machine.upgrades.replay import Recorded, Replay, Replayer, membership_with
 from raftlog.machine.upgrades.report import describe
 from raftlog.machine.wire import split_call
-from raftlog.operations.backup.offline_node import read_offline_node
+from raftlog.operations.backup.checking import check_backup
+from raftlog.operations.backup.offline_node import OfflineNode, read_offline_node
 from raftlog.operations.backup.reading import BackupReader
 from raftlog.replay.files import read_snapshot
 from raftlog.replay.recorded import first_compared, recorded_commands
@@ -61,6 +64,7 @@ def check_upgrade(
     commands: Sequence[bytes] | None = None,
     *,
     backup: str | Path | None = None,
+    machine: str = "",
 ) -> None:
     """Run the same commands through a class as it was and as it is now, and compare all that the former knows.
 
@@ -77,16 +81,18 @@ def check_upgrade(
         new: the class now.
         commands: from `encode_call` with the old class; None: drawn from its annotations.
         backup: a backup file, or a copy of the data directory of a node: its state and recorded commands are used.
+        machine: the name of a machine in `backup`; empty: the only one, or the only one of this class.
 
     Raises:
         CheckFailed: the sentence names the first command that differs, the probable cause, and what to write instead.
+        LookupError: `backup` has no such machine, or several.
     """
     if new.version < old.version:
         raise CheckFailed(
             f"{new.__name__} has version {new.version}, and {old.__name__} had {old.version}: no node starts with it"
         )
     if backup is not None:
-        history = _read(Path(backup), old.version)
+        history = _read(Path(backup), old, new, machine)
         if commands is not None:
             history.commands += _recorded(old, commands)
         _check(old, new, history)
@@ -215,11 +221,11 @@ def _replayer(machine: type[StateMachine], before: type[StateMachine], snapshot:
 
 
 def _as_written_by(name: str, snapshot: Chunks) -> Iterator[bytes | SharedFile]:
-    """The same snapshot for a class of another name."""
+    """The same snapshot for a class of another name, in group 0."""
     reader = StreamReader(snapshot)
     head = reader.head()
     (sessions, (_, version)) = head.machines
-    renamed = msgspec.structs.replace(head, machines=(sessions, (name, version)))
+    renamed = msgspec.structs.replace(head, group=META_GROUP, machines=(sessions, (name, version)))
     return write_stream(renamed, (reader.parts_and_files() for _ in head.machines))
 
 
@@ -237,26 +243,54 @@ def _warn_of_version(old: Declared, new: Declared) -> None:
             return
 
 
-def _read(backup: Path, old_version: int) -> _History:
+def _read(backup: Path, old: type[StateMachine], new: type[StateMachine], name: str) -> _History:
     """What is in a backup or a data directory, of the group that runs the machine."""
+    classes = (old.name, new.name)
     if backup.is_dir():
-        return asyncio.run(_read_directory(backup, old_version))
+        offline = asyncio.run(_read_node(backup))
+        group = _choose(backup, offline.listed, offline.identity.machine, classes, name)
+        return _read_directory(backup, offline, group, old.version)
+    found = check_backup(backup)
+    group = _choose(backup, found.listed, found.groups[0].machine, classes, name)
     with backup.open("rb") as source:
-        manifest, parts = next(BackupReader(source, str(backup)).groups())
-        own = list(islice(parts, len(manifest.own)))
-        shared = [SharedFile(part, len(part)) for part in parts]
-        return _History([], [*shared, *own])
+        for manifest, parts in BackupReader(source, str(backup)).groups():
+            if manifest.group == group:
+                own = list(islice(parts, len(manifest.own)))
+                shared = [SharedFile(part, len(part)) for part in parts]
+                return _History([], [*shared, *own])
+            for _ in parts:
+                pass
+    raise LookupError(f"{backup} has no group {group}")
 
 
-async def _read_directory(directory: Path, old_version: int) -> _History:
+def _choose(backup: Path, listed: GroupList, first: str, classes: Collection[str], name: str) -> GroupId:
+    """The group of the machine with this name, or else of one of these classes. `first` is the class of group 0."""
+    names = machine_names(listed, first)
+    class_of = {META_GROUP: first} | {each.id: each.machine for each in listed.groups}
+    if name:
+        found = [group for group in names if names[group] == name.lower()]
+    else:
+        found = [group for group in names if len(names) == 1 or class_of[group] in classes]
+    if len(found) != 1:
+        machines = ", ".join(f"{names[group]} ({class_of[group]})" for group in names)
+        raise LookupError(
+            f"{backup} has the machines {machines}: name one of them, as in machine={names[max(found or names)]!r}"
+        )
+    return found[0]
+
+
+async def _read_node(directory: Path) -> OfflineNode:
     disk = LocalDisk(directory, read_only=True)
     try:
-        offline = await read_offline_node(disk)
+        return await read_offline_node(disk)
     finally:
         await disk.close()
-    group = next(each for each in offline.groups if each.group == META_GROUP)
+
+
+def _read_directory(directory: Path, offline: OfflineNode, wanted: GroupId, old_version: int) -> _History:
+    group = next(each for each in offline.groups if each.group == wanted)
     first = first_compared(group.log.base.last.index, group.log.last.index)
     stretches = group.log.stretches(first, group.log.last.index) if first <= group.log.last.index else ()
     in_force: Membership = group.membership.membership
     snapshot = None if group.snapshot is None else list(read_snapshot(directory, group.snapshot))
-    return _History(recorded_commands(directory, META_GROUP, stretches, in_force, old_version), snapshot)
+    return _History(recorded_commands(directory, wanted, stretches, in_force, old_version), snapshot)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.core.ids import META_GROUP
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.machine.saving.snapshot import SnapshotRefused
 from raftlog.machine.upgrades.comparison import Comparison, without_failing
@@ -49,9 +49,11 @@ class ChangedClass:
         snapshot: Manifest | None,
         stretches: tuple[Stretch, ...],
         in_force: Membership,
+        group: GroupId = META_GROUP,
     ) -> None:
         """`before` is the folder of the kept class; `stretches` are the entries from `first_compared` on."""
         self._directory = directory
+        self._group = group
         self._stretches = stretches
         self._in_force = in_force
         self._is_too_large = snapshot is not None and snapshot.size > LARGEST_STATE
@@ -104,7 +106,7 @@ class ChangedClass:
 
     def _compare(self) -> Compared:
         version = self._load()
-        commands = recorded_commands(self._directory, META_GROUP, self._stretches, self._in_force, version)
+        commands = recorded_commands(self._directory, self._group, self._stretches, self._in_force, version)
         membership, *rest = commands
         for some in (*([membership, *rest[-most:]] for most in _FIRST), commands):
             usable = without_failing(self._old, some, from_snapshot=self._has_snapshot)

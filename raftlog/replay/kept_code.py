@@ -3,7 +3,8 @@
     code/<fingerprint>/class.json       the module and name of the class, and which modules are here
     code/<fingerprint>/<module>.py      their sources
 
-A node keeps them before the class applies anything. Those of the class that ran last are the newest.
+A further group has the same in `code-<group>`. A node keeps them before the class applies anything. Those of the
+class that ran last are the newest.
 """
 
 import os
@@ -20,6 +21,8 @@ from types import ModuleType
 
 import msgspec
 
+from raftlog.core.group_list import GroupList
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.applying.code import digest_of, sources
 from raftlog.machine.contract import StateMachine
 from raftlog.worker import importing_machine
@@ -56,14 +59,14 @@ class CodeUnusable(Exception):
 
 
 class KeptCode:
-    """The classes that are kept in the data directory of one node, and the one that it is to run now.
+    """The classes that are kept for one group in a data directory, and the one that it is to run now.
 
     Invariant: a folder that has the name of a fingerprint is whole, for it was renamed to that.
     """
 
-    def __init__(self, directory: Path, machine: type[StateMachine]) -> None:
+    def __init__(self, directory: Path, machine: type[StateMachine], group: GroupId = META_GROUP) -> None:
         """`directory` is that of the node."""
-        self._folder = directory / FOLDER
+        self._folder = directory / (FOLDER if group == META_GROUP else f"{FOLDER}-{group}")
         self._machine = machine
         self._sources = _users_sources(machine)
         texts = [(module.__name__, source) for module, source in self._sources]
@@ -129,6 +132,15 @@ class KeptCode:
                 key=lambda each: each.stat().st_mtime_ns,
             )
         return []
+
+
+def remove_ended_code(directory: Path, listed: GroupList) -> None:
+    """Remove the sources of groups that have ended, as far as the disk allows."""
+    with suppress(OSError):
+        for folder in list(directory.glob(f"{FOLDER}-*")):
+            group = folder.name.removeprefix(f"{FOLDER}-")
+            if group.isdecimal() and listed.has_ended(GroupId(int(group))):
+                shutil.rmtree(folder, ignore_errors=True)
 
 
 def _write_file(file: Path, content: bytes, mode: int) -> None:

@@ -14,6 +14,7 @@ from typing import Self
 
 import msgspec
 
+from raftlog.core.ids import META_GROUP
 from raftlog.core.versions import Versions
 from raftlog.machine.saving.snapshot import SnapshotRefused
 from raftlog.machine.upgrades.declared import Declared
@@ -151,6 +152,7 @@ def _replayer(spec: VersionSpec, folder: Path) -> Replayer:
         versions=spec.versions if kept is None else versions_up_to(spec.versions, kept.version),
         snapshot=None if manifest is None else lambda: read_snapshot(Path(spec.directory), manifest),
         folder=folder,
+        group=META_GROUP if manifest is None else manifest.group,
     )
 
 

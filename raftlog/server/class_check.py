@@ -1,14 +1,20 @@
-"""Compares a changed class with the one that ran in this data directory last, before the node takes part."""
+"""Compares each changed class with the one that ran in this data directory last, before the node takes part."""
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from raftlog.core.ids import META_GROUP, Index
+from raftlog.core.group_list import GroupList, ListedGroup
+from raftlog.core.ids import META_GROUP, GroupId, Index
+from raftlog.core.versions import Versions
+from raftlog.machine.contract import StateMachine
 from raftlog.replay import spec_of
-from raftlog.replay.kept_code import KeptCode
+from raftlog.replay.kept_code import KeptCode, remove_ended_code
 from raftlog.server.errors import CannotServe
+from raftlog.server.machine_spec import BadMachine
 from raftlog.server.options import ServeOptions
 from raftlog.server.start import Start
 from raftlog.shortage import one_thread_executor
@@ -25,8 +31,8 @@ _MOST_CHANGES = 10
 """Lines that the message names; a class with more changes was rewritten."""
 
 
-class ClassCheck:
-    """The check of one start. An unchanged class costs it a look at one file name."""
+class ClassChecks:
+    """The checks of one start, one for each machine of the cluster."""
 
     def __init__(
         self, options: ServeOptions, directory: Path, start: Start, log: Callable[..., None]
@@ -34,11 +40,92 @@ class ClassCheck:
         """`directory` is the node's, `start` shows its progress, `log` writes to its log."""
         self._options = options
         self._directory = directory
-        self._kept = KeptCode(directory, options.machine)
+        self._make = partial(ClassCheck, options, directory, start, log)
+        self._checks = {META_GROUP: self._make(options.machine)}
+
+    async def compare(self, wal: Wal) -> None:
+        """See `ClassCheck.compare`. A class that cannot be loaded is left to the node, which runs the others.
+
+        Raises:
+            CannotServe: also for a class of an earlier version than its group has.
+        """
+        for listed in wal.listed.groups:
+            if listed.id in wal.groups():
+                with suppress(BadMachine):
+                    self._checks[listed.id] = self._check_of(listed, wal)
+        for check in self._checks.values():
+            await check.compare(wal)
+
+    def _check_of(self, listed: ListedGroup, wal: Wal) -> "ClassCheck":
+        machine, needs = self._options.class_of(listed), wal.recovered(listed.id).versions
+        if lacks := Versions(self._options.level, machine.version).lack(needs):
+            raise CannotServe(
+                f"node {self._options.display_name} was not started, because of the machine {listed.name}: {lacks}"
+            )
+        return self._make(machine, listed.id, listed.name)
+
+    @property
+    def changed(self) -> list["ClassCheck"]:
+        """Those whose class was compared with another one at this start."""
+        return [check for check in self._checks.values() if check.has_changed]
+
+    def keep(self) -> None:
+        """See `ClassCheck.keep`; for the class of group 0. The others are kept as they are loaded."""
+        self._checks[META_GROUP].keep()
+
+    def load(self, listed: ListedGroup) -> type[StateMachine]:
+        """The class of a further group, which is about to run; its sources are kept.
+
+        Raises:
+            BadMachine: it cannot be loaded; or it could not at the start, and has changed.
+        """
+        machine, check = self._options.class_of(listed), self._checks.get(listed.id)
+        if check is None and (check := self._make(machine, listed.id, listed.name)).is_needed:
+            raise BadMachine(
+                "its class has changed since it last ran here: start the node again, to have it compared"
+            )
+        check.keep()
+        return machine
+
+    def remove_ended(self, listed: GroupList) -> None:
+        """Remove the sources of machines that were removed."""
+        remove_ended_code(self._directory, listed)
+
+
+class ClassCheck:
+    """The check of one machine at one start. An unchanged class costs it a look at one file name."""
+
+    def __init__(
+        self,
+        options: ServeOptions,
+        directory: Path,
+        start: Start,
+        log: Callable[..., None],
+        machine: type[StateMachine],
+        group: GroupId = META_GROUP,
+        name: str = "",
+    ) -> None:
+        """`name` is that of a further machine. For the rest see `ClassChecks`."""
+        self._options = options
+        self._directory = directory
+        self._machine = machine
+        self.group = group
+        self._name = name
+        self._kept = KeptCode(directory, machine, group)
         self._start = start
-        self._log = log
+        self._log = partial(log, machine=name) if name else log
         self._compared: tuple[Path, Index] | None = None
         """The class before the change, and the last entry that was compared; None: the class has not changed."""
+
+    @property
+    def _accepted(self) -> list[str]:
+        return [code for each in self._options.accept_code.split(",") if (code := each.strip())]
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the class must be compared before it runs."""
+        is_checked = self._options.check_seconds > 0 and self._kept.name not in self._accepted
+        return is_checked and self._kept.before() is not None
 
     async def compare(self, wal: Wal) -> None:
         """Run the recorded commands through both classes, if this one has never run here.
@@ -49,11 +136,11 @@ class ClassCheck:
         before, code = self._kept.before(), self._kept.name
         if before is None or not self._options.check_seconds:
             return
-        if self._options.accept_code == code:
+        if code in self._accepted:
             self._log("runs a changed class as it was told to", code=code)
             return
         self._log("compares the changed class with the one before", before=str(before), code=code)
-        last = wal.recovered(META_GROUP).last
+        last = wal.recovered(self.group).last
         try:
             await self._compare(wal, before, after=0)
         finally:
@@ -73,7 +160,7 @@ class ClassCheck:
         """
         assert self._compared is not None, "the class has changed"
         before, last = self._compared
-        if wal.recovered(META_GROUP).last == last:
+        if self.group not in wal.groups() or wal.recovered(self.group).last == last:
             return
         try:
             await self._compare(wal, before, after=last)
@@ -82,15 +169,17 @@ class ClassCheck:
             raise
 
     async def _compare(self, wal: Wal, before: Path, *, after: Index) -> None:
-        if difference := await self._difference(wal, before, after):
+        if (difference := await self._difference(wal, before, after)) and self.group in wal.groups():
             outcome = (
                 "The node has stopped, after it answered queries with the changed class for a moment"
                 if after
                 else "The node was not started, and nothing was changed"
             )
+            whose = f"the machine {self._name}: " if self._name else ""
+            codes = ",".join([*self._accepted, self._kept.name])
             raise CannotServe(
-                f"{difference}. {self._changes(before)}{outcome}: start it with the class as it was (its sources are in"
-                f" {before}), or correct the new one. In an emergency --accept-code {self._kept.name} starts it all the"
+                f"{whose}{difference}. {self._changes(before)}{outcome}: start it with the class as it was (its sources are in"
+                f" {before}), or correct the new one. In an emergency --accept-code {codes} starts it all the"
                 " same"
             )
 
@@ -128,7 +217,7 @@ class ClassCheck:
         from raftlog.replay.changed_class import ChangedClass
         from raftlog.replay.recorded import first_compared
 
-        recovered = wal.recovered(META_GROUP)
+        recovered = wal.recovered(self.group)
         newest = recovered.memberships[-1] if recovered.memberships else recovered.base.membership
         first = first_compared(max(after, recovered.base.last.index), recovered.last)
         if self._compared is None:
@@ -136,10 +225,11 @@ class ClassCheck:
         return ChangedClass(
             self._directory,
             before=before,
-            machine=spec_of(self._options.machine),
-            snapshot=wal.snapshots.newest(META_GROUP),
-            stretches=wal.stretches(META_GROUP, first, recovered.last) if first <= recovered.last else (),
+            machine=spec_of(self._machine),
+            snapshot=wal.snapshots.newest(self.group),
+            stretches=wal.stretches(self.group, first, recovered.last) if first <= recovered.last else (),
             in_force=newest.membership,
+            group=self.group,
         )
 
     async def _run(self, changed: "ChangedClass") -> "Compared":

@@ -7,7 +7,6 @@ from pathlib import Path
 
 from raftlog.admin.values import Invitation
 from raftlog.clock import Clock
-from raftlog.core.entry import CommandId
 from raftlog.core.ids import META_GROUP, ClusterId, NodeId
 from raftlog.core.membership import Membership
 from raftlog.replay import ReplaySnapshotBuilder, SnapshotBuilder
@@ -18,7 +17,7 @@ from raftlog.storage.directory.folder import refuse_foreign
 from raftlog.storage.directory.identity import has_joined, save_identity
 from raftlog.storage.directory.new_addresses import NewAddresses, load_new_addresses
 from raftlog.storage.directory.restored import Restored, load_restored
-from raftlog.storage.directory.skipped import load_skipped
+from raftlog.storage.directory.skipped import Skipped, load_all_skipped
 from raftlog.storage.failpoints import with_failpoints
 from raftlog.storage.recovery.recovery import OnRead
 
@@ -38,7 +37,7 @@ class DataDirectory:
         """None: a test's disk holds the files."""
         self.identity: DirectoryIdentity
         self.new_addresses = NewAddresses()
-        self.skipped: tuple[CommandId, ...] = ()
+        self.skipped: Skipped = ()
         self.restored: Restored | None = None
         """The state from a backup that the node will begin with, until it belongs to a cluster."""
 
@@ -50,7 +49,7 @@ class DataDirectory:
         """
         self.identity = await load_or_create(self.disk, self._clock)
         self.new_addresses = await load_new_addresses(self.disk)
-        self.skipped = await load_skipped(self.disk)
+        self.skipped = await load_all_skipped(self.disk)
         if self.waiting:
             self.restored = await load_restored(self.disk)
         if not self.waiting or self.identity.machine:  # a restored node has a machine before it has a cluster

@@ -3,14 +3,13 @@
 import asyncio
 from functools import partial
 
-from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.typed import Machine
 from raftlog.node import Node
 from raftlog.node.answer import future_of_callback
 from raftlog.node.copies import ForkedCopies
 from raftlog.node.offload import ThreadOffload
-from raftlog.server.class_check import ClassCheck
+from raftlog.server.class_check import ClassCheck, ClassChecks
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.log_rpc import LOG
@@ -39,11 +38,11 @@ class NodeRunner:
         self.node: Node | None = None
         folder = context.directory.folder
         self._check = (
-            None if folder is None else ClassCheck(context.options, folder, context.start, context.log)
+            None if folder is None else ClassChecks(context.options, folder, context.start, context.log)
         )
 
     async def check_class(self, wal: Wal) -> None:
-        """See `ClassCheck.compare`: to be called before `start`, if there is a log. Closes it where it raises."""
+        """See `ClassChecks.compare`: to be called before `start`, if there is a log. Closes it where it raises."""
         try:
             if self._check is not None:
                 await self._check.compare(wal)
@@ -102,7 +101,8 @@ class NodeRunner:
             scratch=directory.scratch(),
             clock=self._context.clock,
             machines={group: options.machine for group in wal.groups() if wal.listed.find(group) is None},
-            load_machine=options.class_of,
+            load_machine=options.class_of if self._check is None else self._check.load,
+            remove_ended=None if self._check is None else self._check.remove_ended,
             first_name=options.machine_name,
             declared=options.further_machines,
             settings=options.settings,
@@ -138,9 +138,9 @@ class NodeRunner:
         if node.new_addresses.moves:
             work = propose_new_addresses(node, context.directory.disk, context.options.tls, context.log)
             beside.append(context.tasks.create_task(work, name="new addresses"))
-        if self._check is not None and self._check.has_changed:
+        for check in () if self._check is None else self._check.changed:
             beside.append(
-                context.tasks.create_task(self._check_received(node, wal, self._check), name="changed class")
+                context.tasks.create_task(self._check_received(node, wal, check), name="changed class")
             )
         started.set()
         await self._stopping.wait()
@@ -150,8 +150,8 @@ class NodeRunner:
 
     async def _check_received(self, node: Node, wal: Wal, check: ClassCheck) -> None:
         """Check the changed class again, once the node has what it missed while it was down."""
-        caught_up = partial(node.read, META_GROUP, Level.LINEARIZABLE)
-        while await future_of_callback(caught_up) is not None:  # noqa: ASYNC110 - no event tells of a leader
+        caught_up = partial(node.read, check.group, Level.LINEARIZABLE)
+        while check.group in wal.groups() and await future_of_callback(caught_up) is not None:  # noqa: ASYNC110 - no event tells of a leader
             await asyncio.sleep(_RETRY_SECONDS)
         await check.compare_received(wal)
 

@@ -87,7 +87,7 @@ class ServeOptions:
     retention: Retention = field(default_factory=Retention)
     """When a snapshot is due, and how much of the log before it is kept."""
     accept_code: str = ""
-    """The fingerprint of a changed class that may run although recorded commands mean something else to it."""
+    """Fingerprints of changed classes that may run although recorded commands mean something else, with commas."""
     check_seconds: float = 10.0
     """How long a changed class is compared with the one before, once the newest commands are. 0: not at all."""
     drain_seconds: float = 5.0

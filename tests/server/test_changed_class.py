@@ -6,6 +6,7 @@ import os
 import sys
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -19,13 +20,14 @@ from raftlog.clock import SystemClock
 from raftlog.cluster import free_ports
 from raftlog.core.ids import META_GROUP
 from raftlog.core.settings import Settings
+from raftlog.core.versions import MANY_GROUPS
 from raftlog.operations.backup.taking import BackupOptions, back_up
 from raftlog.operations.bootstrap import initialise
 from raftlog.operations.snapshot import take_snapshot
 from raftlog.replay.kept_code import KeptCode
 from raftlog.server import Address, CannotServe, Server
 from tests.machine.changed_classes import ALLOWED, HEAD, REWRITES, SHOP, Change
-from tests.server.nodes import CLUSTER, member, options
+from tests.server.nodes import CLUSTER, member, options, until
 
 pytestmark = pytest.mark.real
 
@@ -241,3 +243,77 @@ def test_only_some_classes_are_kept(shop: Edit, tmp_path: Path) -> None:
     newest = KeptCode(tmp_path, shop().Shop).before()
     assert newest is not None
     assert "limit: int = 7" in (newest / "changed_shop.py").read_text()
+
+
+async def serve_two_shops(data: Path, module: ModuleType) -> None:
+    """Beside a counter: `idle` and `shop`, added while it runs; the second has sold something, and has a snapshot."""
+    async with member(data) as server, Client([str(server.address)]) as client, Operator() as operator:
+        await until("the feature level", partial(has_level, server))
+        for name in ("idle", "shop"):
+            group = await server.node.machines.add(name, "changed_shop:Shop", module.Shop)
+        await client.machine("shop").call(module.Shop.sell, module.Item("tea", 250))
+        await client.machine("shop").call(module.Shop.bill, 1, module.State.OPEN)
+        await take_snapshot(operator, str(server.address), group, stall_timeout=30)
+        await back_up(
+            operator,
+            [str(server.address)],
+            data.parent / "backup",
+            clock=SystemClock(),
+            options=BackupOptions(),
+        )
+
+
+async def has_level(server: Server) -> bool:
+    status = server.node.status()
+    is_settled = status.committed_membership_index == status.membership_index
+    return is_settled and status.membership.versions.level >= MANY_GROUPS
+
+
+@pytest.mark.slow
+async def test_each_further_machine_is_compared_with_its_own_log(shop: Edit, tmp_path: Path) -> None:
+    data, old = tmp_path / "n1", shop()
+    await serve_two_shops(data, old)
+    changed = shop(REWRITES["a reordered enum"])
+    for flags in ({}, {"shop": changed.Shop}):
+        with pytest.raises(CannotServe, match=r"^the machine shop: .*bills\[1\] was OPEN") as refused:
+            async with member(data, further_machines=flags):
+                pass
+    assert f"its sources are in {data / 'code-2'}" in str(refused.value)
+
+    for source in (data, tmp_path / "backup"):
+        check = partial(asyncio.to_thread, check_upgrade, old.Shop, changed.Shop, backup=source)
+        with pytest.raises(LookupError, match=r"idle \(Shop\), shop \(Shop\): name one of them"):
+            await check()
+        await check(machine="idle")
+        with pytest.raises(CheckFailed, match="was OPEN"):
+            await check(machine="shop")
+
+    code = str(refused.value).split("--accept-code ")[1].split()[0]
+    async with member(data, accept_code=f"another,{code}") as server:
+        await server.node.machines.remove("shop")
+        await until("its sources to go", lambda: asyncio.to_thread(lambda: not (data / "code-2").exists()))
+    assert len(list((data / "code-1").iterdir())) == 2
+
+
+@pytest.mark.slow
+async def test_further_class_that_is_too_old_or_comes_late_does_not_run(
+    shop: Edit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftlog.node.machines._RETRY_SECONDS", 0.05)
+    data, second = tmp_path / "n1", {"class Shop(Machine, emits=[Billed]):": "class Shop(Machine, emits=[Billed]):\n    version = 2"}
+    await serve_two_shops(data, shop(Change(second)))
+    shop()
+    with pytest.raises(CannotServe, match="because of the machine idle: the group speaks version 2"):
+        async with member(data):
+            pass
+
+    (tmp_path / "changed_shop.py").unlink()
+    del sys.modules["changed_shop"]
+    async with Server(options(data)) as server:
+        assert "there is no module 'changed_shop'" in server.status().impairments[-1]
+        shop(Change(second | REWRITES["a reordered enum"].edits))
+
+        async def is_refused() -> bool:
+            return "start the node again, to have it compared" in server.status().impairments[-1]
+
+        await until("the refusal", is_refused)

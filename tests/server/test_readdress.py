@@ -13,6 +13,7 @@ from raftlog.operations.bootstrap import initialise
 from raftlog.server import Address, Server
 from statemachines.counter import Counter
 from tests.cli.running import raftlog
+from tests.groups.machines import Notes
 from tests.server.nodes import CLUSTER, options, until
 
 pytestmark = pytest.mark.real
@@ -25,13 +26,13 @@ def free_addresses(count: int) -> list[str]:
 
 
 def node(directory: Path, address: str) -> Server:
-    return Server(options(directory, listen=Address.parse(address)))
+    return Server(options(directory, listen=Address.parse(address), further_machines={"notes": Notes}))
 
 
-async def member_addresses(operator: Operator, address: str) -> dict[str, str]:
-    """The members' addresses by name, as the node at `address` knows them."""
+async def member_addresses(operator: Operator, address: str) -> list[dict[str, str]]:
+    """The members' addresses by name in each group, as the node at `address` knows them."""
     status: StatusReply = await operator.status(address)
-    return {member.name: member.client_address for member in status.groups[0].members}
+    return [{member.name: member.client_address for member in group.members} for group in status.groups]
 
 
 @pytest.mark.slow
@@ -47,6 +48,7 @@ async def test_members_that_swapped_addresses_find_each_other_after_readdress(
         await initialise(operator, list(old.values()), CLUSTER)
         async with Client(list(old.values())) as client:
             assert await client.call(Counter.add, 2) == 2
+            assert await client.call(Notes.note, "before") == 1
         in_use = await asyncio.to_thread(raftlog, "readdress", tmp_path / "n1", *flags)
         assert (in_use.code, "is in use by process" in in_use.error) == (1, True)
     for name in (*NAMES, "n1"):  # once more is the same
@@ -57,9 +59,10 @@ async def test_members_that_swapped_addresses_find_each_other_after_readdress(
             await stack.enter_async_context(node(tmp_path / name, address))
         async with Client(list(new.values())) as client:
             assert await client.call(Counter.add, 3) == 5
+            assert await client.call(Notes.note, "after") == 2
 
         async def all_agree() -> bool:
-            return [await member_addresses(operator, address) for address in new.values()] == [new] * 3
+            return [await member_addresses(operator, address) for address in new.values()] == [[new, new]] * 3
 
         await until("members that agree on the new addresses", all_agree)
         await until("files that are gone", lambda: asyncio.to_thread(has_no_moves, tmp_path))

@@ -6,17 +6,19 @@ from random import Random
 import msgspec
 
 from raftlog.core.durable import HardState, TermRun
+from raftlog.core.entry import CommandId
 from raftlog.core.ids import ClusterId, EntryId, GroupId, NodeId
 from raftlog.core.membership import MembershipAt
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import encode_call
 from raftlog.storage import DirectoryIdentity, Wal, load_or_create
 from raftlog.storage.directory.restored import load_restored
+from raftlog.storage.directory.skipped import load_all_skipped
 from raftlog.storage.recovery.inspect import verify
 from raftlog.storage.snapshots import SnapshotId, Snapshots
 from raftlog.testing.disk import SimDisk
 from statemachines.counter import Counter
-from tests.storage.disks import disk_with
+from tests.storage.disks import disk_with, open_log
 from tests.storage.tracked_storage import G0, FixedClock, entries_in_term, entry, membership, write
 
 FORMAT_1 = Path(__file__).parent / "fixtures" / "format-1"
@@ -123,4 +125,24 @@ async def test_a_restored_directory_of_format_1_is_read_and_initialised() -> Non
         applier.restore([part async for part in wal.snapshots.stream(manifest)])
         assert counted(applier) == value
         assert wal.recovered(group).base.membership == MembershipAt(0, members)
+    await wal.close()
+
+
+GROUPS_1 = Path(__file__).parent / "fixtures" / "groups-1"
+"""A directory with a list: group 1 has ended, and its records are still in the log; group 2 has a skipped command.
+
+Made by `tests.storage.test_groups.write_history`, and `save_skipped`.
+"""
+
+
+async def test_a_directory_with_a_list_of_format_1_is_read() -> None:
+    disk = on_disk(GROUPS_1)
+    assert (await verify(disk)).sound
+    wal = await open_log(disk)
+    assert (wal.groups(), wal.listed.has_ended(GroupId(1))) == ((0, 2), True)
+    (listed,) = wal.listed.groups
+    assert (listed.name, listed.spec, listed.membership) == ("m2", "sample:Machine", membership(1, 2, 3))
+    assert wal.recovered(listed.id).hard_state == HardState(3, NodeId(3), 1)
+    assert await wal.read(listed.id, 1, 2, max_bytes=1 << 20) == entries_in_term(1, 2, 2, group=2)
+    assert await load_all_skipped(disk) == {2: (CommandId(EntryId(2, 2), 0),)}
     await wal.close()

@@ -14,13 +14,17 @@ from raftlog.cli.parameters import EXISTING_DIRECTORY
 from raftlog.cli.terminal import bytes_bar
 from raftlog.core.durable import HardState
 from raftlog.core.entry import Entry, EntryKind, decode_commands
+from raftlog.core.group_list import NO_GROUPS, GroupList
+from raftlog.core.ids import GroupId
 from raftlog.core.membership import Membership, decode_membership
+from raftlog.machine.naming import group_label
 from raftlog.storage import Disk, LocalDisk
 from raftlog.storage.damage import DAMAGE_ADVICE
 from raftlog.storage.directory.identity import FILE as IDENTITY
 from raftlog.storage.directory.identity import INTERRUPTED_RESTORE, RESTORING
 from raftlog.storage.recovery.inspect import (
     BatchRow,
+    ListRow,
     LogReport,
     LogRow,
     SegmentRow,
@@ -92,11 +96,12 @@ async def _verify(directory: Path) -> LogReport:
 
 
 async def _dump(invocation: Invocation, directory: Path, *, payloads: bool) -> int:
-    unreadable = 0
+    unreadable, listed = 0, NO_GROUPS
     async with _open_disk(directory, passes=1, label="reading") as disk:
         async for row in dump(disk):
             unreadable += isinstance(row, UnreadableRow)
-            for value, line in _lines(row, payloads=payloads):
+            listed = row.listed if isinstance(row, ListRow) else listed
+            for value, line in _lines(row, listed, payloads=payloads):
                 invocation.report(value, line)
     return unreadable
 
@@ -155,19 +160,28 @@ def _report_lines(directory: Path, report: LogReport) -> Iterator[str]:
         machine = f", machine {report.identity.machine}" if report.identity.machine else ""
         yield f"node {report.identity.node:016x} of cluster {report.identity.cluster:016x}{machine}"
     yield f"{report.segments} segments" + (f", ending at {report.end}" if report.end else "")
+    listed = report.listed
     for group in report.groups:
+        label = group_label(group.group, listed.name_of(group.group))
         vote = f"{group.vote:016x}" if group.vote else "no node"
         yield (
-            f"group {group.group}: entries {group.first} to {group.last}, committed to {group.commit} at least, "
+            f"{label}: entries {group.first} to {group.last}, committed to {group.commit} at least, "
             f"term {group.term}, vote for {vote}"
         )
         if group.impairment:
-            yield f"group {group.group} is IMPAIRED until other nodes have told it the rest: {group.impairment}"
+            yield f"{label} is IMPAIRED until other nodes have told it the rest: {group.impairment}"
         if group.fenced:
-            yield f"group {group.group} is FENCED until it has the state of a peer: {group.fenced}"
+            yield f"{label} is FENCED until it has the state of a peer: {group.fenced}"
+    born = {group.group for group in report.groups}
+    for each in listed.groups:
+        if born and each.id not in born:
+            yield f"{group_label(each.id, each.name)}: listed, and begun at the next start"
+    if ended := _ended(listed):
+        yield f"groups that have ended, whose records are passed over: {', '.join(map(str, ended))}"
     for snapshot in report.snapshots:
+        label = group_label(snapshot.group, listed.name_of(snapshot.group))
         yield (
-            f"snapshot of group {snapshot.group} at {snapshot.at}: {snapshot.bytes} bytes in {snapshot.parts} parts"
+            f"snapshot of {label} at {snapshot.at}: {snapshot.bytes} bytes in {snapshot.parts} parts"
             + ("" if snapshot.problem else ", whole")
         )
     for name in report.aside:
@@ -198,15 +212,33 @@ def _report_value(report: LogReport) -> dict[str, object]:
         "way": report.way_to_start,
         "torn": [str(torn) for torn in report.torn],
         "problems": list(report.problems),
+    } | (_list_value(report.listed) if report.listed.changes else {})
+
+
+def _list_value(listed: GroupList) -> dict[str, object]:
+    further = [{"group": each.id, "name": each.name, "spec": each.spec} for each in listed.groups]
+    return {
+        "machines": [{"group": 0, "name": listed.first_name, "spec": None}, *further],
+        "ended": _ended(listed),
     }
+
+
+def _ended(listed: GroupList) -> list[GroupId]:
+    return list(filter(listed.has_ended, map(GroupId, range(listed.next_id))))
 
 
 # -- dump, shown
 
 
-def _lines(row: LogRow, *, payloads: bool) -> Iterator[tuple[dict[str, object], str]]:
+def _lines(row: LogRow, listed: GroupList, *, payloads: bool) -> Iterator[tuple[dict[str, object], str]]:
     """Each record of a row, as a value for scripts and as a line for people."""
     match row:
+        case ListRow():
+            named = "".join(f", {each.id} {each.name}={each.spec}" for each in listed.groups)
+            yield (
+                {"kind": "groups", "file": row.file, "changes": listed.changes, **_list_value(listed)},
+                f"{row.file}  after {listed.changes} changes: 0 {listed.first_name}{named}; ended: {_ended(listed)}",
+            )
         case SegmentRow():
             head = row.header
             yield (
@@ -224,16 +256,24 @@ def _lines(row: LogRow, *, payloads: bool) -> Iterator[tuple[dict[str, object], 
         case BatchRow():
             yield _batch_line(row.file, row.batch)
             for record in row.records:
-                fields = _fields(record, payloads=payloads)
+                fields = _with_name(_fields(record, payloads=payloads), listed)
                 words = "  ".join(f"{key} {value}" for key, value in fields.items() if key != "kind")
                 yield {"file": row.file, **fields}, f"    {fields['kind']:<11} {words}"
         case SnapshotRow():
-            yield _snapshot_line(row.file, row.manifest)
+            yield _snapshot_line(row.file, row.manifest, listed)
         case UnreadableRow():
             yield (
                 {"kind": "unreadable", **asdict(row)},
                 f"  {row.file} @{row.offset:<10} UNREADABLE {row.length} bytes: {row.reason}",
             )
+
+
+def _with_name(fields: dict[str, object], listed: GroupList) -> dict[str, object]:
+    """With the name of the group's machine after the group, where the cluster has a list."""
+    if not listed.changes or not isinstance(group := fields.get("group"), int):
+        return fields
+    name = "(ended)" if listed.has_ended(GroupId(group)) else listed.name_of(GroupId(group))
+    return {"kind": fields["kind"], "group": group, "name": name} | fields
 
 
 def _batch_line(file: str, batch: BatchHeader) -> tuple[dict[str, object], str]:
@@ -251,7 +291,7 @@ def _batch_line(file: str, batch: BatchHeader) -> tuple[dict[str, object], str]:
     )
 
 
-def _snapshot_line(file: str, manifest: Manifest) -> tuple[dict[str, object], str]:
+def _snapshot_line(file: str, manifest: Manifest, listed: GroupList) -> tuple[dict[str, object], str]:
     value: dict[str, object] = {
         "kind": "snapshot",
         "file": file,
@@ -264,7 +304,9 @@ def _snapshot_line(file: str, manifest: Manifest) -> tuple[dict[str, object], st
         "parts": len(manifest.parts),
         "voters": _voters(manifest.meta.membership.membership),
     }
-    words = "  ".join(f"{key} {value[key]}" for key in ("group", "at", "bytes", "parts", "digest", "voters"))
+    value = _with_name(value, listed)
+    shown = ("group", "name", "at", "bytes", "parts", "digest", "voters")
+    words = "  ".join(f"{key} {value[key]}" for key in shown if key in value)
     return value, f"{file}  snapshot {manifest.id}  {words}"
 
 

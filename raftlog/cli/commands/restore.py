@@ -11,7 +11,7 @@ import click
 from raftlog.cli.exits import CommandFailed
 from raftlog.cli.failpoints import failpoints_from_environment
 from raftlog.cli.invocation import Invocation, json_option
-from raftlog.cli.machine import DEFAULT_MACHINE, find_listed_machines, find_machine
+from raftlog.cli.machine import DEFAULT_MACHINE, find_machine, listed_machine_loader
 from raftlog.cli.output import typed_command, utc_date
 from raftlog.cli.parameters import DIRECTORY, FILE
 from raftlog.cli.terminal import bytes_bar, read_reporter
@@ -129,7 +129,7 @@ def _describe(directory: Path, nodes: int | None, flags: Sequence[str], found: C
             raise CommandFailed(
                 f"the backup is of the machine {name!r}, not {given!r}: name it with --machine"
             )
-        find_listed_machines(found.listed, flags[1:])
+        listed_machine_loader(found.listed, flags[1:])
         if (directory / CLUSTER_FILE).exists():
             raise CommandFailed(
                 f"{directory} holds a cluster: a restore makes a new one, in another directory"

@@ -1,7 +1,8 @@
 """`raftlog salvage`: makes a backup from one surviving node of a cluster that has lost its majority."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import click
@@ -11,17 +12,21 @@ from raftlog.admin import Operator, StatusReply, Unreachable
 from raftlog.cli.exits import CommandFailed, Exit
 from raftlog.cli.failpoints import failpoints_from_environment
 from raftlog.cli.invocation import Invocation, json_option, tls_options
-from raftlog.cli.machine import DEFAULT_MACHINE, find_machine
+from raftlog.cli.machine import DEFAULT_MACHINE, find_machine, listed_machine_loader
 from raftlog.cli.output import utc_date
 from raftlog.cli.parameters import EXISTING_DIRECTORY, FILE
 from raftlog.cli.terminal import progress
 from raftlog.clock import SystemClock
+from raftlog.core.ids import NOTHING
+from raftlog.machine.naming import group_label
 from raftlog.operations.backup.offline_node import OfflineGroup, OfflineNode, read_offline_node
-from raftlog.operations.backup.salvage import CannotSalvage, salvage
+from raftlog.operations.backup.salvage import CannotSalvage, best_survivors, latest_list, salvage
 from raftlog.server import Address
 from raftlog.storage import LocalDisk
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.tls import TlsFiles
+
+Survivors = Mapping[Path, OfflineNode]
 
 _CONNECT_SECONDS = 2.0
 _WARNING = """\
@@ -43,7 +48,19 @@ THIS IS FOR A CLUSTER THAT IS LOST: most of its nodes are gone for good. If a ma
 @click.option("--replace", is_flag=True, help="An existing file may be replaced.")
 @click.option("--damaged", is_flag=True, help="Go on with what can be read of a damaged directory.")
 @click.option(
-    "--machine", default=DEFAULT_MACHINE, show_default=True, help="The state machine, as module:Class."
+    "--machine",
+    multiple=True,
+    default=[DEFAULT_MACHINE],
+    show_default=True,
+    help="The first machine, as `raftlog serve` takes it; then others whose class has moved, each as NAME=module:Class.",
+)
+@click.option(
+    "--with",
+    "others",
+    metavar="DIR",
+    type=EXISTING_DIRECTORY,
+    multiple=True,
+    help="The directory of another survivor, or a copy. Each machine comes from the one that has most of it.",
 )
 @tls_options
 @json_option
@@ -54,52 +71,70 @@ def command(
     file: Path | None,
     replace: bool,
     damaged: bool,
-    machine: str,
+    machine: tuple[str, ...],
+    others: tuple[Path, ...],
 ) -> None:
     """Say what the stopped node in DIR has of its cluster and, with --to, make a backup of it for `raftlog restore`.
 
     For a cluster whose majority is lost for good: see docs/lost-quorum.md. DIR is only read. Ask every survivor, and
-    take the one whose last entry has the highest term and, among equals, the highest index.
+    take the one whose last entry has the highest term and, among equals, the highest index. With several machines
+    that may be another one for each: name the others with --with.
 
     No backup is made while a member of the cluster answers at its address; a cluster with TLS needs its flags for that.
 
     Exit code 5: something in DIR is damaged, and --damaged was not given.
     """
-    offline, made = asyncio.run(
-        _salvage(directory, file, machine, invocation.tls(), replace=replace, damaged=damaged)
+    directories = list({each.resolve(): each for each in (directory, *others)}.values())
+    survivors, made = asyncio.run(
+        _salvage(directories, file, machine, invocation.tls(), replace=replace, damaged=damaged)
     )
-    lines = list(_lines(offline))
+    lines = [line for each in survivors.values() for line in _lines(each)]
+    lines += _advice(survivors)
     if file is not None:
         lines.append(f"wrote {file}: `raftlog restore {file} ...` makes new nodes, and a new cluster, of it")
-    failed = _damaged(directory, offline) if offline.damage and not damaged else None
-    invocation.report(_value(directory, offline, file, made), *lines, failed=failed)
+    value, *further = (_value(place, each, file, made) for place, each in survivors.items())
+    if further:
+        chosen = [
+            {"group": group, "directory": str(at)} for group, (at, _) in best_survivors(survivors).items()
+        ]
+        value |= {"others": further, "chosen": chosen}
+    invocation.report(value, *lines, failed=None if damaged else _damaged(survivors))
 
 
 async def _salvage(
-    directory: Path, file: Path | None, machine: str, tls: TlsFiles | None, *, replace: bool, damaged: bool
-) -> tuple[OfflineNode, tuple[Manifest, ...]]:
-    """Read the directory, and write the backup. The directory is locked meanwhile, so its node cannot start."""
-    disk = LocalDisk(directory, read_only=True)
-    try:
-        offline = await read_offline_node(disk)
+    directories: Sequence[Path],
+    file: Path | None,
+    flags: Sequence[str],
+    tls: TlsFiles | None,
+    *,
+    replace: bool,
+    damaged: bool,
+) -> tuple[Survivors, tuple[Manifest, ...]]:
+    """Read the directories, and write the backup. They are locked meanwhile, so their nodes cannot start."""
+    async with AsyncExitStack() as stack:
+        survivors: dict[Path, OfflineNode] = {}
+        for directory in directories:
+            disk = LocalDisk(directory, read_only=True)
+            stack.push_async_callback(disk.close)
+            survivors[directory] = await read_offline_node(disk)
+            if survivors[directory].cluster != survivors[directories[0]].cluster:
+                raise CommandFailed(f"{directory} is of another cluster than {directories[0]}")
         if file is None:
-            return offline, ()
+            return survivors, ()
         click.echo(_WARNING, err=True)
-        await _refuse_running_members(offline, tls)
-        if offline.damage and not damaged:
-            raise _damaged(directory, offline)
-        return offline, await _write(directory, offline, file, machine, replace=replace)
-    finally:
-        await disk.close()
+        await _refuse_running_members(survivors, tls)
+        if not damaged and (failed := _damaged(survivors)) is not None:
+            raise failed
+        return survivors, await _write(survivors, file, flags, replace=replace)
 
 
-async def _refuse_running_members(offline: OfflineNode, tls: TlsFiles | None) -> None:
+async def _refuse_running_members(survivors: Survivors, tls: TlsFiles | None) -> None:
     """Refuse while a node of the old cluster answers: two clusters with one history could never be merged again."""
+    offline = next(iter(survivors.values()))
+    members = [member for each in survivors.values() for member in each.members]
+    places = {member.client_address: f"{member.name} at {member.client_address}" for member in members}
     async with Operator(tls) as operator:
-        answers = await operator.statuses(member.client_address for member in offline.members)
-    places = {
-        member.client_address: f"{member.name} at {member.client_address}" for member in offline.members
-    }
+        answers = await operator.statuses(places)
     living = [
         places[address]
         for address, answer in answers.items()
@@ -134,13 +169,15 @@ async def _accepts_connections(address: str) -> bool:
 
 
 async def _write(
-    directory: Path, offline: OfflineNode, file: Path, machine: str, *, replace: bool
+    survivors: Survivors, file: Path, flags: Sequence[str], *, replace: bool
 ) -> tuple[Manifest, ...]:
-    made = find_machine(machine)
+    (directory, offline), *others = survivors.items()
+    made = find_machine(flags[0])
     if offline.identity.machine not in ("", made.name):
         raise CommandFailed(
             f"{directory} is of the machine {offline.identity.machine!r}, not {made.name!r}: name it with --machine"
         )
+    load_machine = listed_machine_loader(latest_list(survivors), flags[1:])
     last = max((group.last.index for group in offline.groups), default=0)
     with progress(MofNCompleteColumn(), TimeRemainingColumn()) as bar:
         task = bar.add_task("applying the log", total=last)
@@ -150,6 +187,8 @@ async def _write(
                 offline,
                 file,
                 machine=made,
+                load_machine=load_machine,
+                others=dict(others),
                 clock=SystemClock(),
                 replace=replace,
                 on_entry=lambda index: bar.update(task, completed=index),
@@ -159,26 +198,42 @@ async def _write(
             raise CommandFailed(f"no backup can be made of {directory}: {error}") from error
 
 
-def _damaged(directory: Path, offline: OfflineNode) -> CommandFailed:
-    return CommandFailed(
-        f"{directory} is damaged ({'; '.join(offline.damage)}): look at the other survivors first; --damaged goes on "
-        "with what can be read here",
-        Exit.DAMAGED,
-    )
+def _damaged(survivors: Survivors) -> CommandFailed | None:
+    for directory, offline in survivors.items():
+        if offline.damage:
+            return CommandFailed(
+                f"{directory} is damaged ({'; '.join(offline.damage)}): look at the other survivors first; --damaged "
+                "goes on with what can be read here",
+                Exit.DAMAGED,
+            )
+    return None
 
 
 def _lines(offline: OfflineNode) -> Iterator[str]:
     identity = offline.identity
     yield f"node {identity.node:016x} of cluster {offline.cluster:016x}, machine {identity.machine or 'unknown'}"
     for group in offline.groups:
-        yield f"group {group.group}: last entry {group.last.index} of term {group.last.term}, {_proposal_time(group)}"
+        label = group_label(group.group, offline.listed.name_of(group.group))
+        yield f"{label}: last entry {group.last.index} of term {group.last.term}, {_proposal_time(group)}"
         if open_ := group.last.index - group.committed:
             yield f"  committed up to {group.committed} at least; it is unknown whether the {open_} after it were"
+        if group.last == NOTHING:
+            yield "  NO ENTRIES: it would begin empty"
         if group.missing:
             yield f"  NO STATE: {group.missing}"
     for damage in offline.damage:
         yield f"DAMAGED: {damage}"
-    yield "of several survivors take the one with the highest term and, among equals, the highest index"
+
+
+def _advice(survivors: Survivors) -> Iterator[str]:
+    listed = latest_list(survivors)
+    if len(survivors) > 1:
+        for group, (directory, _) in best_survivors(survivors).items():
+            yield f"{directory} has most of {group_label(group, listed.name_of(group))}"
+    elif listed.groups:
+        yield "another survivor may have more of some machine: name copies of their directories with --with"
+    else:
+        yield "of several survivors take the one with the highest term and, among equals, the highest index"
 
 
 def _proposal_time(group: OfflineGroup) -> str:
@@ -203,6 +258,7 @@ def _value(
                 "log_time": group.log_time,
                 "missing": group.missing or None,
             }
+            | ({"name": offline.listed.name_of(group.group)} if offline.listed.changes else {})
             for group in offline.groups
         ],
         "file": str(file) if made else None,

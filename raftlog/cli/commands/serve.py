@@ -94,7 +94,8 @@ from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
     "--accept-code",
     metavar="CODE",
     default="",
-    help="Start with the changed class of this fingerprint, though it gives recorded commands another meaning.",
+    help="Start with the changed class of this fingerprint, though it gives recorded commands another meaning. "
+    "Several are joined by commas.",
 )
 @retention_options
 @click.option(

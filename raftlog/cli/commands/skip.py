@@ -1,7 +1,7 @@
 """`raftlog skip`: takes a command that no node can apply out of a stopped node's log."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import click
@@ -11,12 +11,13 @@ from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.parameters import EXISTING_DIRECTORY
 from raftlog.cli.stopped import stopped_member
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
-from raftlog.core.ids import META_GROUP, EntryId, Index
+from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index
 from raftlog.machine.event import Position
+from raftlog.machine.naming import machine_names
 from raftlog.machine.typed import name_in
 from raftlog.replay.files import UnusableFile, read_entries
 from raftlog.storage import DirectoryIdentity, LocalDisk, LogDamaged
-from raftlog.storage.directory.skipped import load_skipped, save_skipped
+from raftlog.storage.directory.skipped import by_group, load_all_skipped, save_skipped
 from raftlog.storage.recovery import examine
 from raftlog.storage.segments.group import GroupLog
 from raftlog.storage.snapshots.files import read_manifest
@@ -27,9 +28,12 @@ from raftlog.storage.snapshots.manifest import is_manifest
 @click.argument("directory", metavar="DIR", type=EXISTING_DIRECTORY)
 @click.argument("place", metavar="[ENTRY.COMMAND]", default="")
 @click.option("--undo", is_flag=True, help="Have the command applied after all.")
+@click.option(
+    "--machine", default="", metavar="NAME", help="In whose log, if the cluster has several machines."
+)
 @json_option
 @click.pass_obj
-def command(invocation: Invocation, directory: Path, place: str, undo: bool) -> None:
+def command(invocation: Invocation, directory: Path, place: str, undo: bool, machine: str) -> None:
     """Have the stopped node in DIR pass over one command of its log, such as 17.0. Without one: show those passed over.
 
     For a command that no node can apply: it takes all memory, or never ends. The nodes' logs and `raftlog status` name
@@ -38,26 +42,52 @@ def command(invocation: Invocation, directory: Path, place: str, undo: bool) -> 
 
     A node that skips another set of commands than the others comes to another state, and is fenced.
     """
-    skipped = asyncio.run(_skip(directory, place, undo=undo))
-    rows = [{"command": str(at), "term": at.entry.term, "method": name} for at, name in skipped]
-    shown = [f"{row['command']}  {row['method']}" for row in rows] or ["no command is skipped"]
+    rows = asyncio.run(_skip(directory, place, machine, undo=undo))
+    shown = [
+        "  ".join(str(row[key]) for key in ("machine", "command", "method") if key in row) for row in rows
+    ] or ["no command is skipped"]
     if place:
         shown.append("run the same on the directory of every other node before any of them is started")
     invocation.report({"directory": str(directory), "skipped": rows}, *shown)
 
 
-async def _skip(directory: Path, place: str, *, undo: bool) -> list[tuple[CommandId, str]]:
-    """Read or change the skipped commands."""
+async def _skip(directory: Path, place: str, machine: str, *, undo: bool) -> list[dict[str, object]]:
+    """Read or change the skipped commands. Those of machines that were removed are forgotten."""
     async with stopped_member(directory, read_only=not place) as (disk, identity):
-        log = (await examine(disk, identity)).groups[META_GROUP]
-        known = await load_skipped(disk)
+        found = await examine(disk, identity)
+        names = machine_names(found.listed, identity.machine)
+        known = {
+            group: each for group, each in (await load_all_skipped(disk)).items() if group in found.groups
+        }
+        group = _group(names, machine) if place or machine else META_GROUP
         if place:
-            wanted = _find(directory, log, place, await _newest_snapshot(disk, identity))
-            if undo and wanted not in known:
+            if group not in found.groups:
+                raise CommandFailed(f"{directory} has no entry of {machine} yet; nothing was changed")
+            wanted = _find(
+                directory, found.groups[group], place, await _newest_snapshot(disk, identity, group)
+            )
+            others = tuple(each for each in known.get(group, ()) if each != wanted)
+            if undo and wanted not in known.get(group, ()):
                 raise CommandFailed(f"command {wanted} is not skipped in {directory}: nothing was changed")
-            known = tuple(each for each in known if each != wanted) if undo else (*known, wanted)
+            known = by_group({**known, group: others if undo else (*others, wanted)})
             await save_skipped(disk, known)
-        return [(at, _name(directory, log, at)) for at in await load_skipped(disk)]
+        return [
+            {"command": str(at), "term": at.entry.term, "method": _name(directory, found.groups[of], at)}
+            | ({"machine": names[of], "group": of} if found.listed.changes else {})
+            for of, commands in known.items()
+            if place or not machine or of == group
+            for at in commands
+        ]
+
+
+def _group(names: Mapping[GroupId, str], machine: str) -> GroupId:
+    """Of several machines one must be named: each has an entry 17, and a command that is taken out by mistake is lost."""
+    found = [group for group, name in names.items() if machine.lower() in ("", name)]
+    if len(found) != 1:
+        problem = "several machines" if found else f"no machine {machine!r}"
+        choices = ", ".join(f"{name} (group {group})" for group, name in names.items())
+        raise click.UsageError(f"the cluster has {problem}: name one of {choices} with --machine")
+    return found[0]
 
 
 def _find(directory: Path, log: GroupLog, place: str, snapshot: Index) -> CommandId:
@@ -82,7 +112,7 @@ def _commands(directory: Path, log: GroupLog, index: Index) -> Sequence[Command]
             f"the log has entries {log.base.last.index + 1} to {log.last.index}, and not {index}; nothing was changed"
         )
     try:
-        entry: Entry = next(read_entries(directory, META_GROUP, log.stretches(index, index)[0]))
+        entry: Entry = next(read_entries(directory, log.group, log.stretches(index, index)[0]))
     except (UnusableFile, OSError) as error:
         raise CommandFailed(
             f"entry {index} cannot be read: {error}; nothing was changed",
@@ -98,12 +128,14 @@ def _name(directory: Path, log: GroupLog, at: CommandId) -> str:
     return name_in(_commands(directory, log, at.entry.index)[at.ordinal].body)
 
 
-async def _newest_snapshot(disk: LocalDisk, identity: DirectoryIdentity) -> Index:
+async def _newest_snapshot(disk: LocalDisk, identity: DirectoryIdentity, group: GroupId) -> Index:
     assert identity.cluster is not None, "it is a member's directory"
     newest = 0
     for name in filter(is_manifest, await disk.names()):
         try:
-            newest = max(newest, (await read_manifest(disk, identity.cluster, name)).meta.last.index)
+            manifest = await read_manifest(disk, identity.cluster, name)
         except LogDamaged:
             continue  # no node would start from it
+        if manifest.group == group:
+            newest = max(newest, manifest.meta.last.index)
     return newest

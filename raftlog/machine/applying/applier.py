@@ -232,6 +232,11 @@ class Applier:
         """The further groups of the cluster, if this is group 0; may be read while a command runs."""
         return self._runner.groups.listed
 
+    def adopt_group_list(self, listed: GroupList) -> None:
+        """Take this list if it is later than the state's. Only for a state that a new cluster begins with."""
+        if listed.changes > self.group_list.changes:
+            self._runner.groups.listed = listed
+
     @property
     def stopped(self) -> ApplyStopped | None:
         """Why this state is given up, if it is."""

@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 
 from raftlog.core.entry import Command, EntryKind, seal
-from raftlog.core.ids import EntryId, Index, Micros
+from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index, Micros
 from raftlog.core.membership import Membership, encode_membership
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
@@ -102,8 +102,11 @@ class Replayer:
         versions: Versions,
         snapshot: Chunks | None = None,
         folder: Path | None = None,
+        group: GroupId = META_GROUP,
     ) -> None:
-        """`versions` are those in force at the first state; `folder` is for files of the machine."""
+        """`versions` are those in force at the first state; `folder` is for files of the machine; `group` is
+        that of the snapshot."""
+        self._group = group
         self._make = make
         self._versions = versions
         self._snapshot = snapshot
@@ -151,6 +154,7 @@ class Replayer:
     def _begin(self, *, from_snapshot: bool) -> Applier:
         applier = Applier(
             self._make,
+            group=self._group,
             versions=self._versions,
             folder=self._folder,
             on_fault=lambda fault: self._faults.append(describe_error(fault.cause)),

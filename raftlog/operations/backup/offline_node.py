@@ -4,16 +4,19 @@ from collections.abc import Sequence
 
 import msgspec
 
+from raftlog.core.durable import HardState, empty_log
 from raftlog.core.entry import CommandId
-from raftlog.core.ids import NOTHING, ClusterId, EntryId, GroupId, Index, Micros
+from raftlog.core.group_list import NO_GROUPS, GroupList, ListedGroup
+from raftlog.core.ids import META_GROUP, NOTHING, ClusterId, EntryId, GroupId, Index, Micros
 from raftlog.core.membership import Member, MembershipAt
 from raftlog.storage import DirectoryIdentity, Disk, LogDamaged, StorageRefused
 from raftlog.storage.directory.identity import INTERRUPTED_RESTORE, RESTORING, load_identity
 from raftlog.storage.directory.listed import load_group_list
-from raftlog.storage.directory.skipped import load_skipped
+from raftlog.storage.directory.skipped import load_all_skipped
 from raftlog.storage.recovery import BatchReader, examine, examine_after
 from raftlog.storage.recovery.damage_scan import readable_links
 from raftlog.storage.segments.group import GroupLog
+from raftlog.storage.segments.records import Standing
 from raftlog.storage.segments.segment import segment_sequences
 from raftlog.storage.snapshots import Manifest, Snapshots
 from raftlog.storage.snapshots.files import SnapshotDamaged, read_manifest
@@ -30,6 +33,8 @@ class OfflineGroup(msgspec.Struct, frozen=True, kw_only=True):
     log: GroupLog
     snapshot: Manifest | None
     """The newest complete one: entries after it come from the log."""
+    skipped: tuple[CommandId, ...] = ()
+    """Commands that operators have taken out."""
 
     @property
     def group(self) -> GroupId:
@@ -83,15 +88,24 @@ class OfflineNode(msgspec.Struct, frozen=True, kw_only=True):
     identity: DirectoryIdentity
     cluster: ClusterId
     groups: tuple[OfflineGroup, ...]
-    skipped: tuple[CommandId, ...]
-    """Commands of group 0 that operators have taken out."""
+    """Sorted; those that `listed` has are all there, and none that has ended."""
     damage: tuple[str, ...]
     """Synced data that is missing, changed or not to be trusted, one sentence each."""
+    listed: GroupList = NO_GROUPS
+
+    @property
+    def skipped(self) -> tuple[CommandId, ...]:
+        """Commands of group 0 that operators have taken out."""
+        return self.groups[0].skipped
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """All members of the newest memberships, sorted by id."""
-        named = {member.id: member for group in self.groups for member in group.membership.membership.members}
+        """All members of the newest memberships, sorted by id; with the addresses that group 0 has.
+
+        A further group without entries is left out: it may have been born in the cluster that this was restored from.
+        """
+        groups = [each for each in reversed(self.groups) if each.group == META_GROUP or each.last != NOTHING]
+        named = {member.id: member for group in groups for member in group.membership.membership.members}
         return tuple(named[id] for id in sorted(named))
 
 
@@ -112,7 +126,8 @@ async def read_offline_node(disk: Disk) -> OfflineNode:
     if identity.cluster is None:
         raise StorageRefused("its node waits to be initialised: there is nothing of a cluster in it")
     damage: list[str] = []
-    groups = await _logs(disk, identity, damage)
+    listed, skipped = await load_group_list(disk), await load_all_skipped(disk)
+    groups = await _logs(disk, identity, listed, damage)
     snapshots = Snapshots(disk, identity.cluster, entropy=lambda: 1, part_size=1)
     for name in filter(is_manifest, names):
         try:
@@ -121,7 +136,8 @@ async def read_offline_node(disk: Disk) -> OfflineNode:
             damage.append(str(error.damage))
     found = []
     for log in groups:
-        found.append(OfflineGroup(log=log, snapshot=await _newest_whole(snapshots, log.group, damage)))
+        snapshot = await _newest_whole(snapshots, log.group, damage)
+        found.append(OfflineGroup(log=log, snapshot=snapshot, skipped=skipped.get(log.group, ())))
         if log.impairment:
             damage.append(
                 f"group {log.group} had lost entries before, and had not got them back: {log.impairment}"
@@ -130,12 +146,11 @@ async def read_offline_node(disk: Disk) -> OfflineNode:
             damage.append(
                 f"group {log.group} was fenced, for its state differed from that of the others: {log.fenced}"
             )
-    skipped = await load_skipped(disk)
     return OfflineNode(
         identity=identity,
         cluster=identity.cluster,
         groups=tuple(found),
-        skipped=skipped,
+        listed=listed,
         damage=tuple(damage),
     )
 
@@ -150,7 +165,9 @@ async def _newest_whole(snapshots: Snapshots, group: GroupId, damage: list[str])
     return None
 
 
-async def _logs(disk: Disk, identity: DirectoryIdentity, damage: list[str]) -> Sequence[GroupLog]:
+async def _logs(
+    disk: Disk, identity: DirectoryIdentity, listed: GroupList, damage: list[str]
+) -> Sequence[GroupLog]:
     """Every group's log: whole or, if it is damaged, from a later beginning on or up to the damage."""
     try:
         found = await examine(disk, identity)
@@ -159,11 +176,22 @@ async def _logs(disk: Disk, identity: DirectoryIdentity, damage: list[str]) -> S
         first, *_ = await segment_sequences(disk)
         later = await examine_after(disk, identity, first)  # nothing that counts is lost then
         groups = await _read_before_damage(disk) if later is None else later.groups
-        if not groups:
+        if META_GROUP not in groups:
             raise
+        damage += [
+            f"nothing of the log of the machine {each.name} can be read"
+            for each in listed.groups
+            if each.id not in groups
+        ]
     else:
         groups = found.groups
+    groups = {each.id: newborn_log(each) for each in listed.groups} | groups
     return [groups[group] for group in sorted(groups)]
+
+
+def newborn_log(listed: ListedGroup) -> GroupLog:
+    """The log of a group before its first entry."""
+    return GroupLog(Standing(listed.id, HardState(), empty_log(listed.membership).base))
 
 
 async def _read_before_damage(disk: Disk) -> dict[GroupId, GroupLog]:

@@ -1,32 +1,55 @@
-"""Makes a backup of a cluster that has lost its majority, from the data directory of one stopped node.
+"""Makes a backup of a cluster that has lost its majority, from the data directories of stopped nodes.
 
 `raftlog salvage` does so.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
+
+import msgspec
 
 from raftlog import __version__
 from raftlog.clock import Clock
 from raftlog.core.durable import SnapshotMeta
-from raftlog.core.entry import CommandId
-from raftlog.core.ids import Index
+from raftlog.core.entry import EntryKind, seal
+from raftlog.core.group_list import GroupList, ListedGroup
+from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId, Index
 from raftlog.failpoints import INERT, Failpoints
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import NewerCommandVersion
 from raftlog.machine.contract import ApplyStopped, StateMachine
 from raftlog.machine.saving.snapshot import SnapshotRefused
 from raftlog.operations.backup.format import Header
-from raftlog.operations.backup.offline_node import OfflineGroup, OfflineNode
+from raftlog.operations.backup.offline_node import OfflineGroup, OfflineNode, newborn_log
 from raftlog.operations.backup.writing import BackupWriter, scratch_folder, write_state
 from raftlog.replay.files import UnusableFile, read_entries, read_snapshot
 from raftlog.storage.snapshots import Manifest, SnapshotId
 
 STATE_SUFFIX = ".state"
+_FIRST = EntryId(1, 1)
 
 
 class CannotSalvage(Exception):
     """No backup can be made of this directory; the sentence says why."""
+
+
+def best_survivors(survivors: Mapping[Path, OfflineNode]) -> dict[GroupId, tuple[Path, OfflineGroup]]:
+    """For each group the directory that has most of it, sorted by group; the first among equals."""
+    found: dict[GroupId, list[tuple[Path, OfflineGroup]]] = {}
+    for directory, node in survivors.items():
+        for each in node.groups:
+            found.setdefault(each.group, []).append((directory, each))
+    listed = latest_list(survivors)
+    return {
+        group: max(found[group], key=lambda at: (not at[1].missing, at[1].last.term, at[1].last.index))
+        for group in sorted(found)
+        if not listed.has_ended(group)
+    }
+
+
+def latest_list(survivors: Mapping[Path, OfflineNode]) -> GroupList:
+    """The latest list of groups that one of them knew to be committed."""
+    return max((node.listed for node in survivors.values()), key=lambda each: each.changes)
 
 
 async def salvage(
@@ -36,6 +59,8 @@ async def salvage(
     *,
     machine: Callable[[], StateMachine],
     clock: Clock,
+    load_machine: Callable[[ListedGroup], Callable[[], StateMachine]] | None = None,
+    others: Mapping[Path, OfflineNode] | None = None,
     replace: bool = False,
     on_entry: Callable[[Index], None] = lambda index: None,
     failpoints: Failpoints = INERT,
@@ -46,11 +71,15 @@ async def salvage(
     were committed. A state takes as much space beside `file` for a while as it does in it, in a directory that the next
     salvage to that name removes if this one is killed.
 
+    The groups are those that the state of group 0 then lists. One of which nothing is there begins empty.
+
     Args:
         directory: the node's.
         offline: what `read_offline_node` found there.
         file: the backup; it is there when it is whole and durable, and not before.
-        machine: gives a fresh one.
+        machine: gives a fresh one for group 0, and for groups that no list names.
+        load_machine: finds the class of a listed group.
+        others: further survivors by directory. Each group comes from the one that has most of it.
         clock: draws the ids of the states, and says when the backup was made.
         replace: an existing file may be replaced.
         on_entry: called with the index of each applied entry.
@@ -61,34 +90,58 @@ async def salvage(
         CannotWrite: the file cannot be written.
         DiskError: the states cannot be written beside it.
     """
-    groups = tuple(each.group for each in offline.groups)
-    header = Header(cluster=offline.cluster, taken_at=clock.wall(), release=__version__, groups=groups)
+    survivors = {directory: offline, **(others or {})}
+    best = best_survivors(survivors)
+    header = Header(cluster=offline.cluster, taken_at=clock.wall(), release=__version__, groups=tuple(best))
+
+    async def write(source: Path, group: OfflineGroup, make: Callable[[], StateMachine]) -> Applier:
+        with scratch_folder(file) as folder:
+            (folder / "files").mkdir()
+            applier = _replay(source, group, make, on_entry, folder / "files")
+            if applier.applied == NOTHING:  # nodes that join later need a snapshot, with the new members
+                applier.apply(
+                    seal(group=group.group, at=_FIRST, kind=EntryKind.NO_OP, log_time=header.taken_at)
+                )
+            if group.group == META_GROUP:
+                applier.adopt_group_list(latest_list(survivors))  # a damaged log may end before it
+                writer.restart(_with_groups(header, applier.group_list))
+            manifest = await write_state(
+                writer,
+                applier.share(applier.capture()),
+                applier.digest,
+                folder=folder,
+                id=SnapshotId(clock.entropy()),
+                group=group.group,
+                meta=SnapshotMeta(applier.applied, group.membership, applier.log_time),
+                failpoints=failpoints,
+            )
+        written.append(manifest)
+        return applier
+
     written: list[Manifest] = []
     with BackupWriter(file, header, replace=replace, failpoints=failpoints) as writer:
-        for group in offline.groups:
-            with scratch_folder(file) as folder:
-                (folder / "files").mkdir()
-                applier = _replay(directory, group, machine, offline.skipped, on_entry, folder / "files")
-                manifest = await write_state(
-                    writer,
-                    applier.share(applier.capture()),
-                    applier.digest,
-                    folder=folder,
-                    id=SnapshotId(clock.entropy()),
-                    group=group.group,
-                    meta=SnapshotMeta(applier.applied, group.membership, applier.log_time),
-                    failpoints=failpoints,
-                )
-            written.append(manifest)
+        listed = (await write(*best[META_GROUP], machine)).group_list
+        for group in writer.header.groups[1:]:
+            if (born := listed.find(group)) is None:
+                await write(*best[group], machine)
+                continue
+            if load_machine is None:
+                raise CannotSalvage(f"no class was given for the machine {born.name}")
+            newborn = directory, OfflineGroup(log=newborn_log(born), snapshot=None)
+            await write(*best.get(group, newborn), load_machine(born))
         writer.commit()
     return tuple(written)
+
+
+def _with_groups(header: Header, listed: GroupList) -> Header:
+    groups = (META_GROUP, *(each.id for each in listed.groups))
+    return msgspec.structs.replace(header, groups=groups) if listed.changes else header
 
 
 def _replay(
     directory: Path,
     offline: OfflineGroup,
     machine: Callable[[], StateMachine],
-    skipped: Sequence[CommandId],
     on_entry: Callable[[Index], None],
     files: Path,
 ) -> Applier:
@@ -96,7 +149,9 @@ def _replay(
     if offline.missing:
         raise CannotSalvage(offline.missing)
     begins_with = offline.log.recovered().base.membership.membership.versions
-    applier = Applier(machine, group=offline.group, versions=begins_with, skipped=skipped, folder=files)
+    applier = Applier(
+        machine, group=offline.group, versions=begins_with, skipped=offline.skipped, folder=files
+    )
     try:
         if offline.snapshot is not None:
             applier.restore(read_snapshot(directory, offline.snapshot))

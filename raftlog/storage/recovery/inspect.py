@@ -9,9 +9,12 @@ from typing import TypeAlias
 
 import msgspec
 
+from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import NOTHING, EntryId, GroupId
 from raftlog.storage.damage import SET_ASIDE_SUFFIX, Damage, LogDamaged, StorageRefused
 from raftlog.storage.directory.identity import DirectoryIdentity, load_identity
+from raftlog.storage.directory.listed import FILE as LIST_FILE
+from raftlog.storage.directory.listed import load_group_list
 from raftlog.storage.disk import SECTOR, Disk
 from raftlog.storage.recovery.recovery import FoundLog, examine, search
 from raftlog.storage.recovery.repair import only_voter_reason, plan_repair
@@ -63,7 +66,14 @@ class SnapshotRow(msgspec.Struct, frozen=True, tag="snapshot"):
     manifest: Manifest
 
 
-LogRow: TypeAlias = SegmentRow | BatchRow | UnreadableRow | SnapshotRow
+class ListRow(msgspec.Struct, frozen=True, tag="list"):
+    """The node's copy of the cluster's list of groups."""
+
+    file: str
+    listed: GroupList
+
+
+LogRow: TypeAlias = ListRow | SegmentRow | BatchRow | UnreadableRow | SnapshotRow
 
 
 class GroupReport(msgspec.Struct, frozen=True):
@@ -112,6 +122,8 @@ class LogReport(msgspec.Struct, frozen=True):
     """Files that earlier starts found damaged or out of the log; for people, and theirs to remove."""
     way_to_start: str = ""
     """How a start would go on in spite of the damage, or why it must not; empty: no damage, or not known."""
+    listed: GroupList = NO_GROUPS
+    """Groups that have ended by it are not read: the next start removes their snapshots."""
 
     @property
     def sound(self) -> bool:
@@ -120,11 +132,13 @@ class LogReport(msgspec.Struct, frozen=True):
 
 
 async def dump(disk: Disk) -> AsyncIterator[LogRow]:
-    """Everything that can be read, in order, of a damaged log as well. Only reads.
+    """Everything that can be read, in order, of a damaged log as well; the list of groups first. Only reads.
 
     Raises:
         DiskError: a file cannot be read at all.
     """
+    if LIST_FILE in await disk.names():
+        yield await _list_row(disk)
     for name in await disk.names():
         if is_manifest(name):
             yield await _snapshot_row(disk, name)
@@ -141,6 +155,14 @@ async def dump(disk: Disk) -> AsyncIterator[LogRow]:
             yield SegmentRow(name, header)
             for row in _rows(content, header):
                 yield row
+
+
+async def _list_row(disk: Disk) -> ListRow | UnreadableRow:
+    try:
+        return ListRow(LIST_FILE, await load_group_list(disk))
+    except (LogDamaged, StorageRefused) as error:
+        reason = error.damage.reason if isinstance(error, LogDamaged) else str(error)
+        return UnreadableRow(LIST_FILE, 0, await disk.size(LIST_FILE), reason)
 
 
 async def _snapshot_row(disk: Disk, name: str) -> SnapshotRow | UnreadableRow:
@@ -176,22 +198,27 @@ async def verify(disk: Disk) -> LogReport:
     except StorageRefused as error:
         problems.append(str(error))
     names = await disk.names()
-    snapshots = tuple([await _snapshot_report(disk, name) for name in names if is_manifest(name)])
+    row = await _list_row(disk)
+    listed = row.listed if isinstance(row, ListRow) else NO_GROUPS
+    reports = [await _snapshot_report(disk, name) for name in names if is_manifest(name)]
+    snapshots = tuple(each for each in reports if not listed.has_ended(each.group))
     problems += [f"{each.file}: {each.problem}" for each in snapshots if each.problem]
     problems += _states_missing(found, snapshots)
-    problems += [problem async for problem in _bad_entries(disk)]
+    problems += [problem async for problem in _bad_entries(disk, listed)]
     segments = sum(segment_sequence(name) is not None for name in names)
     aside = tuple(name for name in names if SET_ASIDE_SUFFIX in name)
     if identity is None and segments and not problems:
         problems.append("there is a log but no identity file: put it back, or go on without this node")
     if found is None:
-        return LogReport(identity, segments, None, (), (), tuple(problems), snapshots, aside, way_to_start)
+        return LogReport(
+            identity, segments, None, (), (), tuple(problems), snapshots, aside, way_to_start, listed
+        )
     if identity is not None and any(each.problem for each in snapshots):
         way_to_start = _way_without_snapshots(identity, found)
     torn = tuple(Damage(name, at, f"{to - at} bytes of an unsynced write") for name, at, to in found.torn)
     groups = _group_reports(found)
     return LogReport(
-        identity, segments, found.end, groups, torn, tuple(problems), snapshots, aside, way_to_start
+        identity, segments, found.end, groups, torn, tuple(problems), snapshots, aside, way_to_start, listed
     )
 
 
@@ -252,7 +279,7 @@ def _group_reports(found: FoundLog) -> tuple[GroupReport, ...]:
     )
 
 
-async def _bad_entries(disk: Disk) -> AsyncIterator[str]:
+async def _bad_entries(disk: Disk, listed: GroupList) -> AsyncIterator[str]:
     """Entries inside sound batches that do not fit their own checksum: they were wrong before they were written."""
     async for row in dump(disk):
         if isinstance(row, BatchRow):
@@ -260,7 +287,8 @@ async def _bad_entries(disk: Disk) -> AsyncIterator[str]:
                 if isinstance(record, EntryRecord) and not record.entry.intact():
                     entry = record.entry
                     reason = f"group {entry.group}: entry {entry.id} does not fit its own checksum"
-                    yield str(Damage(row.file, record.offset, reason))
+                    if not listed.has_ended(entry.group):
+                        yield str(Damage(row.file, record.offset, reason))
 
 
 def _rows(content: bytes, header: SegmentHeader) -> list[LogRow]:
