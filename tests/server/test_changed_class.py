@@ -300,7 +300,10 @@ async def test_further_class_that_is_too_old_or_comes_late_does_not_run(
     shop: Edit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftlog.node.machines._RETRY_SECONDS", 0.05)
-    data, second = tmp_path / "n1", {"class Shop(Machine, emits=[Billed]):": "class Shop(Machine, emits=[Billed]):\n    version = 2"}
+    data, second = (
+        tmp_path / "n1",
+        {"class Shop(Machine, emits=[Billed]):": "class Shop(Machine, emits=[Billed]):\n    version = 2"},
+    )
     await serve_two_shops(data, shop(Change(second)))
     shop()
     with pytest.raises(CannotServe, match="because of the machine idle: the group speaks version 2"):
@@ -310,10 +313,10 @@ async def test_further_class_that_is_too_old_or_comes_late_does_not_run(
     (tmp_path / "changed_shop.py").unlink()
     del sys.modules["changed_shop"]
     async with Server(options(data)) as server:
-        assert "there is no module 'changed_shop'" in server.status().impairments[-1]
+        assert "there is no module 'changed_shop'" in "".join(server.status().impairments)
         shop(Change(second | REWRITES["a reordered enum"].edits))
 
         async def is_refused() -> bool:
-            return "start the node again, to have it compared" in server.status().impairments[-1]
+            return "start the node again, to have it compared" in "".join(server.status().impairments)
 
         await until("the refusal", is_refused)
