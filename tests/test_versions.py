@@ -48,7 +48,7 @@ VERSIONS = {
     "raftlog/storage/snapshots/manifest.py": f"{manifest.FORMAT}; {manifest.WITH_SHARED} with shared parts",
     "raftlog/storage/directory/restored.py": f"{restored.FORMAT}; 2 with shared parts",
     "raftlog/storage/directory/new_addresses.py": new_addresses.FORMAT,
-    "raftlog/storage/directory/skipped.py": f"{skipped.FORMAT}; {skipped.WITH_GROUPS} with commands of further machines",
+    "raftlog/storage/directory/skipped.py": f"{skipped.FORMAT}; 2 with commands of further machines",
     "raftlog/storage/directory/listed.py": listed.FORMAT,
     "raftlog/machine/saving/snapshot.py": f"{stream.FORMAT}; {stream.WITH_FILES} with files beside it",
     "raftlog/operations/backup/format.py": backup.FORMAT,

@@ -178,9 +178,9 @@ class ClassCheck:
             whose = f"the machine {self._name}: " if self._name else ""
             codes = ",".join([*self._accepted, self._kept.name])
             raise CannotServe(
-                f"{whose}{difference}. {self._changes(before)}{outcome}: start it with the class as it was (its sources are in"
-                f" {before}), or correct the new one. In an emergency --accept-code {codes} starts it all the"
-                " same"
+                f"{whose}{difference}. {self._changes(before)}{outcome}: start it with the class as it was (its"
+                f" sources are in {before}), or correct the new one. In an emergency --accept-code {codes} starts it"
+                " all the same"
             )
 
     def _changes(self, before: Path) -> str:

@@ -138,10 +138,10 @@ class NodeRunner:
         if node.new_addresses.moves:
             work = propose_new_addresses(node, context.directory.disk, context.options.tls, context.log)
             beside.append(context.tasks.create_task(work, name="new addresses"))
-        for check in () if self._check is None else self._check.changed:
-            beside.append(
-                context.tasks.create_task(self._check_received(node, wal, check), name="changed class")
-            )
+        beside += [
+            context.tasks.create_task(self._check_received(node, wal, check), name="changed class")
+            for check in ([] if self._check is None else self._check.changed)
+        ]
         started.set()
         await self._stopping.wait()
         for task in beside:

@@ -171,10 +171,7 @@ def verify_command(invocation: Invocation, file: Path) -> None:
             "groups": groups,
         },
         f"{file}: cluster {header.cluster:016x}, {utc_date(header.taken_at)}, by raftlog {header.release}",
-        *(
-            f"{group_label(group.group, listed.name_of(group.group))}: {group.machine} at {group.last}, {group.size} bytes"
-            for group in contents.groups
-        ),
+        *contents.lines(),
         "sound",
     )
 

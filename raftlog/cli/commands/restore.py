@@ -19,7 +19,7 @@ from raftlog.clock import SystemClock
 from raftlog.cluster import FILE as CLUSTER_FILE
 from raftlog.cluster import ClusterFailed, ClusterFile
 from raftlog.core.group_list import GroupList
-from raftlog.machine.naming import MachineFlag, group_label
+from raftlog.machine.naming import MachineFlag
 from raftlog.operations.backup.checking import Contents, check_backup
 from raftlog.operations.backup.restoring import machine_of, restore
 from raftlog.storage import DirectoryIdentity, LocalDisk
@@ -103,10 +103,7 @@ def command(
             ],
         },
         f"made {what} with the state of cluster {header.cluster:016x} of {utc_date(header.taken_at)}",
-        *(
-            f"{group_label(each.group, listed.name_of(each.group))}: {each.machine} at {each.last}, {each.size} bytes"
-            for each in found.groups
-        ),
+        *found.lines(),
         next_step,
     )
 

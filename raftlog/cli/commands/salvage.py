@@ -52,7 +52,7 @@ THIS IS FOR A CLUSTER THAT IS LOST: most of its nodes are gone for good. If a ma
     multiple=True,
     default=[DEFAULT_MACHINE],
     show_default=True,
-    help="The first machine, as `raftlog serve` takes it; then others whose class has moved, each as NAME=module:Class.",
+    help="The first machine, as `raftlog serve` takes it; then others whose class has moved, as NAME=module:Class.",
 )
 @click.option(
     "--with",

@@ -81,7 +81,7 @@ async def _skip(directory: Path, place: str, machine: str, *, undo: bool) -> lis
 
 
 def _group(names: Mapping[GroupId, str], machine: str) -> GroupId:
-    """Of several machines one must be named: each has an entry 17, and a command that is taken out by mistake is lost."""
+    """Of several machines one must be named: each has an entry 17, and a command taken out by mistake is lost."""
     found = [group for group, name in names.items() if machine.lower() in ("", name)]
     if len(found) != 1:
         problem = "several machines" if found else f"no machine {machine!r}"

@@ -11,6 +11,7 @@ import msgspec
 
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Micros
+from raftlog.machine.naming import group_label
 from raftlog.machine.saving.shared import SharedFile
 from raftlog.machine.saving.snapshot import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.timer_table import is_chunk_of_timers
@@ -53,6 +54,12 @@ class Contents(msgspec.Struct, frozen=True):
     def listed(self) -> GroupList:
         """The cluster's list of groups, with the names of their machines."""
         return next((each.listed for each in self.groups if each.group == META_GROUP), NO_GROUPS)
+
+    def lines(self) -> Iterator[str]:
+        """A line for each group, for people."""
+        for each in self.groups:
+            label = group_label(each.group, self.listed.name_of(each.group))
+            yield f"{label}: {each.machine} at {each.last}, {each.size} bytes"
 
 
 def check_backup(file: Path, on_read: Callable[[int], None] = lambda offset: None) -> Contents:

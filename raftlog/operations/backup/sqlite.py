@@ -22,7 +22,7 @@ from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.naming import machine_names
-from raftlog.machine.saving.snapshot import SnapshotHead, SnapshotRefused, StreamReader
+from raftlog.machine.saving.snapshot import SnapshotRefused, StreamReader
 from raftlog.machine.sql.machine import SqlMachine
 from raftlog.operations.backup.format import BackupRefused, Header
 from raftlog.operations.backup.reading import BackupReader
@@ -57,12 +57,14 @@ def export_database(backup: Path, file: Path, machine: str = "") -> int:
     """
     names: dict[GroupId, str] = {}
     databases: list[str] = []
+    kind = ""
     with backup.open("rb") as source, _new_file(file) as target:
         for manifest, parts in BackupReader(source, str(backup)).groups():
             try:
                 stream = StreamReader(parts)
                 head = stream.head()
-                names = names or machine_names(head.groups or NO_GROUPS, head.machines[-1][0])
+                kind = head.machines[-1][0]
+                names = names or machine_names(head.groups or NO_GROUPS, kind)
                 name = names.get(manifest.group)
                 if name and machine.lower() in ("", name) and (database := _database(stream)) is not None:
                     databases.append(name)
@@ -74,7 +76,7 @@ def export_database(backup: Path, file: Path, machine: str = "") -> int:
             for _ in parts:
                 pass
         if len(databases) != 1:
-            raise BackupRefused(_why_not_exported(backup, machine, names.values(), databases, head))
+            raise BackupRefused(_why_not_exported(backup, machine, names.values(), databases, kind))
         return target.tell()
 
 
@@ -92,14 +94,15 @@ def _database(stream: StreamReader) -> Iterator[bytes] | None:
 
 
 def _why_not_exported(
-    backup: Path, machine: str, names: Collection[str], databases: Sequence[str], head: SnapshotHead
+    backup: Path, machine: str, names: Collection[str], databases: Sequence[str], kind: str
 ) -> str:
+    """`kind` is the class of the last machine."""
     if databases:
         return f"{backup} has several databases: name one of {', '.join(databases)} with --machine"
     if machine and machine.lower() not in names:
         return f"{backup} has no machine {machine!r}; it has: {', '.join(names)}"
     if len(names) == 1:
-        return f"{backup} is of the machine {head.machines[-1][0]}, which keeps no SQLite database"
+        return f"{backup} is of the machine {kind}, which keeps no SQLite database"
     return f"{backup} has no SQLite database in {machine or ', '.join(names)}"
 
 
