@@ -33,7 +33,7 @@ DAMAGED, FAILED, USAGE, UNREACHABLE = 5, 1, 2, 4
             "--tls-ca, --tls-cert and --tls-key, or --insecure",
         ),
         ("serve --data-dir D --listen 0.0.0.0:7001 --insecure", USAGE, "say with --advertise"),
-        ("serve --data-dir D --machine kv", USAGE, "machine 'kv' is not written as module:Class"),
+        ("serve --data-dir D --machine kw", USAGE, "machine 'kw' is not written as module:Class"),
         ("serve --data-dir D --machine statemachines.kv:Absent", USAGE, "has no 'Absent'; it has: KeyValue"),
         ("serve --data-dir D --machine absent.module:Store", USAGE, "there is no module 'absent'"),
         ("serve --data-dir D --tls-cert c.pem --tls-key k.pem", USAGE, "give --tls-ca too"),
