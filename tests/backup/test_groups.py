@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from raftlog.core.change import AddLearner
 from raftlog.core.ids import ClusterId, NodeId
 from raftlog.machine.groups import MachineNotChanged
 from raftlog.operations.backup.checking import check_backup
+from raftlog.operations.backup.folder import BackupFolder
 from raftlog.operations.backup.format import BackupRefused
 from raftlog.operations.backup.reading import BackupReader
 from raftlog.operations.backup.restoring import restore
@@ -169,3 +171,18 @@ async def test_groups_that_no_list_names_are_backed_up_and_keep_their_ids(
     assert (await back_up_to(SimNodes(world), tmp_path / "b")).header.groups == (0, 1)
     with pytest.raises(MachineNotChanged, match="several groups, which no list names"):
         await node_of(leader_of(world)).machines.add("notes", "tests.groups.machines:Notes", Notes)
+
+
+@cluster_test()
+async def test_folder_keeps_the_newest_by_all_logs_when_the_clock_goes_back(
+    world: World, tmp_path: Path
+) -> None:
+    await add_machine(world, "notes", Notes)
+    folder, files = BackupFolder(tmp_path, keep=2), []
+    async with client_of(world, "c") as client:
+        for _ in range(3):
+            await client.call(Notes.note, "only this log grows")
+            clock = SimpleNamespace(wall=lambda: (100 - len(files)) * 1_000_000)
+            kept = await folder.add(SimNodes(world), ["h1:2"], clock=clock, options=BackupOptions())
+            files.append(kept.file)
+    assert kept.removed == (files[0],)

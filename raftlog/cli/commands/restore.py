@@ -72,7 +72,8 @@ def command(
             runs = "" if name == find_machine().name else f" --machine MODULE:{shlex.quote(name)}"
             next_step = (
                 f"start it with `{typed_command()} serve --data-dir {shlex.quote(str(data_dir))}{runs}` and the flags "
-                f"of its address, the others too; then `{typed_command()} init` with all their addresses{_further(found.listed)}"
+                f"of its address, the others too; then `{typed_command()} init` with all their addresses"
+                f"{_further(found.listed)}"
             )
         else:
             assert directory is not None, "one of the two was given"

@@ -116,7 +116,7 @@ class BackupFolder:
 
     def _prune(self, cluster: ClusterId, made: Path) -> tuple[Path, ...]:
         """Remove the oldest by the log, since the clock may have gone back; `made` stays."""
-        found = [(_last_index(path, cluster), path) for path in self._names() if path != made]
+        found = [(_last_indexes(path, cluster), path) for path in self._names() if path != made]
         others = sorted((index, path) for index, path in found if index is not None)
         excess = [path for _, path in others[: max(0, len(others) + 1 - self._keep)]]
         for path in excess:
@@ -124,11 +124,16 @@ class BackupFolder:
         return tuple(excess)
 
 
-def _last_index(file: Path, cluster: ClusterId) -> Index | None:
-    """The last entry in a backup; None: it is of another cluster, damaged or gone."""
+def _last_indexes(file: Path, cluster: ClusterId) -> tuple[Index, ...] | None:
+    """The last entry of each group in a backup; None: it is of another cluster, damaged or gone.
+
+    Two backups with the same first one have the same groups, so later backups sort later.
+    """
     try:
         with file.open("rb") as source:
             reader = BackupReader(source, str(file))
-            return next(reader.groups())[0].meta.last.index if reader.header.cluster == cluster else None
+            if reader.header.cluster != cluster:
+                return None
+            return tuple(each.meta.last.index for each in reader.manifests())
     except (OSError, BackupRefused, BackupDamaged):
         return None

@@ -33,7 +33,7 @@ _ANY = 1 << 32
 class BackupReader:
     """Gives the groups of a backup, one after the other; holds one part in memory.
 
-    Invariant: `_running` is the checksum of the bytes before `offset`.
+    Invariant: `_running` is the checksum of the bytes before `offset`, unless `manifests` has passed over some.
     """
 
     def __init__(self, source: BinaryIO, name: str) -> None:
@@ -63,6 +63,15 @@ class BackupReader:
             yield manifest, parts
             assert next(parts, None) is None, f"parts of group {group} were left unread"
         self._end()
+
+    def manifests(self) -> Iterator[Manifest]:
+        """In the place of `groups`: the manifests alone, without reading any part. Raises as that does."""
+        for group in self.header.groups:
+            manifest = self._manifest(group)
+            yield manifest
+            self.offset = self._source.seek(
+                self.offset + sum(BLOCK_HEAD + each.length for each in manifest.parts)
+            )
 
     def _header(self) -> Header:
         fixed = self._source.read(FIXED.size)
