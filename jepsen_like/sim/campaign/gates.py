@@ -94,6 +94,7 @@ _GROUPS = """
     fault/add-group fault/remove-group event/group-born event/group-ended event/groups-1 event/groups-2 event/groups-3
     event/groups-4 event/groups-5 event/group-name-reused event/group-snapshot-fetched event/group-members-followed
     event/routed-by-name event/routed-by-class event/subscription-ended-with-group effect/damage-impairs-groups
+    effect/backup-of-groups-taken effect/new-cluster-of-groups effect/command-of-group-taken-out
 """
 GROUPS_GATES: Mapping[Tier, tuple[str, ...]] = {
     "core": GATES["core"],

@@ -181,9 +181,9 @@ class NodeTierContext:
         return self.first.committed_log()
 
     @property
-    def skipped(self) -> tuple[CommandId, ...]:
-        """Commands that an operator has taken out of the log of group 0."""
-        return self.first.skipped
+    def skipped(self) -> dict[GroupId, tuple[CommandId, ...]]:
+        """Commands that an operator has taken out of the logs, by group."""
+        return {group.id: group.skipped for group in self.groups.values() if group.skipped}
 
     def leader_elected(self, name: str, group: GroupId) -> None:
         """A node has become the leader of a group."""

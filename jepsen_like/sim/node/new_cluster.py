@@ -5,8 +5,9 @@ A run ends with it if its plan has the fault `NewCluster`.
 
 import asyncio
 import threading
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,9 +17,11 @@ from jepsen_like.sim.node.context import client_address, peer_address
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
+from raftlog.core.group_list import ListedGroup
 from raftlog.core.ids import META_GROUP, Boot, ClusterId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.versions import LEVEL, Versions
+from raftlog.machine.contract import StateMachine
 from raftlog.node import Node
 from raftlog.operations.backup.checking import check_backup
 from raftlog.operations.backup.format import BackupRefused
@@ -64,6 +67,8 @@ async def check_new_cluster(world: World, workload: ClientWorkload, fault: NewCl
             raise
         world.effects.count("next-release-needed")
         return
+    if world.listed.groups:
+        world.effects.count("new-cluster-of-groups")
     async with AsyncExitStack() as stack:
         network = SimNetwork(world.draw("new network"), world.loop)
         disks = [SimDisk(world.draw(f"disk of {name}")) for name in NAMES]
@@ -87,7 +92,8 @@ async def _back_up(world: World, hosts: Sequence[Host], file: Path) -> None:
 
 async def _salvage(world: World, hosts: Sequence[Host], file: Path) -> None:
     """Stop all nodes for good, and take the state from the directory of one: they all have the same entries."""
-    survivor = world.draw("survivor").choice(hosts)
+    whole = [host for host in hosts if all(host.id in each.membership.ids for each in world.live_groups)]
+    survivor = world.draw("survivor").choice(whole)
     for host in world.hosts:
         host.kill()
     folder = file.with_name("survivor")
@@ -99,11 +105,16 @@ async def _salvage(world: World, hosts: Sequence[Host], file: Path) -> None:
         disk = LocalDisk(folder, read_only=True)
         try:
             offline = await read_offline_node(disk)
-            await salvage(folder, offline, file, machine=world.machines.latest, clock=survivor.clock)
+            first, load = world.machines.latest, partial(_latest_class, world)
+            await salvage(folder, offline, file, machine=first, load_machine=load, clock=survivor.clock)
         finally:
             await disk.close()
 
     _run_in_real_time(work())
+
+
+def _latest_class(world: World, listed: ListedGroup) -> Callable[[], StateMachine]:
+    return world.groups[listed.id].machines.latest
 
 
 def _run_in_real_time(work: Coroutine[Any, Any, None]) -> None:
@@ -163,6 +174,7 @@ async def _start(
         scratch=scratch,
         clock=clock,
         machines={META_GROUP: world.machines.latest},
+        load_machine=partial(_latest_class, world),
         settings=world.plan.settings,
     )
     service, events = Service(node), EventService(node)

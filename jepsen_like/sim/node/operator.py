@@ -11,7 +11,7 @@ from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.stores.first import ALONE
 from raftlog.core.entry import CommandId
-from raftlog.core.ids import Index, Micros, NodeId
+from raftlog.core.ids import GroupId, Index, Micros, NodeId
 from raftlog.core.raft import Raft
 
 REACTION_TIME: Micros = 1_000_000
@@ -30,7 +30,7 @@ class SimOperator:
     def __init__(self, context: NodeTierContext, hosts: Sequence[Host]) -> None:
         self._context = context
         self._hosts = hosts
-        self._stopped: defaultdict[tuple[Index, int], set[NodeId]] = defaultdict(set)
+        self._stopped: defaultdict[tuple[GroupId, Index, int], set[NodeId]] = defaultdict(set)
 
     def start_comparisons(self) -> None:
         """Have the states compared from now on, if this run is one for it."""
@@ -44,26 +44,29 @@ class SimOperator:
                     _ = node.request(group, Raft.compare_states)
         self._context.later(COMPARISON_INTERVAL, self._compare)
 
-    def read_log_line(self, node: NodeId, text: str) -> None:
+    def read_log_line(self, node: NodeId, group: GroupId, text: str) -> None:
         """Read a line of a node's event log."""
         found = _STOPPED.match(text)
         if found is None or ALONE in text or "FailpointError" in text:  # that is over after a restart
             return
-        at = int(found[1]), int(found[2])
+        at = group, int(found[1]), int(found[2])
         self._stopped[at].add(node)
-        quorum = self._context.checker.log.membership.membership.quorum
+        quorum = self._context.groups[group].membership.quorum
         if len(self._stopped[at]) > 1 or quorum.agrees(self._stopped[at].__contains__):
             self._context.later(REACTION_TIME, lambda: self._skip_command(*at))
 
-    def _skip_command(self, index: Index, ordinal: int) -> None:
-        entry = self._context.checker.log.entry(index)
+    def _skip_command(self, id: GroupId, index: Index, ordinal: int) -> None:
+        group = self._context.groups[id]
+        entry = group.checker.log.entry(index)
         assert entry is not None, f"a quorum has stopped at {index}, which is not committed"
         command = CommandId(entry.id, ordinal)
-        if command in self._context.skipped:
+        if command in group.skipped:
             return
-        self._context.first.skipped = (*self._context.skipped, command)
+        group.skipped = (*group.skipped, command)
         self._context.trace.note("net", "heal", f"command {command} is taken out")
         self._context.effects.count("command-taken-out")
+        if group.listed is not None:
+            self._context.effects.count("command-of-group-taken-out")
         for host in self._hosts:
             if host.runs:
                 host.kill()

@@ -9,8 +9,9 @@ from typing import TypeVar, cast
 
 from jepsen_like.sim.node.hosts.host import Host
 from raftlog.admin import Absent, GroupStatus, Refused, SnapshotProgress, StatusReply, Unreachable
-from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
+from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.node import Node
+from raftlog.node.replicas import NoSuchGroup
 from raftlog.server.operators import OperatorService
 from raftlog.server.operators.service import Administration
 from raftlog.server.services import CallRefused, Code
@@ -70,6 +71,8 @@ class OperatorCalls:
                 return await call(service)
         except TimeoutError:
             raise Unreachable(address, "no answer in time") from None
+        except NoSuchGroup as refused:
+            raise Refused(f"{address} refused: {refused}") from None
         except CallRefused as refused:
             kind = Absent if refused.code is Code.NOT_FOUND else Refused
             raise kind(f"{address} refused: {refused}") from None
@@ -81,17 +84,23 @@ class OperatorCalls:
         host = next((host for host in self._hosts if address == host.client_address), None)
         if host is None or host.node is None:
             return Unreachable(address, "connection refused")
-        status = host.node.status()
-        group = GroupStatus(
-            group=META_GROUP, role=status.role, applied=status.applied, snapshot=status.snapshot
-        )
-        for each in status.membership.members:
-            group.members.add(id=each.id, name=each.name, client_address=each.client_address)
-        return StatusReply(
+        node = host.node
+        reply = StatusReply(
             node_id=host.id,
             cluster_id=self._cluster,
             name=host.name,
             client_address=address,
-            serving=host.node.serving,
-            groups=[group],
+            serving=node.serving,
+            groups=[_group_status(node, group) for group in node.groups()],
         )
+        for each in node.machines.directory.machines:
+            reply.machines.add(group=each.group, name=each.name)
+        return reply
+
+
+def _group_status(node: Node, id: GroupId) -> GroupStatus:
+    status = node.status(id)
+    group = GroupStatus(group=id, role=status.role, applied=status.applied, snapshot=status.snapshot)
+    for each in status.membership.members:
+        group.members.add(id=each.id, name=each.name, client_address=each.client_address)
+    return group

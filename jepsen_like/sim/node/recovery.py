@@ -37,8 +37,7 @@ async def recover(world: World, workload: ClientWorkload) -> None:
     """
     hosts = await repair(world)
     await _check_leader(world, hosts)
-    if any(isinstance(fault, Poison) for fault in world.plan.faults):
-        await _wait_for_skipped_commands(world, hosts)
+    await _wait_for_skipped_commands(world, hosts, [META_GROUP])
     members = await _complete_changes(world, hosts)
     await _check_leader(world, members)
     for group in await _settled_groups(world, members):
@@ -65,6 +64,7 @@ async def _settled_groups(world: World, members: Sequence[Host]) -> list[GroupId
         await check_groups_follow(world, members, GROWTH_FACTOR * _long_timeout(world))
         for group in _live(world):
             await _check_leader(world, members, group)
+        await _wait_for_skipped_commands(world, members, _live(world))
     return _live(world)
 
 
@@ -72,13 +72,14 @@ def _long_timeout(world: World) -> Micros:
     return TIMEOUTS * world.plan.settings.election_timeout + _transfer_timeout(world)
 
 
-async def _wait_for_skipped_commands(world: World, hosts: Sequence[Host]) -> None:
+async def _wait_for_skipped_commands(world: World, hosts: Sequence[Host], groups: Sequence[GroupId]) -> None:
     """Wait until the operator has taken out all commands that no node can apply; one may be committed only now."""
-    taken = None
+    taken = None if any(isinstance(fault, Poison) for fault in world.plan.faults) else world.skipped
     while taken != world.skipped:
         taken = world.skipped
         await asyncio.sleep(2 * REACTION_TIME / 1e6)
-        await _check_leader(world, hosts)
+        for group in groups:
+            await _check_leader(world, hosts, group)
 
 
 async def _check_leader(world: World, hosts: Sequence[Host], group: GroupId = META_GROUP) -> None:

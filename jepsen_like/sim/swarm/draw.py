@@ -4,10 +4,9 @@ from random import Random
 
 import msgspec
 
-from jepsen_like.sim.faults import NewCluster
 from jepsen_like.sim.plan import Plan, Tier
 from jepsen_like.sim.swarm.chance import SECOND
-from jepsen_like.sim.swarm.groups import FIRST_GROUPS_SEED, group_changes, slot
+from jepsen_like.sim.swarm.groups import group_changes, slot
 from jepsen_like.sim.swarm.later import machine, open_transactions, operator_acts
 from jepsen_like.sim.swarm.mixture import later_faults, mixture
 from jepsen_like.sim.swarm.scenarios import scenarios
@@ -57,8 +56,6 @@ def draw(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan:
     faults += acts
     if tier == "node":
         faults += group_changes(seed, span)
-    if seed >= FIRST_GROUPS_SEED:  # backups hold one group
-        faults = [each for each in faults if not isinstance(each, NewCluster)]
     return Plan(
         seed=seed,
         tier=tier,

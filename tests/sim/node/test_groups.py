@@ -1,9 +1,11 @@
 """Whole nodes run groups that come and go, with a checker for each."""
 
+from typing import Literal
+
 import msgspec
 import pytest
 
-from jepsen_like.sim.faults import AddGroup, Crash, Damage, MemberChange, RemoveGroup
+from jepsen_like.sim.faults import AddGroup, Crash, Damage, MemberChange, NewCluster, RemoveGroup
 from jepsen_like.sim.node import run
 from jepsen_like.sim.plan import Snapshotting
 from jepsen_like.sim.swarm import FIRST_GROUPS_SEED, FIRST_LATER_SEED, draw
@@ -31,6 +33,16 @@ def test_groups_come_and_go_while_nodes_crash_lose_entries_and_are_replaced() ->
     assert all(len(each.checker.log) > 5 for each in groups.values())
     for gate in ("group-name-reused", "routed-by-name", "routed-by-class", "group-snapshot-fetched"):
         assert f"event/{gate}" in seen.run.coverage
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["backup", "survivor"])
+def test_a_new_cluster_has_all_groups_but_those_that_ended(source: Literal["backup", "survivor"]) -> None:
+    added = (AddGroup(at=SECOND, name=name) for name in "ab")
+    made = plan(
+        *added, RemoveGroup(at=2 * SECOND, name="a"), NewCluster(at=2 * SECOND, source=source), span=START
+    )
+    assert run_recorded(made).run.coverage["effect/new-cluster-of-groups"] == 1
 
 
 @pytest.mark.slow

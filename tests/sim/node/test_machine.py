@@ -51,7 +51,7 @@ def test_a_node_without_memory_recovers_by_itself() -> None:
 
 def test_a_command_that_no_node_can_apply_is_skipped() -> None:
     seen = scene(Poison(at=START))
-    assert len(seen.simulation.world.skipped) == 1
+    assert len(seen.simulation.world.first.skipped) == 1
 
 
 def test_a_command_that_is_slow_on_all_nodes_causes_no_election() -> None:

@@ -39,7 +39,7 @@ def test_a_node_is_killed_and_takes_up_its_files_again(machine: MachineName) -> 
 @pytest.mark.parametrize("machine", MACHINES)
 def test_a_command_fails_on_one_node_and_another_on_all(machine: MachineName) -> None:
     seen = run_recorded(scene(machine, FailAlone(at=START, node="n2", how="file"), Poison(at=START + SECOND)))
-    assert (seen.run.coverage["effect/fenced"], len(seen.simulation.world.skipped)) == (1, 1)
+    assert (seen.run.coverage["effect/fenced"], len(seen.simulation.world.first.skipped)) == (1, 1)
 
 
 @pytest.mark.parametrize("machine", MACHINES)

@@ -4,12 +4,10 @@ Each process of a node does so before it opens the log, and reads it back as a r
 """
 
 import asyncio
-from collections.abc import Sequence
 from typing import NamedTuple
 
 from jepsen_like.sim.node.hosts.hardware import Hardware
 from jepsen_like.sim.verdict import Violation
-from raftlog.core.entry import CommandId
 from raftlog.storage import DirectoryIdentity, Disk, DiskError, LogDamaged, StorageRefused
 from raftlog.storage.directory.new_addresses import (
     NewAddresses,
@@ -17,7 +15,7 @@ from raftlog.storage.directory.new_addresses import (
     new_addresses,
     save_new_addresses,
 )
-from raftlog.storage.directory.skipped import load_skipped, save_skipped
+from raftlog.storage.directory.skipped import Skipped, by_group, load_all_skipped, save_skipped
 from raftlog.storage.recovery import memberships
 
 _RETRY_SECONDS = 1.0
@@ -27,7 +25,7 @@ _RETRY_SECONDS = 1.0
 class Decisions(NamedTuple):
     """What a node reads in its directory beside the log."""
 
-    skipped: Sequence[CommandId]
+    skipped: Skipped
     new_addresses: NewAddresses | None
 
 
@@ -40,7 +38,7 @@ async def apply_decisions(host: Hardware, disk: Disk, identity: DirectoryIdentit
             await asyncio.sleep(_RETRY_SECONDS)
 
 
-async def _skip(host: Hardware, disk: Disk) -> Sequence[CommandId]:
+async def _skip(host: Hardware, disk: Disk) -> Skipped:
     """Runs with the key-value store tell the node directly, as they always did."""
     wanted = host.context.skipped
     if host.context.files is None or not wanted:
@@ -48,7 +46,7 @@ async def _skip(host: Hardware, disk: Disk) -> Sequence[CommandId]:
     if host.skipped != wanted:
         await save_skipped(disk, wanted)
         host.skipped = wanted
-    if set(found := await load_skipped(disk)) != set(wanted):
+    if (found := await load_all_skipped(disk)) != by_group(wanted):
         host.context.fail_run(Violation("I11", f"{host.name} was to skip {wanted}, and has noted {found}"))
     return found
 

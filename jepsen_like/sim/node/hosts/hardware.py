@@ -11,7 +11,7 @@ from jepsen_like.sim.node.disks.integrity import DiskIntegrity
 from jepsen_like.sim.node.disks.states import SnapshotStates
 from jepsen_like.sim.node.hosts.slow_work import CommandTimes
 from raftlog.core.entry import CommandId
-from raftlog.core.ids import Micros, NodeId
+from raftlog.core.ids import GroupId, Micros, NodeId
 from raftlog.failpoints import Action, Crash, Failpoints, Rule
 from raftlog.testing.clock import EPOCH, SimClock
 from raftlog.testing.disk import SimDisk
@@ -49,7 +49,7 @@ class Hardware:
         """The release of its next process: 0 is this one, -1 the last, 1 the next."""
         self.moves = 0
         """The move whose addresses were written to its directory last."""
-        self.skipped: tuple[CommandId, ...] = ()
+        self.skipped: dict[GroupId, tuple[CommandId, ...]] = {}
         """The skipped commands that were written there."""
         self.code = 0
         """The class of the state machine that its next process runs."""

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextvars import Context
+from functools import partial
 
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.states import SnapshotStates
@@ -28,7 +29,7 @@ class Host(Hardware):
         self,
         context: NodeTierContext,
         states: SnapshotStates,
-        operator: Callable[[NodeId, str], None],
+        operator: Callable[[NodeId, GroupId, str], None],
         name: str,
         id: NodeId,
         *,
@@ -78,7 +79,7 @@ class Host(Hardware):
             self.context.trace.count("event/restart")
         self._boots += 1
         self.context.trace.note(self.name, "start", "starts")
-        process = self._process = Process(self, lambda text: self._operator(self.id, text))
+        process = self._process = Process(self, partial(self._operator, self.id))
         process.failpoints = self.failpoints.of_process(lambda name: self._crash_at(process, name))
         process.task = self.context.loop.create_task(
             process.run(self._ending), name=self.name, context=self._new_context()
@@ -129,7 +130,7 @@ class Host(Hardware):
     def erase(self) -> None:
         """End the process at once, and replace the disk by an empty one."""
         self.lost_reason, self.wiped = "its disk was wiped", True
-        self.moves, self.skipped = 0, ()
+        self.moves, self.skipped = 0, {}
         self._end_process()
         self.drive.erase()
 

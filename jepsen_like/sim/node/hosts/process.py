@@ -48,7 +48,7 @@ PIECE_TIMEOUT = 3.0
 class Process:
     """Invariant: `node` is None until its services are up."""
 
-    def __init__(self, host: Hardware, operator: Callable[[str], None]) -> None:
+    def __init__(self, host: Hardware, operator: Callable[[GroupId, str], None]) -> None:
         """`operator` reads the node's event log."""
         self._host = host
         self._context = host.context
@@ -244,7 +244,7 @@ def retention(policy: Snapshotting) -> Retention:
 class EventLog:
     """Called with each line that the node writes."""
 
-    def __init__(self, context: NodeTierContext, name: str, operator: Callable[[str], None]) -> None:
+    def __init__(self, context: NodeTierContext, name: str, operator: Callable[[GroupId, str], None]) -> None:
         """`operator` reads all lines but changes of role."""
         self._context = context
         self._name = name
@@ -252,14 +252,15 @@ class EventLog:
 
     def __call__(self, text: str, fields: Mapping[str, object]) -> None:
         """A line, and its fields."""
+        group = cast(GroupId, fields.get("group", META_GROUP))
         if text.startswith("role: "):
-            self._role_changed(text.removeprefix("role: "), fields)
+            self._role_changed(group, text.removeprefix("role: "), fields)
         else:
-            self._happened(text)
-            of = f"group {fields['group']}: " if fields.get("group") else ""
+            self._happened(group, text)
+            of = f"group {group}: " if group else ""
             self._context.trace.note(self._name, "event", of + text, detail=str(dict(fields)))
 
-    def _happened(self, text: str) -> None:
+    def _happened(self, group: GroupId, text: str) -> None:
         context = self._context
         if text.startswith("its disk is full"):
             context.effects.count("no-space")
@@ -271,14 +272,13 @@ class EventLog:
             context.effects.count("fenced")
         if text.startswith(("fenced", "its state and that of")) and not context.diverged:
             context.fail_run(Violation("I5", f"{self._name} takes equal states for different ones: {text}"))
-        self._operator(text)
+        self._operator(group, text)
         if text.startswith("a snapshot could not be written"):
             context.effects.count("snapshot-not-written")
 
-    def _role_changed(self, role: str, fields: Mapping[str, object]) -> None:
+    def _role_changed(self, group: GroupId, role: str, fields: Mapping[str, object]) -> None:
         term, leader = fields["term"], fields["leader"]
         following = f", following n{int(str(leader), 16)}" if leader and role == "follower" else ""
-        group = cast(GroupId, fields.get("group", META_GROUP))
         text = f"{role}{f' of group {group}' if group else ''} in term {term}{following}: {fields['reason']}"
         self._context.trace.note(self._name, "role", text)
         if role == "leader":

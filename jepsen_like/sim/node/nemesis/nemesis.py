@@ -121,7 +121,7 @@ class Nemesis:
             case faults.Transfer():
                 return self._operator.transfer(fault)
             case faults.Poison():
-                self.world.first.poison += 1
+                self.world.groups[self.world.any_group()].poison += 1
                 return "the next client"
             case faults.IsolatedLeader():
                 raise Skipped("it strikes within an election: run it on the core tier")
