@@ -128,6 +128,16 @@ async def test_node_that_has_not_heard_of_a_machine_yet_does_not_refuse_its_subs
 
 
 @cluster_test()
+async def test_node_that_was_cut_off_before_a_machine_came_sends_its_subscribers_on(world: World) -> None:
+    alone = next(host for host in world.hosts if host is not leader_of(world))
+    world.network.partition([alone.name], [host.name for host in world.hosts if host is not alone])
+    await node_of(leader_of(world)).machines.add("notes", f"{Notes.__module__}:Notes", Notes)
+    async with client_of(world, "c") as client, client_of(world, "d", [alone]) as reader:
+        await client.call(Notes.note, "a")
+        assert await anext(reader.subscribe(Written)) == Written("a")
+
+
+@cluster_test()
 async def test_client_stops_asking_for_a_session_in_a_group_that_has_ended(world: World) -> None:
     await add_machine(world, "notes", Notes)
     async with client_of(world, "c") as client:

@@ -33,6 +33,7 @@ ISOLATED_SECONDS = 3.0
 """Seconds without a leader after which subscribers are sent to other nodes: there may be no more events here."""
 MOST_SUBSCRIBERS = 1_024
 """Subscribers at one node."""
+_CANNOT_TELL = EventsFrame(refusal="this node knows no such machine, and no leader to ask", elsewhere=True)
 
 
 class EventService:
@@ -61,13 +62,14 @@ class EventService:
             )
         self.subscribers += 1
         try:
-            is_current = self._knows_machine(request) or await self._node.machines.catch_up()
             try:
-                request = self._with_group(request)
-                refused = self._refusal(request, is_current=is_current)
+                if not (self._knows_machine(request) or await self._node.machines.catch_up()):
+                    refused: EventsFrame | None = _CANNOT_TELL
+                else:
+                    request = self._with_group(request)
+                    refused = self._refusal(request)
             except NoSuchMachine as error:
-                is_final = is_current and self._node.knows_all_machines
-                refused = EventsFrame(refusal=str(error), elsewhere=not is_final)
+                refused = EventsFrame(refusal=str(error), elsewhere=not self._node.knows_all_machines)
             await _Subscriber(self._node, request, link, refused).serve()
         finally:
             self.subscribers -= 1
@@ -95,7 +97,7 @@ class EventService:
         )
         return msgspec.structs.replace(request, group=found.group)
 
-    def _refusal(self, request: SubscribeFrame, *, is_current: bool) -> EventsFrame | None:
+    def _refusal(self, request: SubscribeFrame) -> EventsFrame | None:
         node = self._node
         if request.cluster_id not in (0, node.cluster_id):
             return EventsFrame(
@@ -104,7 +106,7 @@ class EventService:
             )
         if not node.serves(request.group):
             why = msgspec.msgpack.decode(
-                node.no_group(request.group, expected=not (is_current and node.serving)).body, type=Refusal
+                node.no_group(request.group, expected=not node.serving).body, type=Refusal
             )
             return EventsFrame(refusal=why.reason, elsewhere=bool(why.retry_after))
         if node.events(request.group) is None:

@@ -32,7 +32,11 @@ _BROKEN = Statement("insert into lists (list, place, element) values ('none', 1,
 _READS_AT_ONCE = 8
 _PAUSES = (0.0,) * 10 + (0.02, 0.1, 0.3) * 5 + (6.0,)
 """Seconds between two statements of an open transaction; the longest is more than others wait for one."""
-_UNDONE = ("savepoint one", "insert into lists (list, place, element) values ('{}', 1000, -1)", "rollback to one")
+_UNDONE = (
+    "savepoint one",
+    "insert into lists (list, place, element) values ('{}', 1000, -1)",
+    "rollback to one",
+)
 
 
 class Transactions:
