@@ -31,9 +31,9 @@ async def in_turns(
         for number in order.sample(range(len(targets)), len(targets)):
             target, processes = targets[number]
             await run(load, target, Span(warm=0, seconds=span.warm))
-            before = _worked(processes)
+            before = processor_micros(processes)
             measure = await run(load, target, Span(warm=0, seconds=span.seconds))
-            turns[number].append(Turn(measure, (_worked(processes) - before) / measure.commands))
+            turns[number].append(Turn(measure, (processor_micros(processes) - before) / measure.commands))
     return turns
 
 
@@ -42,7 +42,7 @@ def speed_ratio(turns: Sequence[Turn], other: Sequence[Turn]) -> Range:
     return range_of(relative_speed(one.measure, base.measure) for one, base in zip(turns, other, strict=True))
 
 
-def _worked(processes: Collection[int]) -> float:
+def processor_micros(processes: Collection[int]) -> float:
     """Microseconds that all their threads have run, to the nanosecond: `bench.processes.cpu_used` counts in 10 ms."""
     files = [file for pid in processes for file in pathlib.Path(f"/proc/{pid}/task").glob("*/schedstat")]
     return sum(int(file.read_text().split()[0]) for file in files) / 1e3
