@@ -49,6 +49,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             raise ValueError("sizes must nest: 0 < max_append <= max_inflight <= max_unapplied")
 
     @property
+    def idle_heartbeat(self) -> Micros:
+        """Between the heartbeats of one group among several, while it has nothing to do.
+
+        Two of them, with the time for which an answer may be held back, are shorter than a lease.
+        """
+        return max(self.heartbeat, self.vote_span // 4)
+
+    @property
     def vote_span(self) -> Micros:
         """For how long heartbeats ask followers to refuse votes; never longer than followers wait for a leader."""
         return min(self.election_timeout, MAX_VOTE_SPAN)

@@ -10,6 +10,7 @@ from raftlog.core.ids import Boot, GroupId, Micros, NodeId
 from raftlog.core.message import Message
 from raftlog.failpoints import Failpoints
 from raftlog.node.copies import ProcessCopies
+from raftlog.node.idle_answers import IdleAnswers
 from raftlog.node.offload import Offload
 from raftlog.node.turns import Turns
 from raftlog.node.writer import LogWriter
@@ -40,6 +41,7 @@ class NodeContext(Protocol):
     """Where machines may keep files as long as their instances live; None: there is no such place."""
     failpoints: Failpoints
     turns: Turns
+    idle_answers: IdleAnswers
     snapshot_turns: asyncio.Semaphore
     """Held while a snapshot is made, so that the groups do not all make theirs at once."""
 
@@ -79,6 +81,7 @@ class GroupContext:
         self.copies = node.copies
         self.failpoints = node.failpoints
         self.send = node.send
+        self.idle_answers = node.idle_answers
         self.scratch = node.scratch / f"group-{group}" if node.scratch and group else node.scratch
         """See `NodeContext.scratch`. A further group has a folder of its own there."""
 

@@ -36,6 +36,7 @@ from raftlog.node.copies import ProcessCopies
 from raftlog.node.counts import NodeCounts
 from raftlog.node.disk_health import DiskMonitor
 from raftlog.node.following import MembershipFollower
+from raftlog.node.idle_answers import IdleAnswers
 from raftlog.node.limits import NodeLimits
 from raftlog.node.machines import LoadMachine, NodeMachines, RemoveEnded, load_nothing
 from raftlog.node.membership.removal import MembershipWatch
@@ -188,6 +189,7 @@ class Node(NodeView):
         self._on_event = on_event
         self._on_health = on_health
         self.turns = Turns(clock.monotonic, FULL_TURN_EVERY * self.settings.heartbeat)
+        self.idle_answers = IdleAnswers(self.turns, self.send, self.settings.idle_heartbeat)
         self.snapshot_turns = asyncio.Semaphore(_SNAPSHOTS_AT_ONCE)
         self._retention = retention or Retention()
         self._skipped = by_group(skipped)
@@ -510,16 +512,19 @@ class Node(NodeView):
                 if replica.take_turn(now, full=full):
                     any_full = True
                     self._end_full_turn(replica, now)
+                elif self._followers:  # a leader that was idle beats sooner now
+                    self.turns.schedule_full_at(group, replica.raft.deadline, now)
             if left > 1 and (now := self.clock.monotonic()) - begun >= _LONGEST_ROUND:
                 break
         self.machines.note_applied()
+        self.idle_answers.send_due(now)
         if any_full:
             self._maintain(now)
 
     def _end_full_turn(self, replica: Replica, now: Micros) -> None:
         if (follower := self._followers.get(replica.group)) is not None:
             follower.follow(now)
-        self.turns.schedule_full_at(replica.group, replica.deadline, now)
+        self.turns.set_deadline(replica.group, replica.deadline, now)
 
     def _maintain(self, now: Micros) -> None:
         """See to what concerns the whole node."""

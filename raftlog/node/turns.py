@@ -46,7 +46,12 @@ class Turns:
 
     def schedule_full_at(self, group: GroupId, due: Micros, now: Micros) -> None:
         """Schedule a full turn for that time at the latest; one that comes too early does no harm."""
-        if now < self._deadlines.get(group, now) <= due:
+        if not now < self._deadlines.get(group, now) <= due:
+            self.set_deadline(group, due, now)
+
+    def set_deadline(self, group: GroupId, due: Micros, now: Micros) -> None:
+        """The same in the place of the group's deadline so far, which a follower puts off with each heartbeat."""
+        if now < due == self._deadlines.get(group):
             return
         due = self._deadlines[group] = max(due, now)
         heappush(self._heap, (due, group))
@@ -77,11 +82,11 @@ class Turns:
             self._timer = asyncio.get_running_loop().call_later((self._timer_at - now) / 1e6, self._on_timer)
 
     def _on_timer(self) -> None:
-        # A timer may fire a little early (uvloop counts in milliseconds): the turn then names the deadline again.
-        self._timer, heap = None, self._heap
-        while heap and heap[0][0] <= self._timer_at:
+        # It may fire a little early (uvloop counts in milliseconds), and is then set again.
+        self._timer, heap, now = None, self._heap, self._clock()
+        while heap and heap[0][0] <= now:
             due, group = heappop(heap)
             if self._deadlines.get(group) == due:
                 del self._deadlines[group]
                 self.schedule_full(group)
-        self._set_timer(self._clock())
+        self._set_timer(now)

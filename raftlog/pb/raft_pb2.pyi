@@ -696,12 +696,15 @@ class Heartbeat(_message.Message):
     WANTS_STATE_DIGEST_FIELD_NUMBER: _builtins.int
     VERDICT_FIELD_NUMBER: _builtins.int
     MATCH_FIELD_NUMBER: _builtins.int
+    IDLE_FIELD_NUMBER: _builtins.int
     round: _builtins.int
     commit: _builtins.int
     vote_span: _builtins.int
     """microseconds"""
     wants_state_digest: _builtins.int
     """after which entry whole states are compared; 0: the leader lacks nothing"""
+    idle: _builtins.bool
+    """nothing waits for the answer: it may leave with the receiver's own next heartbeats"""
     @_builtins.property
     def compare(self) -> Global___Checkpoint:
         """of the leader's own state machine"""
@@ -734,10 +737,11 @@ class Heartbeat(_message.Message):
         wants_state_digest: _builtins.int = ...,
         verdict: Global___StateVerdict | None = ...,
         match: Global___EntryId | None = ...,
+        idle: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["compare", b"compare", "match", b"match", "origin", b"origin", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "compare", b"compare", "decided", b"decided", "match", b"match", "origin", b"origin", "round", b"round", "verdict", b"verdict", "vote_span", b"vote_span", "wants_state_digest", b"wants_state_digest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "compare", b"compare", "decided", b"decided", "idle", b"idle", "match", b"match", "origin", b"origin", "round", b"round", "verdict", b"verdict", "vote_span", b"vote_span", "wants_state_digest", b"wants_state_digest"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

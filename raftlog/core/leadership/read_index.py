@@ -154,6 +154,11 @@ class ReadIndex:
         return bool(self._reads.waiting) and self._term_committed()
 
     @property
+    def has_reads(self) -> bool:
+        """Whether any read is unanswered."""
+        return bool(self._reads.waiting or self._reads.rounds)
+
+    @property
     def has_lease(self) -> bool:
         """Whether no other leader can have been elected yet, so that nothing is committed that is not known here.
 

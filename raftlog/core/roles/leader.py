@@ -169,9 +169,10 @@ class Leader(Role):
     def _heartbeat(self) -> None:
         state = self.state
         self._round += 1
-        self._heartbeat_due = state.now + state.settings.heartbeat
-        if state.slot is not None:  # all groups of a node beat at the same moments, and so share packets
-            self._heartbeat_due -= state.now % state.settings.heartbeat
+        idle = self._is_idle()
+        self._heartbeat_due = self._next_beat(
+            state.settings.idle_heartbeat if idle else state.settings.heartbeat
+        )
         self._read_index.begin_round(self._round)
         self.comparison.keep(self.progress)
         self.states.tally.keep(self.progress)
@@ -193,10 +194,26 @@ class Leader(Role):
                 wants_state_digest=self.states.tally.lacks(peer),
                 verdict=self.states.tally.verdict(peer),
                 match=self._last_acknowledged(progress),
+                idle=idle,
             )
             state.send(heartbeat)
         self._transfer.proceed()
         self._read_index.release()
+
+    def _next_beat(self, interval: Micros) -> Micros:
+        """The groups of a node beat at the same moments, so that one packet to each peer takes all their heartbeats."""
+        now = self.state.now
+        return now + interval if self.state.slot is None else now + interval - now % interval
+
+    def _is_idle(self) -> bool:
+        """Whether it is one of several groups, and heartbeats have nothing to do but keep it leading."""
+        state, last = self.state, self.state.log.last.index
+        if state.slot is None or state.applied < last or self._transfer.pending or self._read_index.has_reads:
+            return False
+        if state.settings.idle_heartbeat == state.settings.heartbeat:
+            return False
+        answering = (progress for peer, progress in self.progress.items() if self._in_contact(peer))
+        return all(each.match_index == each.applied == last and not each.unfit for each in answering)
 
     def _last_acknowledged(self, progress: Progress) -> EntryId | None:
         index = progress.match_index
@@ -383,6 +400,10 @@ class Leader(Role):
         entry = self.state.create(kind, payload, self.log_time)
         self._unapplied.append((entry.index, entry.size))
         self._unapplied_bytes += entry.size
+        if (
+            self.state.slot is not None
+        ):  # it may have been idle, and followers learn of a commit by heartbeats
+            self._heartbeat_due = min(self._heartbeat_due, self._next_beat(self.state.settings.heartbeat))
         return entry
 
     def on_applied(self, index: Index) -> None:

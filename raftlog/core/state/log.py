@@ -188,6 +188,11 @@ class Log:
             taken.append(entry)
         return tuple(taken)
 
+    def forget_recent(self) -> None:
+        """Keep no bodies of durable entries from now on."""
+        self._max_bytes = 0
+        self._evict()
+
     def _evict(self) -> None:
         drop, spare = 0, self._bytes - self._max_bytes
         while spare > 0 and self._window_first + drop <= self.durable:

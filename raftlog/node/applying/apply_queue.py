@@ -219,6 +219,12 @@ class ApplyQueue:
         self._runner.close()
         self.queries.refuse_waiting()
 
+    def release(self) -> None:
+        """Let go of the state, once closed. A replica has cycles, and a node's collector never frees old ones."""
+        self._entries.clear()
+        self.events = None
+        self._reset()
+
     def _abandon(self) -> None:
         """Stop what still runs on a state that is to be replaced."""
         self.queries.interrupt()
