@@ -110,8 +110,6 @@ class Heartbeat(Envelope, frozen=True, kw_only=True):
 
     A receiver that lacks it runs an older copy of its data directory (see `raftlog.core.state.lost_entries`).
     """
-    idle: bool = False
-    """Nothing waits for the answer, so it may be held back for `Settings.idle_heartbeat`, as a network might."""
 
 
 class HeartbeatAck(Envelope, frozen=True, kw_only=True):

@@ -353,6 +353,29 @@ class Raft:
         if isinstance(self.role, Follower):
             self.role.on_placed()
 
+    def pulse(self, now: Micros) -> int:
+        """In the place of `tick`, for an idle leader among several groups: the round of a pulse; 0: call `tick`.
+
+        A pulse is a heartbeat of nothing but term and round, which the driver sends to all `state.peers`, together
+        with those of other groups. It says "I lead", and its answer "I follow you, and vote for no other node".
+        """
+        self._at(now)
+        return self.role.pulse() if isinstance(self.role, Leader) else 0
+
+    def pulse_received(self, sender: NodeId, term: Term, round: int, vote_span: Micros, now: Micros) -> bool:
+        """Returns whether to answer it with its round; if not, nothing has changed, and the answer is 0."""
+        self._at(now)
+        role = self.role
+        return (
+            term == self.state.term and isinstance(role, Follower) and role.on_pulse(sender, round, vote_span)
+        )
+
+    def pulse_answered(self, sender: NodeId, term: Term, round: int, now: Micros) -> None:
+        """A follower has answered a pulse. With 0 it asks for a whole heartbeat."""
+        self._at(now)
+        if term == self.state.term and isinstance(self.role, Leader):
+            self.role.on_pulse_answered(sender, round)
+
     def allow_leading(self, allowed: bool, reason: str, now: Micros) -> None:
         """Whether this node may lead. It may not while it cannot apply, since it could not answer commands."""
         self._at(now)

@@ -52,7 +52,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     def idle_heartbeat(self) -> Micros:
         """Between the heartbeats of one group among several, while it has nothing to do.
 
-        Two of them, with the time for which an answer may be held back, are shorter than a lease.
+        An answer may be held back for as long (see `Raft.pulse`): both together are well within a lease.
         """
         return max(self.heartbeat, self.vote_span // 4)
 

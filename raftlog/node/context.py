@@ -7,17 +7,15 @@ from typing import Protocol, TypeAlias
 
 from raftlog.clock import Clock
 from raftlog.core.ids import Boot, GroupId, Micros, NodeId
-from raftlog.core.message import Message
 from raftlog.failpoints import Failpoints
 from raftlog.node.copies import ProcessCopies
-from raftlog.node.idle_answers import IdleAnswers
 from raftlog.node.offload import Offload
 from raftlog.node.turns import Turns
 from raftlog.node.writer import LogWriter
 from raftlog.replay import SnapshotBuilder
 from raftlog.storage import Wal
 from raftlog.transport.nodes.bulk import Bulk
-from raftlog.transport.nodes.frames import Forward, ForwardReply
+from raftlog.transport.nodes.frames import Frame
 
 Tasks: TypeAlias = dict[asyncio.Task[object], None]
 """In the order in which they were started, so that simulated runs repeat."""
@@ -41,7 +39,6 @@ class NodeContext(Protocol):
     """Where machines may keep files as long as their instances live; None: there is no such place."""
     failpoints: Failpoints
     turns: Turns
-    idle_answers: IdleAnswers
     snapshot_turns: asyncio.Semaphore
     """Held while a snapshot is made, so that the groups do not all make theirs at once."""
 
@@ -49,7 +46,7 @@ class NodeContext(Protocol):
         """Have every group take a full turn soon."""
         ...
 
-    def send(self, frame: Message | Forward | ForwardReply, to: NodeId) -> bool:
+    def send(self, frame: Frame, to: NodeId) -> bool:
         """Encode and queue a frame; False when it was dropped."""
         ...
 
@@ -81,7 +78,6 @@ class GroupContext:
         self.copies = node.copies
         self.failpoints = node.failpoints
         self.send = node.send
-        self.idle_answers = node.idle_answers
         self.scratch = node.scratch / f"group-{group}" if node.scratch and group else node.scratch
         """See `NodeContext.scratch`. A further group has a folder of its own there."""
 

@@ -18,7 +18,6 @@ import msgspec
 from raftlog.clock import Clock
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, Boot, GroupId, Index, Micros, NodeId
-from raftlog.core.message import Message
 from raftlog.core.raft import Raft
 from raftlog.core.settings import Settings
 from raftlog.core.versions import LEVEL
@@ -36,13 +35,13 @@ from raftlog.node.copies import ProcessCopies
 from raftlog.node.counts import NodeCounts
 from raftlog.node.disk_health import DiskMonitor
 from raftlog.node.following import MembershipFollower
-from raftlog.node.idle_answers import IdleAnswers
 from raftlog.node.limits import NodeLimits
 from raftlog.node.machines import LoadMachine, NodeMachines, RemoveEnded, load_nothing
 from raftlog.node.membership.removal import MembershipWatch
 from raftlog.node.membership.transfer import LeadsOn, TransferEnd
 from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.peers import Peers
+from raftlog.node.pulses import PulseExchange
 from raftlog.node.replica import Replica
 from raftlog.node.replicas import NoSuchGroup, Replicas
 from raftlog.node.snapshots.retention import Retention
@@ -60,7 +59,7 @@ from raftlog.transport.clients.levels import Level
 from raftlog.transport.nodes.bulk import Bulk, NoBulk
 from raftlog.transport.nodes.codec import encode_frame, lane_of
 from raftlog.transport.nodes.events import OnEvent
-from raftlog.transport.nodes.frames import Forward, ForwardReply
+from raftlog.transport.nodes.frames import Frame
 from raftlog.transport.nodes.port import Transport
 
 T = TypeVar("T")
@@ -189,11 +188,12 @@ class Node(NodeView):
         self._on_event = on_event
         self._on_health = on_health
         self.turns = Turns(clock.monotonic, FULL_TURN_EVERY * self.settings.heartbeat)
-        self.idle_answers = IdleAnswers(self.turns, self.send, self.settings.idle_heartbeat)
         self.snapshot_turns = asyncio.Semaphore(_SNAPSHOTS_AT_ONCE)
         self._retention = retention or Retention()
         self._skipped = by_group(skipped)
         self._started = False
+        self._members: object = None
+        """Of the cluster, as the further groups were last told."""
         self._on_joined = on_joined
         self._serving = False
         self._draining = False
@@ -211,11 +211,13 @@ class Node(NodeView):
             self, self._replicas, load_machine, first_name, declared or {}, on_event, remove_ended
         )
         self.machines.open_known()
+        self._pulses = PulseExchange(self, self._replicas, self.settings)
         self.snapshot_source = SnapshotSource(wal.snapshots, self.newest_snapshot, clock)
         self.peers = Peers(
             self,
             transport,
             self._replicas,
+            self._pulses,
             settings=self.settings,
             limit=self.limits.inbox,
             new_addresses=lambda: self.new_addresses,
@@ -467,7 +469,7 @@ class Node(NodeView):
         for group in self._replicas:
             self.turns.schedule_full(group)
 
-    def send(self, frame: Message | Forward | ForwardReply, to: NodeId) -> bool:
+    def send(self, frame: Frame, to: NodeId) -> bool:
         """Encode and queue a frame; False when it was dropped."""
         if self.failpoints.armed and self.failpoints.fails("node.before_send"):
             return False
@@ -492,10 +494,10 @@ class Node(NodeView):
         wanted = self.turns.wanted
         while True:
             await wanted.wait()
-            wanted.clear()
             self._take_turn()
-            if self.turns:
-                wanted.set()
+            if not self.turns:
+                wanted.clear()
+            else:
                 await asyncio.sleep(0)  # waiting for an event that is set lets no other task run
 
     def _take_turn(self) -> None:
@@ -503,6 +505,9 @@ class Node(NodeView):
         begun = now = self.clock.monotonic()
         self.peers.frames_processed()
         always_full, any_full = self._draining or self.wal.full, False
+        while self.turns.due:
+            if not self._pulses.beat(group := self.turns.due.popleft(), now):
+                self.turns.schedule_full(group)
         for left in range(len(self.turns), 0, -1):
             group, full = self.turns.pop(now)
             if (replica := self._replicas.get(group)) is not None:
@@ -517,7 +522,7 @@ class Node(NodeView):
             if left > 1 and (now := self.clock.monotonic()) - begun >= _LONGEST_ROUND:
                 break
         self.machines.note_applied()
-        self.idle_answers.send_due(now)
+        self._pulses.send(now)
         if any_full:
             self._maintain(now)
 
@@ -529,6 +534,13 @@ class Node(NodeView):
     def _maintain(self, now: Micros) -> None:
         """See to what concerns the whole node."""
         self.peers.connect(now)
+        first = self._replicas[META_GROUP].raft.state
+        if (
+            self._followers
+            and (members := (first.membership_at(first.committed), first.removed)) != self._members
+        ):
+            self._members = members
+            self.schedule_full_turn()  # the other groups follow
         if self.membership_watch.check_membership(now, self._still_votes):
             self._on_joined()
         if self.membership_watch.deadline is not None:

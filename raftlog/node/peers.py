@@ -14,11 +14,12 @@ from raftlog.node.context import NodeContext
 from raftlog.node.membership.copies import DirectoryCopies
 from raftlog.node.membership.joining_nodes import JoiningNodes
 from raftlog.node.membership.leader_address import LeaderAddress
+from raftlog.node.pulses import PulseExchange
 from raftlog.node.replica import Replica
 from raftlog.storage.directory.new_addresses import NewAddresses
 from raftlog.transport.nodes.codec import decode_frame
 from raftlog.transport.nodes.events import OnEvent
-from raftlog.transport.nodes.frames import Forward, ForwardReply
+from raftlog.transport.nodes.frames import Forward, ForwardReply, Pulses
 from raftlog.transport.nodes.port import Lane, Transport
 from raftlog.transport.protobuf import BadFrame
 
@@ -36,6 +37,7 @@ class Peers:
         context: NodeContext,
         transport: Transport,
         replicas: Mapping[GroupId, Replica],
+        pulses: PulseExchange,
         *,
         settings: Settings,
         limit: int,
@@ -47,6 +49,7 @@ class Peers:
         self._context = context
         self._transport = transport
         self._replicas = replicas
+        self._pulses = pulses
         self._limit = limit
         self._new_addresses = new_addresses
         self._draining = draining
@@ -96,6 +99,9 @@ class Peers:
     def _deliver(self, peer: NodeId, encoded: bytes) -> Replica | None:
         """Returns the replica that has something to do then."""
         frame = decode_frame(encoded)
+        if isinstance(frame, Pulses):
+            self._pulses.receive(peer, frame)
+            return None
         replica = self._replicas.get(frame.group)
         if replica is None:
             return None  # nodes hear at different times that a group is born, or has ended

@@ -9,7 +9,7 @@ from raftlog.core.digests import Origin
 from raftlog.core.durable import Recovered
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import GroupId, Index, Micros, NodeId
-from raftlog.core.message import Heartbeat, HeartbeatAck, Message, TimeoutNow
+from raftlog.core.message import Message, TimeoutNow
 from raftlog.core.raft import Raft
 from raftlog.core.ready import (
     NoStateRight,
@@ -169,8 +169,6 @@ class Replica(ReplicaView):
         """Which code made the state, as the core was told last."""
         self._restoring = False
         """The core knows that its state is not here yet."""
-        self._idle_round: int | None = None
-        """That of the last heartbeat, if its answer may be held back."""
         self._leadership = self.raft.leadership
         """That of the last turn."""
 
@@ -197,8 +195,6 @@ class Replica(ReplicaView):
         """Hand a message to the core; returns whether a turn has something to do then."""
         if self._failpoints.armed and self._failpoints.fails("replica.before_step"):
             return False
-        if type(message) is Heartbeat:
-            self._idle_round = message.round if message.idle else None
         self.raft.step(message, self.context.clock.monotonic())
         if self.apply_queue.lost is not None and self.raft.state.hole is None:
             self.apply_queue.on_entry_readable(
@@ -359,9 +355,7 @@ class Replica(ReplicaView):
         if self._failpoints.armed:
             self._failpoints.hit_now("replica.before_perform")
         for message in ready.messages:
-            if type(message) is HeartbeatAck and message.round == self._idle_round:
-                self.context.idle_answers.hold(message, now)
-            elif not self.context.send(message, message.to) and isinstance(message, TimeoutNow):
+            if not self.context.send(message, message.to) and isinstance(message, TimeoutNow):
                 self.raft.timeout_now_dropped(message.to, now)
                 self.context.schedule_full_turn()
         if ready.writes or ready.marks or ready.messages_after_sync:

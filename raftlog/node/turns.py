@@ -1,6 +1,7 @@
 """`Turns`: which groups of a node want a turn, now or at a deadline."""
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
 from heapq import heappop, heappush
 
@@ -28,7 +29,9 @@ class Turns:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: Micros = 0
         self.wanted = asyncio.Event()
-        """Set when a group enters the queue."""
+        """Set when a group enters the queue, or `due`."""
+        self.due: deque[GroupId] = deque()
+        """Groups whose deadline has come. The node gives each a full turn, unless a pulse will do."""
 
     def __len__(self) -> int:
         """How many groups wait for a turn."""
@@ -88,5 +91,6 @@ class Turns:
             due, group = heappop(heap)
             if self._deadlines.get(group) == due:
                 del self._deadlines[group]
-                self.schedule_full(group)
+                self.due.append(group)
+                self.wanted.set()
         self._set_timer(now)

@@ -240,28 +240,68 @@ class Frame(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     FORWARD_FIELD_NUMBER: _builtins.int
     FORWARD_REPLY_FIELD_NUMBER: _builtins.int
+    PULSES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def message(self) -> Global___Message: ...
     @_builtins.property
     def forward(self) -> Global___Forward: ...
     @_builtins.property
     def forward_reply(self) -> Global___ForwardReply: ...
+    @_builtins.property
+    def pulses(self) -> Global___Pulses:
+        """from feature level 6 on"""
+
     def __init__(
         self,
         *,
         message: Global___Message | None = ...,
         forward: Global___Forward | None = ...,
         forward_reply: Global___ForwardReply | None = ...,
+        pulses: Global___Pulses | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "kind", b"kind", "message", b"message"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "kind", b"kind", "message", b"message", "pulses", b"pulses"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "kind", b"kind", "message", b"message"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "kind", b"kind", "message", b"message", "pulses", b"pulses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["message", "forward", "forward_reply"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["message", "forward", "forward_reply", "pulses"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
 Global___Frame: _TypeAlias = Frame  # noqa: Y015
+
+@_typing.final
+class Pulses(_message.Message):
+    """The heartbeats of all idle groups that the sender leads, and its answers to the receiver's last ones."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOTE_SPAN_FIELD_NUMBER: _builtins.int
+    BEATS_FIELD_NUMBER: _builtins.int
+    ANSWERS_FIELD_NUMBER: _builtins.int
+    vote_span: _builtins.int
+    """microseconds"""
+    @_builtins.property
+    def beats(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """group, term and round of each"""
+
+    @_builtins.property
+    def answers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the same; round 0: send a whole Heartbeat"""
+
+    def __init__(
+        self,
+        *,
+        vote_span: _builtins.int = ...,
+        beats: _abc.Iterable[_builtins.int] | None = ...,
+        answers: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "beats", b"beats", "vote_span", b"vote_span"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Pulses: _TypeAlias = Pulses  # noqa: Y015
 
 @_typing.final
 class EntryId(_message.Message):
@@ -696,15 +736,12 @@ class Heartbeat(_message.Message):
     WANTS_STATE_DIGEST_FIELD_NUMBER: _builtins.int
     VERDICT_FIELD_NUMBER: _builtins.int
     MATCH_FIELD_NUMBER: _builtins.int
-    IDLE_FIELD_NUMBER: _builtins.int
     round: _builtins.int
     commit: _builtins.int
     vote_span: _builtins.int
     """microseconds"""
     wants_state_digest: _builtins.int
     """after which entry whole states are compared; 0: the leader lacks nothing"""
-    idle: _builtins.bool
-    """nothing waits for the answer: it may leave with the receiver's own next heartbeats"""
     @_builtins.property
     def compare(self) -> Global___Checkpoint:
         """of the leader's own state machine"""
@@ -737,11 +774,10 @@ class Heartbeat(_message.Message):
         wants_state_digest: _builtins.int = ...,
         verdict: Global___StateVerdict | None = ...,
         match: Global___EntryId | None = ...,
-        idle: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["compare", b"compare", "match", b"match", "origin", b"origin", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "compare", b"compare", "decided", b"decided", "idle", b"idle", "match", b"match", "origin", b"origin", "round", b"round", "verdict", b"verdict", "vote_span", b"vote_span", "wants_state_digest", b"wants_state_digest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "compare", b"compare", "decided", b"decided", "match", b"match", "origin", b"origin", "round", b"round", "verdict", b"verdict", "vote_span", b"vote_span", "wants_state_digest", b"wants_state_digest"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

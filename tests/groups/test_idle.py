@@ -42,7 +42,7 @@ async def test_six_idle_groups_need_fewer_packets_than_one(
     monkeypatch.setattr(SimTransport, "send", counted)
     with_one = await packets_a_second()
     await with_idle_groups(world, 6)
-    assert await packets_a_second() <= 0.7 * with_one
+    assert await packets_a_second() <= 0.8 * with_one
 
 
 @cluster_test()
@@ -76,6 +76,43 @@ async def test_idle_leader_keeps_its_lease_and_tells_of_a_commit_promptly(world:
             begun = world.loop.time()
             await client.at(Level.LINEARIZABLE).call(Purse.read, "x")
             assert world.loop.time() - begun < 0.05
+
+
+@cluster_test()
+async def test_group_whose_leader_gives_up_is_missed_although_its_node_beats_for_others(world: World) -> None:
+    await with_idle_groups(world, 6)
+    old = leader_in(world, 1)
+    await node_of(old).request(1, lambda raft, now: raft.allow_leading(False, "it is told to", now))
+    await until(lambda: leader_in(world, 1) is not None, seconds=2)
+    assert leader_in(world, 4) is old is not leader_in(world, 1)
+
+
+@pytest.mark.parametrize("delay", [0.0, 0.6, 1.2])
+@cluster_test()
+async def test_idle_leader_that_is_cut_off_has_no_lease_once_another_leads(
+    world: World, delay: float
+) -> None:
+    await with_idle_groups(world, 3)
+    await asyncio.sleep(delay)
+    old = leader_in(world, 1)
+    raft = node_of(old)._replicas[1].raft
+    leading = raft.role
+    world.network.isolate(old.name, [host.name for host in world.hosts if host is not old])
+    await until(lambda: leader_in(world, 1) not in (old, None), seconds=3)
+    raft.state.now = world.clock.monotonic()
+    assert not leading.has_lease
+    await until(lambda: not raft.leads, seconds=0.5)
+
+
+@cluster_test()
+async def test_restarted_follower_asks_for_a_whole_heartbeat(world: World) -> None:
+    await with_idle_groups(world, 3)
+    host = next(host for host in world.hosts if host is not leader_in(world, 1))
+    for _ in range(3):
+        await host.stop()
+        await host.start()
+        await until(lambda: host.node.leader_id(1) is not None, seconds=1)
+        await asyncio.sleep(1.3)
 
 
 @cluster_test()

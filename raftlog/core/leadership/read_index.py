@@ -191,8 +191,12 @@ class ReadIndex:
 
     def record_acknowledgement(self, message: HeartbeatAck, progress: Progress) -> None:
         """A follower has answered a heartbeat, and so promised to vote for no other node."""
-        progress.acked_round = max(progress.acked_round, message.round)
-        progress.promised_at = max(progress.promised_at, self._heartbeats.at(message.round))
+        self.record_round(message.round, progress)
+
+    def record_round(self, round: int, progress: Progress) -> None:
+        """The same, by the round alone."""
+        progress.acked_round = max(progress.acked_round, round)
+        progress.promised_at = max(progress.promised_at, self._heartbeats.at(round))
         self.release()
 
     def end_lease(self) -> None:

@@ -164,13 +164,27 @@ class Follower(Role):
         known = match is None or match.index <= log.base.last.index or log.matches(match)
         return known and message.commit <= log.last.index
 
-    def _heartbeat(self, message: Heartbeat) -> None:
+    def on_pulse(self, sender: NodeId, round: int, vote_span: Micros) -> bool:
+        """See `Raft.pulse_received`. It has checked its log against a whole heartbeat of this leader before."""
         state = self.state
-        self._round = max(self._round, message.round)
-        span = min(message.vote_span, MAX_VOTE_SPAN)
+        if self.leader != sender or not self._round or state.synced.term != state.term or state.unfit:
+            return False
+        self._election_deadline = state.election_deadline(leader=sender)
+        self._promise(sender, round, vote_span)
+        return True
+
+    def _promise(self, leader: NodeId, round: int, vote_span: Micros) -> None:
+        """Vote for no other node for that span."""
+        state = self.state
+        self._round = max(self._round, round)
+        span = min(vote_span, MAX_VOTE_SPAN)
         state.votes_refused_until = max(state.votes_refused_until, state.now + span)
         if self._election_deadline < state.votes_refused_until:
-            self._election_deadline = state.election_deadline(leader=message.sender)
+            self._election_deadline = state.election_deadline(leader=leader)
+
+    def _heartbeat(self, message: Heartbeat) -> None:
+        state = self.state
+        self._promise(message.sender, message.round, message.vote_span)
         self.verified = max(self.verified, message.commit)
         state.commit_to(message.commit)
         same_code = message.origin.code == state.origin.code

@@ -50,6 +50,9 @@ from raftlog.core.state.disk_health import DiskLag
 from raftlog.core.state.fencing import fence_state
 from raftlog.core.status import PeerStatus, StatesCompared
 
+MOST_PULSES = 7
+"""Pulses in a row, after which a whole heartbeat is due: with that, time has its effects on the rest of the group."""
+
 
 class Leader(Role):
     """The leader of one term.
@@ -75,6 +78,9 @@ class Leader(Role):
         """The newest snapshot when the driver was last asked to take another one."""
         self._heartbeat_due: Micros = state.now
         self._round = 0
+        self._idle = False
+        """At the last heartbeat, and no entry was created since."""
+        self._pulses_left = 0
         self._read_index = ReadIndex(state, self.progress, self._term_committed)
         self._clock = LogClock(state.wall - state.wall_at, state.now, state.log_time)
         self._unapplied: deque[tuple[Index, int]] = deque()
@@ -169,10 +175,10 @@ class Leader(Role):
     def _heartbeat(self) -> None:
         state = self.state
         self._round += 1
-        idle = self._is_idle()
-        self._heartbeat_due = self._next_beat(
-            state.settings.idle_heartbeat if idle else state.settings.heartbeat
-        )
+        was_idle, self._idle = self._idle, self._is_idle()
+        self._pulses_left = MOST_PULSES if was_idle and self._idle else 0
+        settings = state.settings
+        self._heartbeat_due = self._next_beat(settings.idle_heartbeat if self._idle else settings.heartbeat)
         self._read_index.begin_round(self._round)
         self.comparison.keep(self.progress)
         self.states.tally.keep(self.progress)
@@ -194,7 +200,6 @@ class Leader(Role):
                 wants_state_digest=self.states.tally.lacks(peer),
                 verdict=self.states.tally.verdict(peer),
                 match=self._last_acknowledged(progress),
-                idle=idle,
             )
             state.send(heartbeat)
         self._transfer.proceed()
@@ -210,10 +215,31 @@ class Leader(Role):
         state, last = self.state, self.state.log.last.index
         if state.slot is None or state.applied < last or self._transfer.pending or self._read_index.has_reads:
             return False
-        if state.settings.idle_heartbeat == state.settings.heartbeat:
+        if self.differs or self.states.result.unfinished or state.unfit:
             return False
         answering = (progress for peer, progress in self.progress.items() if self._in_contact(peer))
         return all(each.match_index == each.applied == last and not each.unfit for each in answering)
+
+    def pulse(self) -> int:
+        """See `Raft.pulse`."""
+        state = self.state
+        if not self._pulses_left or self._transfer.pending or self._read_index.has_reads:
+            return 0
+        if not state.membership.quorum.agrees(self._in_contact):
+            return 0
+        self._pulses_left -= 1
+        self._round += 1
+        self._heartbeat_due = self._next_beat(state.settings.idle_heartbeat)
+        self._read_index.begin_round(self._round)
+        return self._round
+
+    def on_pulse_answered(self, sender: NodeId, round: int) -> None:
+        """See `Raft.pulse_answered`."""
+        if not 0 < round <= self._round:
+            self._pulses_left = 0
+        elif (progress := self.progress.get(sender)) is not None:
+            progress.heard_at = self.state.now
+            self._read_index.record_round(round, progress)
 
     def _last_acknowledged(self, progress: Progress) -> EntryId | None:
         index = progress.match_index
@@ -403,6 +429,7 @@ class Leader(Role):
         if (
             self.state.slot is not None
         ):  # it may have been idle, and followers learn of a commit by heartbeats
+            self._idle, self._pulses_left = False, 0
             self._heartbeat_due = min(self._heartbeat_due, self._next_beat(self.state.settings.heartbeat))
         return entry
 

@@ -12,7 +12,7 @@ from raftlog.core.ids import EntryId, GroupId, NodeId
 from raftlog.core.message import AppendRequest, Message
 from raftlog.pb import raft_pb2 as pb
 from raftlog.transport.nodes.bulk import MAX_PIECE, ManifestWanted, PieceWanted, SnapshotRequest
-from raftlog.transport.nodes.frames import Forward, ForwardReply, Frame
+from raftlog.transport.nodes.frames import Forward, ForwardReply, Frame, Pulses
 from raftlog.transport.nodes.handshake import Hello, Welcome
 from raftlog.transport.nodes.port import Lane
 from raftlog.transport.protobuf import BadFrame, StructCodec, parse
@@ -33,6 +33,7 @@ _NAMES = {
 """The names that raft.proto has for some fields: those of the first release."""
 _FORWARD = StructCodec(Forward, pb.Forward)
 _FORWARD_REPLY = StructCodec(ForwardReply, pb.ForwardReply)
+_PULSES = StructCodec(Pulses, pb.Pulses)
 _HELLO = StructCodec(Hello, pb.Hello, by_hand=["lane"], names=_NAMES)
 _WELCOME = StructCodec(Welcome, pb.Welcome, names=_NAMES)
 _MANIFEST_WANTED = StructCodec(ManifestWanted, pb.ManifestWanted)
@@ -69,6 +70,8 @@ def encode_frame(frame: Frame) -> bytes:
             _FORWARD.fill(encoded.forward, frame)
         case ForwardReply():
             _FORWARD_REPLY.fill(encoded.forward_reply, frame)
+        case Pulses():
+            _PULSES.fill(encoded.pulses, frame)
         case _:
             if isinstance(frame, AppendRequest):
                 for entry in frame.entries:
@@ -99,6 +102,11 @@ def decode_frame(frame: bytes) -> Frame:
             return _FORWARD.read(parsed.forward)
         case "forward_reply":
             return _FORWARD_REPLY.read(parsed.forward_reply)
+        case "pulses":
+            pulses = _PULSES.read(parsed.pulses)
+            if len(pulses.beats) % 3 or len(pulses.answers) % 3:
+                raise BadFrame("pulses that are not made of group, term and round")
+            return pulses
         case None:
             raise BadFrame(f"a frame of an unknown kind{_unknown(parsed)}")
 

@@ -1,10 +1,10 @@
-"""Frames between nodes besides Raft messages: commands forwarded to the leader, and their answers."""
+"""Frames between nodes besides Raft messages: commands forwarded to the leader, their answers, and pulses."""
 
 from typing import TypeAlias
 
 import msgspec
 
-from raftlog.core.ids import GroupId, Index, RequestId
+from raftlog.core.ids import GroupId, Index, Micros, RequestId
 from raftlog.core.message import Message
 
 
@@ -31,4 +31,14 @@ class ForwardReply(msgspec.Struct, frozen=True):
     """The sender's applied index: all that the answers reflect lies at or below it."""
 
 
-Frame: TypeAlias = Message | Forward | ForwardReply
+class Pulses(msgspec.Struct, frozen=True):
+    """The heartbeats of all idle groups that the sender leads, and its answers to the receiver's (`Raft.pulse`)."""
+
+    vote_span: Micros
+    beats: tuple[int, ...]
+    """Group, term and round of each, one after the other."""
+    answers: tuple[int, ...]
+    """The same. Round 0 asks for a whole `Heartbeat`."""
+
+
+Frame: TypeAlias = Message | Forward | ForwardReply | Pulses

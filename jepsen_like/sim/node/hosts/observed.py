@@ -19,7 +19,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.contract import StateMachine
 from raftlog.node import Node
 from raftlog.node.writer import DurabilityListener, LogWriter
-from raftlog.transport.nodes.frames import Forward, ForwardReply
+from raftlog.transport.nodes.frames import Forward, ForwardReply, Frame, Pulses
 
 _FORWARDS = {Forward: "forward", ForwardReply: "forward-answer"}
 
@@ -112,9 +112,9 @@ class ObservedNode(Node):
         self._observers[group].observe()
         await super().close_group(group)
 
-    def send(self, frame: Message | Forward | ForwardReply, to: NodeId) -> bool:
+    def send(self, frame: Frame, to: NodeId) -> bool:
         """See `Node.send`."""
-        if not self._silent:
+        if not self._silent and not isinstance(frame, Pulses):
             if isinstance(frame, Forward | ForwardReply):
                 self._context.trace.sending(_FORWARDS[type(frame)], frame)
             else:
