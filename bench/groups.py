@@ -6,6 +6,7 @@ import statistics
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
+from functools import partial
 
 import click
 import msgspec
@@ -59,11 +60,16 @@ def _flags(groups: int) -> list[str]:
     )
 
 
-async def _settle(clusters: Sequence[RaftlogNodes]) -> None:
-    """Wait until all nodes serve, and leaders are where they stay."""
+def _all_led(count: int, status: StatusReply) -> bool:
+    return sum(bool(group.leader) for group in status.groups) == count
+
+
+async def _settle(clusters: Sequence[RaftlogNodes], costs: Sequence[Cost]) -> None:
+    """Wait until all groups have leaders, and those are where they stay."""
     async with Operator() as operator:
-        for address in (each for nodes in clusters for each in nodes.addresses):
-            await wait_for_status(operator, address, lambda status: status.serving)
+        for nodes, cost in zip(clusters, costs, strict=True):
+            for address in nodes.addresses:
+                await wait_for_status(operator, address, partial(_all_led, cost.groups), 60 + cost.groups)
     await asyncio.sleep(FIT_TIMEOUTS + 2)
 
 
@@ -149,7 +155,7 @@ def main(
             )
             for cost, source in zip(costs, sources, strict=True)
         ]
-        uvloop.run(_settle(clusters))
+        uvloop.run(_settle(clusters, costs))
         steps.begin("doing nothing")
         _measure_idle(clusters, costs, seconds)
         steps.begin("writing, and killing a node")

@@ -75,17 +75,16 @@ class Turns:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _set_timer(self, now: Micros) -> None:
+    def _set_timer(self, now: Micros, at_least: Micros = 0) -> None:
         self.close()
         self._timer, heap = None, self._heap
         while heap and self._deadlines.get(heap[0][1]) != heap[0][0]:
             heappop(heap)
         if heap:
-            self._timer_at = max(heap[0][0], now)
+            self._timer_at = max(heap[0][0], now + at_least)
             self._timer = asyncio.get_running_loop().call_later((self._timer_at - now) / 1e6, self._on_timer)
 
     def _on_timer(self) -> None:
-        # It may fire a little early (uvloop counts in milliseconds), and is then set again.
         self._timer, heap, now = None, self._heap, self._clock()
         while heap and heap[0][0] <= now:
             due, group = heappop(heap)
@@ -93,4 +92,5 @@ class Turns:
                 del self._deadlines[group]
                 self.due.append(group)
                 self.wanted.set()
-        self._set_timer(now)
+        # uvloop counts in milliseconds: it may fire a little early, and would spin for the rest.
+        self._set_timer(now, at_least=1000 if now < self._timer_at else 0)
