@@ -52,6 +52,7 @@ def test_a_member_that_moves_back_is_dialed_there_once_its_new_address_was_commi
         {META_GROUP: replica},
         settings=Settings(),
         limit=0,
+        pulses=context,
         new_addresses=lambda: node.new,
         draining=lambda: False,
         on_event=lambda text, fields: None,

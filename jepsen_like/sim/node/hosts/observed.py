@@ -12,7 +12,6 @@ from jepsen_like.sim.verdict import Violation
 from raftlog.core.change import Change
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
-from raftlog.core.message import Message
 from raftlog.core.raft import Raft
 from raftlog.core.ready import ChangeProposal, Ready, TransferAnswer
 from raftlog.machine.applying.applier import Applier
