@@ -312,7 +312,9 @@ class Node(NodeView):
         return Watchdog(lambda: [each.applier for each in list(self._replicas.values())], self._log_long_call)
 
     def _log_long_call(self, what: str, seconds: float) -> None:
-        self._on_event(f"{what} has been running for {seconds:g} s, and all calls wait for it", {})
+        self._on_event(
+            f"{what} has been running for {seconds:g} s, and all calls of its machine wait for it", {}
+        )
 
     async def drain(self, grace: float) -> None:
         """Transfer leadership, refuse new commands and reads, and wait until those under way are answered.

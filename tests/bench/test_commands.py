@@ -9,7 +9,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from bench import against, failover, growth, large, reads
+from bench import against, failover, groups, growth, large, reads
 from bench.__main__ import main
 from bench.systems import SYSTEMS
 from bench.workload import STANDARD
@@ -110,6 +110,14 @@ def test_a_leadership_transfer_is_measured(tmp_path: Path) -> None:
     found = run_for_json(tmp_path, failover.main, "--times 2 --transfer")
     assert (found["times"], found["failed"], found["detection"]) == (2, 0, None)
     assert found["acknowledged"] > 0
+
+
+@pytest.mark.slow
+def test_further_groups_are_measured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(groups, "FIT_TIMEOUTS", 0)
+    (cost,) = run_for_json(tmp_path, groups.main, "--groups 2 --seconds 0.5")
+    assert cost["groups"] == 2
+    assert min(cost["idle"], cost["memory"], cost["lone"], cost["beside_load"], cost["led_again"]) > 0
 
 
 @pytest.mark.slow

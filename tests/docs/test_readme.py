@@ -92,7 +92,7 @@ def test_commands_that_the_documents_name_exist() -> None:
 
 
 def test_architecture_lists_every_package() -> None:
-    house = blocks(ARCHITECTURE, "text")[2]
+    house = blocks(ARCHITECTURE, "text")[-2]
     inside = {path.name for path in (ROOT / "raftlog").iterdir() if (path / "__init__.py").exists()}
     missing = [name for name in sorted(inside) if f"  {name}/" not in house]
     assert missing == []
