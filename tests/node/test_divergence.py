@@ -140,11 +140,11 @@ async def test_results_of_a_replaced_state_are_withheld(world: World) -> None:
 
 @cluster_test(seed=13, retention=SMALL)
 async def test_fence_survives_crashes_during_the_restore(world: World) -> None:
-    await add(world, 130)  # it has snapshots of its own by now
+    await add(world, 145)  # it has snapshots of its own by now
     await wait_for_equal_states(world)
     wrong = follower_of(world)
     corrupt_state(wrong)
-    await add(world, 60)  # and one more, of the wrong state
+    await add(world, 45)  # and one more, of the wrong state
     await until(lambda: bool(fence_reason(wrong)))
     for _ in range(3):
         await wrong.crash()
