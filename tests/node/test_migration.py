@@ -18,7 +18,7 @@ from raftlog.node.applying import apply_queue as applying_module
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.applying.runner import ThreadRunner
 from tests.machine.logs import Log, opening
-from tests.simulation.cluster import cluster_test, node_of, submit, until, wait_for_leader
+from tests.simulation.cluster import cluster_test, node_of, submit, wait_for_leader
 from tests.simulation.world import World
 
 BEGUN, MAY_END = threading.Event(), threading.Event()
@@ -101,7 +101,8 @@ async def test_failures_without_a_caller_are_reported_to_operators(world: World)
     await asyncio.sleep(1)
     await leader.crash()
     await leader.start()
-    await until(lambda: all(node_of(host).serving for host in world.hosts))
+    await wait_for_leader(world)
+    await asyncio.sleep(0.2)  # until the one that was restarted has applied its log
     for host in world.hosts:
         node = node_of(host)
         said = "\n".join(node.impairments)
