@@ -67,6 +67,10 @@ class BadCommand(CallFailed):
     """It did not happen: the machine has no such method, or the arguments do not fit it."""
 
 
+class CallForbidden(CallFailed):
+    """It did not happen: the client of a front end lacks the role for it. `OwnNode` raises it."""
+
+
 class OutOfOrder(CallFailed):
     """It did not happen: a command before it in its ordered session is missing."""
 

@@ -68,6 +68,9 @@ class Machine(StateMachine):
     """`module:function` with routes for the HTTP port (`raftlog.server.http.front_end`), inherited by subclasses."""
     tcp_front_end: ClassVar[str] = ""
     """`module:Class` that speaks a protocol of its own on another port (`raftlog.server.front_end`), inherited too."""
+    part_roles: ClassVar[str] = ""
+    """`module:function` that says which parts of the machine a call touches, for roles that are limited to parts
+    (`raftlog.server.access.permit`). Inherited too."""
 
     _commands: ClassVar[_Table] = _Table(())
     _queries: ClassVar[_Table] = _Table(())

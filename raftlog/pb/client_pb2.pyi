@@ -274,6 +274,7 @@ class CallRequest(_message.Message):
     ARGUMENTS_JSON_FIELD_NUMBER: _builtins.int
     BODY_FIELD_NUMBER: _builtins.int
     LEVEL_FIELD_NUMBER: _builtins.int
+    MACHINE_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     client_id: _builtins.int
     sequence: _builtins.int
@@ -286,6 +287,10 @@ class CallRequest(_message.Message):
     """... or the encoded body itself."""
     level: _builtins.str
     """Queries: "linearizable" (default), "lease", "at-least:INDEX", "bounded:SECONDS" or "local"."""
+    machine: _builtins.str
+    """The name of the machine, in the place of `group`. Without both, a call by `method` is for the first machine if that
+    has the method, else for the only other one that has it.
+    """
     def __init__(
         self,
         *,
@@ -298,10 +303,11 @@ class CallRequest(_message.Message):
         arguments_json: _builtins.str = ...,
         body: _builtins.bytes = ...,
         level: _builtins.str = ...,
+        machine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "arguments_json", b"arguments_json", "body", b"body", "client_id", b"client_id", "group", b"group", "level", b"level", "method", b"method", "query", b"query", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "arguments_json", b"arguments_json", "body", b"body", "client_id", b"client_id", "group", b"group", "level", b"level", "machine", b"machine", "method", b"method", "query", b"query", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

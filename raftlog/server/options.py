@@ -59,7 +59,8 @@ class ServeOptions:
     http: Address | None = None
     """Where it also listens for HTTP: probes, status, metrics and calls (docs/metrics.md). None: nowhere."""
     front_end: Address | None = None
-    """Where it also listens for clients of the machine's front end, such as Kafka's (docs/topics.md). None: nowhere."""
+    """Where it also listens for clients of a front end, such as Kafka's (docs/topics.md): that of the earliest machine
+    that has one, also if it is added later. None: nowhere."""
     advertise_front_end: Address | None = None
     """The address at which they reach it; None: the one where it listens."""
     routes: Mapping[str, str] = field(default_factory=dict)
@@ -138,8 +139,6 @@ class ServeOptions:
         check_name(self.display_name)
 
     def _check_front_end(self, listen: Address) -> None:
-        if not getattr(self.machine, "tcp_front_end", ""):
-            raise BadOptions(f"{self.machine.__name__} has no front end: leave --front-end out")
         if listen.wildcard and self.advertise_front_end is None:
             raise BadOptions(
                 f"{listen} cannot be dialed: say with --advertise-front-end where clients reach it"

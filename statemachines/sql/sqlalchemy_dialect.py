@@ -3,6 +3,7 @@
     create_engine("raftlog://10.0.0.1:7001")
     create_engine("raftlog:///?host=10.0.0.1:7001&host=10.0.0.2:7001&host=10.0.0.3:7001")
     create_engine("raftlog:///demo")                                      # the directory of a cluster on this machine
+    create_engine("raftlog://10.0.0.1:7001?machine=archive")              # one of several databases, by its name
 
 SQLAlchemy finds it by its entry point. Every transaction is serializable, its reads included.
 """
@@ -60,8 +61,11 @@ class RaftlogDialect(SQLiteDialect_pysqlite):
         arguments: dict[str, Any] = {}
         if "timeout" in options:
             arguments["timeout"] = float(cast(str, options.pop("timeout")))
-        if "isolation_level" in options:
-            arguments["isolation_level"] = options.pop("isolation_level")
+        for name in ("isolation_level", "machine"):
+            if name in options:
+                if not isinstance(value := options.pop(name), str):
+                    raise exc.ArgumentError(f"the URL has {name} more than once: give one")
+                arguments[name] = value
         if files := {name: options.pop(name) for name in _TLS if name in options}:
             arguments["tls"] = TlsFiles(**files)  # type: ignore[arg-type]
         if options:

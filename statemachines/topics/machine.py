@@ -40,6 +40,7 @@ class Topics(Machine):
 
     version = 2
     tcp_front_end = "statemachines.topics.kafka:FrontEnd"
+    part_roles = "statemachines.topics.roles:part_roles"
 
     def __init__(self) -> None:
         self._folder: Folder | None = None

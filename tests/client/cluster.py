@@ -4,12 +4,14 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 from raftlog.client import Client
 from raftlog.core.entry import Command
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.machine.contract import Context
+from raftlog.machine.directory import MachineDirectory, ServedMachine
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result, refusal
@@ -116,6 +118,10 @@ class FakeNode:
 
     def __init__(self, log: Log, name: str) -> None:
         self.cluster_id = ClusterId(77)
+        only = ServedMachine(group=META, name="register", classes=(Register.name,))
+        self.machines = SimpleNamespace(
+            directory=MachineDirectory((only,)), awaited=[], class_of=lambda group: Register
+        )
         self.log = log
         self.name = name
         self.batches: list[Sequence[Command]] = []

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from raftlog.server.access import Access, AccessRole, BadAccessList, caller_by, fingerprint, read_access_list
+from raftlog.server.access import Access, AccessRole, BadAccessList, Scope, caller_by, fingerprint, read_access_list
 from tests.cli.running import raftlog
 
 LIST = f"""
@@ -35,6 +35,22 @@ def test_a_caller_has_the_highest_role_of_its_names_and_its_token(tmp_path, enco
     assert access.role(by("*")) is access.role(by()) is AccessRole.READ, "a name of * is no wildcard"
 
 
+def test_limited_roles_of_names_and_token_add_up(tmp_path):
+    path = tmp_path / "access.toml"
+    path.write_text(
+        f"['write:Shop']\nnames = ['a']\n['read:sql']\nnames = ['*']\n"
+        f"['write:topics/Orders.eu']\ntokens = ['{fingerprint('t')}']"
+    )
+    access, caller = Access(path), by("a", token="t")
+    assert access.role(caller) is AccessRole.NONE
+    assert access.refusal(caller, AccessRole.WRITE, Scope("topics", "Orders.eu")) is None
+    assert access.refusal(caller, AccessRole.READ, Scope("topics", "orders.eu")).startswith(
+        "this needs the role read:topics/orders.eu, and the access list of this node (raftlog serve --access) gives "
+        "only the roles write:shop, read:sql, write:topics/Orders.eu to a, the token"
+    )
+    assert "read: nobody; write:shop: a; read:sql: everyone who can connect; write:topics/Orders.eu: 1 token" in str(access)
+
+
 def test_a_changed_access_list_is_applied_and_an_invalid_one_is_ignored(tmp_path):
     path = tmp_path / "access.toml"
     path.write_text(LIST)
@@ -62,6 +78,12 @@ def test_a_changed_access_list_is_applied_and_an_invalid_one_is_ignored(tmp_path
         ("[admin]\nnames = 'a'", "write names"),
         ("[admin]\nnames = ['']", "write names"),
         ("[admin]\ntokens = ['secret']", "SHA-256"),
+        ("[write:shop]\nnames = ['a']", "write limited roles in quotes"),
+        ("['admin:shop']\nnames = ['a']", "admin is for the whole cluster"),
+        ("['write:']\nnames = ['a']", "is no name for a machine"),
+        ("['write:*']\nnames = ['a']", "is no name for a machine"),
+        ("['write:topics/']\nnames = ['a']", "the whole name of one topic"),
+        ("['write:topics/or*']\nnames = ['a']", "the whole name of one topic"),
     ],
 )
 def test_an_invalid_access_list_is_refused_with_its_path_and_error(tmp_path, text, says):

@@ -110,8 +110,6 @@ async def test_clients_are_known_by_their_certificates(tmp_path):
 
 
 async def test_invalid_front_end_options_are_refused(tmp_path):
-    with pytest.raises(BadOptions, match="has no front end"):
-        options(tmp_path, machine=Machine)
     with pytest.raises(BadOptions, match="anyone on the network"):
         ServeOptions(data_dir=tmp_path, machine=Lines, front_end=Address("10.0.0.1", 9092))
     with pytest.raises(BadOptions, match="--advertise-front-end"):

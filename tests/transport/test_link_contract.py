@@ -36,7 +36,7 @@ class _Serving:
     def __init__(self, serve: Serve) -> None:
         self._serve = serve
 
-    async def serve_link(self, link: Link, *, command_refusal: object = None) -> None:
+    async def serve_link(self, link: Link, *, permit: object = None) -> None:
         await self._serve(link)
 
 

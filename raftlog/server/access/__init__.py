@@ -1,8 +1,10 @@
-"""Access control: the roles read, write and admin, given to names in certificates and to tokens."""
+"""Access control: the roles read, write and admin, for a cluster or a part of it, given to names and to tokens."""
 
 from raftlog.server.access.access import Access
 from raftlog.server.access.access_list import AccessList, BadAccessList, read_access_list
 from raftlog.server.access.caller import Caller, caller_by, fingerprint, names_in
+from raftlog.server.access.permit import Permit
+from raftlog.server.access.rights import Scope
 from raftlog.server.access.role import AccessRole
 
 __all__ = [
@@ -11,6 +13,8 @@ __all__ = [
     "AccessRole",
     "BadAccessList",
     "Caller",
+    "Permit",
+    "Scope",
     "caller_by",
     "fingerprint",
     "names_in",

@@ -5,7 +5,13 @@ from pathlib import Path
 
 from raftlog.server.access.access_list import AccessList, BadAccessList, read_access_list
 from raftlog.server.access.caller import Caller, fingerprint
+from raftlog.server.access.rights import CLUSTER, Rights, Scope
 from raftlog.server.access.role import AccessRole
+from raftlog.text import printable
+
+_EVERYTHING, _NOTHING = Rights({CLUSTER: AccessRole.ADMIN}), Rights()
+_LONGEST_SHOWN = 400
+"""Characters of the roles in a refusal: gRPC carries it in a header."""
 
 
 class Access:
@@ -50,21 +56,35 @@ class Access:
         """Whether there is an access list."""
         return self.path is not None
 
-    def role(self, caller: Caller) -> AccessRole:
+    def rights(self, caller: Caller) -> Rights:
         """What this caller may do now."""
         if self.path is None:
-            return AccessRole.ADMIN if caller.names or not self._certified else AccessRole.NONE
-        return AccessRole.ADMIN if self._is_node(caller) else self._list.role(caller)
+            return _EVERYTHING if caller.names or not self._certified else _NOTHING
+        return _EVERYTHING if self._is_node(caller) else self._list.rights(caller)
 
-    def refusal(self, caller: Caller, role: AccessRole) -> str | None:
-        """Why this caller may not do what needs `role`; None: it may."""
-        if (has := self.role(caller)) >= role:
-            return None
+    def role(self, caller: Caller) -> AccessRole:
+        """The caller's role for the whole cluster."""
+        return self.rights(caller).role()
+
+    def refusal(self, caller: Caller, role: AccessRole, scope: Scope = CLUSTER) -> str | None:
+        """Why this caller may not do what needs `role` for all of a scope; None: it may."""
+        rights = self.rights(caller)
+        return None if rights.role(scope) >= role else self._explain(caller, rights, role, scope)
+
+    def refusal_within(self, caller: Caller, role: AccessRole, machine: str = "") -> str | None:
+        """The same for what needs `role` for anything of a machine; without a name, of the cluster."""
+        rights = self.rights(caller)
+        has_role = rights.role_within(machine) >= role
+        return None if has_role else self._explain(caller, rights, role, Scope(machine))
+
+    def _explain(self, caller: Caller, rights: Rights, role: AccessRole, scope: Scope) -> str:
         if not self.restricted:
             return "this node (raftlog serve --tls-mutual) asks for a certificate of its authority, and there is none"
-        given = f"only the role {has.name.lower()}" if has else "no role"
+        needed = (scope if self._list.has_limited_roles else CLUSTER).with_role(role)
+        count = len(rights.roles)
+        given = f"only the role{'s' if count > 1 else ''} {_shorten(str(rights))}" if count else "no role"
         return (
-            f"this needs the role {role.name.lower()}, and the access list of this node (raftlog serve --access) gives "
+            f"this needs the role {_shorten(needed)}, and the access list of this node (raftlog serve --access) gives "
             f"{given} to {caller}"
         )
 
@@ -98,3 +118,7 @@ class Access:
         return not caller.names.isdisjoint(hosts) or any(
             host[host.find(".") :] in wildcards for host in hosts
         )
+
+
+def _shorten(roles: str) -> str:
+    return printable(roles[:_LONGEST_SHOWN]) + ("..." if len(roles) > _LONGEST_SHOWN else "")

@@ -7,7 +7,9 @@ from pathlib import Path
 
 import msgspec
 
+from raftlog.machine.naming import name_objection
 from raftlog.server.access.caller import Caller
+from raftlog.server.access.rights import CLUSTER, Rights, Scope, combined
 from raftlog.server.access.role import AccessRole
 from raftlog.text import NotText, decode_text, printable, read_file
 from raftlog.transport.address import plain_host
@@ -16,7 +18,10 @@ EVERYONE = "*"
 """As a name: every caller that can connect."""
 
 _MAX_LISTED = 8
-"""Names of one role that a line of the log has."""
+"""Names of one role, and limited roles, that a line of the log has."""
+_ROLES = {role.name.lower(): role for role in AccessRole if role}
+_LIMITED = 'limited roles in quotes, as in ["write:shop"] or ["read:topics/orders"]'
+_UNQUOTED = re.compile(r"^\s*\[\s*\w+:", re.MULTILINE)
 _TOKEN = re.compile(r"\A(?:sha256:)?([0-9a-f]{64})\Z")
 
 
@@ -27,34 +32,45 @@ class BadAccessList(ValueError):
 class AccessList(msgspec.Struct, frozen=True):
     """The roles of names and tokens, as a file gives them."""
 
-    names: Mapping[str, AccessRole] = {}
-    tokens: Mapping[str, AccessRole] = {}
+    names: Mapping[str, Rights] = {}
+    tokens: Mapping[str, Rights] = {}
     """By the SHA-256 of the token, in hexadecimal."""
+    has_limited_roles: bool = False
+    """Whether any role is for less than the whole cluster."""
+
+    def rights(self, caller: Caller) -> Rights:
+        """All that the caller's names and its token may do."""
+        named = (self.names.get(name) for name in (EVERYONE, *caller.names))
+        found = [each for each in (*named, self.tokens.get(caller.token)) if each is not None]
+        return found[0] if len(found) == 1 else combined(found)
 
     def role(self, caller: Caller) -> AccessRole:
-        """The highest role that the caller's names or its token have."""
-        everyone = self.names.get(EVERYONE, AccessRole.NONE)
-        named = max(
-            (self.names.get(name, AccessRole.NONE) for name in caller.names - {EVERYONE}),
-            default=AccessRole.NONE,
-        )
-        return max(everyone, named, self.tokens.get(caller.token, AccessRole.NONE))
+        """The caller's role for the whole cluster."""
+        return self.rights(caller).role()
 
     def summary(self, everyone: str) -> str:
         """Who has which role, on one line."""
-        return "; ".join(
-            f"{role.name.lower()}: {self._holders(role, everyone)}"
-            for role in (AccessRole.ADMIN, AccessRole.WRITE, AccessRole.READ)
-        )
+        given = {
+            each for rights in (*self.names.values(), *self.tokens.values()) for each in rights.roles.items()
+        }
+        whole = [(CLUSTER, role) for role in (AccessRole.ADMIN, AccessRole.WRITE, AccessRole.READ)]
+        limited = sorted(given.difference(whole))
+        parts = [
+            f"{scope.with_role(role)}: {self._holders(scope, role, everyone)}"
+            for scope, role in (*whole, *limited[:_MAX_LISTED])
+        ]
+        if more := len(limited[_MAX_LISTED:]):
+            parts.append(f"{more} more")
+        return "; ".join(parts)
 
-    def _holders(self, role: AccessRole, everyone: str) -> str:
-        if self.names.get(EVERYONE) is role:
+    def _holders(self, scope: Scope, role: AccessRole, everyone: str) -> str:
+        names = sorted(name for name, has in self.names.items() if has.roles.get(scope) is role)
+        if EVERYONE in names:
             return everyone
-        names = sorted(name for name, has in self.names.items() if has is role)
         holders = names[:_MAX_LISTED]
         if more := len(names) - len(holders):
             holders.append(f"{more} more")
-        if tokens := sum(has is role for has in self.tokens.values()):
+        if tokens := sum(has.roles.get(scope) is role for has in self.tokens.values()):
             holders.append(f"{tokens} token{'s' if tokens > 1 else ''}")
         return ", ".join(holders) or "nobody"
 
@@ -67,50 +83,69 @@ def read_access_list(path: Path) -> AccessList:
         [write]
         names = ["shop"]
         tokens = ["sha256:5e88..."]     # `raftlog token` makes them
+        ["write:topics/orders"]         # limited to a machine, or to a part of one
+        names = ["checkout"]
         [read]
         names = ["*"]                   # everyone who can connect
 
     Raises:
         BadAccessList: it cannot be read, or says something else.
     """
+    text = ""
     try:
-        content = tomllib.loads(decode_text(read_file(path)))
+        content = tomllib.loads(text := decode_text(read_file(path)))
     except OSError as error:
         raise BadAccessList(f"the access list {path} cannot be read: {error.strerror}") from None
     except (tomllib.TOMLDecodeError, NotText) as error:
-        raise BadAccessList(f"the access list {path} is no TOML: {error}") from None
+        hint = f"; write {_LIMITED}" if _UNQUOTED.search(text) else ""
+        raise BadAccessList(f"the access list {path} is no TOML: {error}{hint}") from None
     except RecursionError:
         raise BadAccessList(f"the access list {path} is none: it nests too deeply") from None
-    roles = {role.name.lower(): role for role in AccessRole if role}
-    names: dict[str, AccessRole] = {}
-    tokens: dict[str, AccessRole] = {}
+    where = f"the access list {path}"
+    names: dict[str, dict[Scope, AccessRole]] = {}
+    tokens: dict[str, dict[Scope, AccessRole]] = {}
     for section, entries in content.items():
-        where = f"the access list {path}"
-        role = roles.get(section.lower())
-        if role is None or not isinstance(entries, dict):
-            raise BadAccessList(
-                f"{where} has {printable(section)!r}: it has the sections [admin], [write] and [read]"
-            )
+        scope, role = _section(
+            section if isinstance(entries, dict) else "", f"{where} has {printable(section)!r}"
+        )
+        at = f"{where}, [{printable(section)}]"
         for key, values in entries.items():
-            at = f"{where}, [{section}]"
             if key not in ("names", "tokens") or not _are_texts(values):
                 raise BadAccessList(f"{at}: write names = [...] and tokens = [...], with texts")
             for value in values:
                 if key == "names":
-                    _raise_role(names, plain_host(value.strip()), role)
+                    roles = names.setdefault(plain_host(value.strip()), {})
                 else:
-                    _raise_role(tokens, _token_digest(value, at), role)
+                    roles = tokens.setdefault(_token_digest(value, at), {})
+                roles[scope] = max(role, roles.get(scope, AccessRole.NONE))
     if not names and not tokens:
-        raise BadAccessList(f"the access list {path} names nobody: even its author would be shut out")
-    return AccessList(names, tokens)
+        raise BadAccessList(f"{where} names nobody: even its author would be shut out")
+    return AccessList(
+        {name: Rights(roles) for name, roles in names.items()},
+        {token: Rights(roles) for token, roles in tokens.items()},
+        has_limited_roles=any(":" in section for section in content),
+    )
+
+
+def _section(title: str, where: str) -> tuple[Scope, AccessRole]:
+    """What a section gives, by its title: `ROLE`, `ROLE:MACHINE` or `ROLE:MACHINE/PART`."""
+    word, is_limited, rest = title.partition(":")
+    machine, has_part, part = rest.partition("/")
+    if (role := _ROLES.get(word.lower())) is None:
+        raise BadAccessList(f"{where}: it has the sections [admin], [write] and [read], and {_LIMITED}")
+    if not is_limited:
+        return CLUSTER, role
+    if role is AccessRole.ADMIN:
+        raise BadAccessList(f"{where}: admin is for the whole cluster; only write and read can be limited")
+    if objection := name_objection(machine.lower()):
+        raise BadAccessList(f"{where}: {objection}")
+    if has_part and (not part or part != part.strip() or "*" in part):
+        raise BadAccessList(f"{where}: write the whole name of one topic after the slash, or leave that out")
+    return Scope(machine.lower(), part), role
 
 
 def _are_texts(values: object) -> bool:
     return isinstance(values, list) and all(isinstance(value, str) and value.strip() for value in values)
-
-
-def _raise_role(roles: dict[str, AccessRole], key: str, role: AccessRole) -> None:
-    roles[key] = max(role, roles.get(key, AccessRole.NONE))
 
 
 def _token_digest(token: str, at: str) -> str:

@@ -9,10 +9,10 @@ from typing import Any, TypeAlias
 import grpc
 import grpc.aio
 
-from raftlog.server.access import Access, AccessRole, Caller, caller_by
+from raftlog.server.access import Access, AccessRole, Caller, Permit, caller_by
 
 ROLES: Mapping[str, AccessRole] = {
-    # A command among the calls of Stream and Call needs `write`, at the moment when it comes: see `command_refusal`.
+    # Each call and each subscription needs its role for its machine, at the moment when it comes: see `Permit`.
     "/raftlog.pb.Log/Stream": AccessRole.READ,
     "/raftlog.pb.Log/Subscribe": AccessRole.READ,
     "/raftlog.pb.Log/Call": AccessRole.READ,
@@ -22,7 +22,8 @@ ROLES: Mapping[str, AccessRole] = {
     "/grpc.health.v1.Health/Check": AccessRole.NONE,
     "/grpc.health.v1.Health/Watch": AccessRole.NONE,
 }
-"""The role that a method needs. Any other needs `admin`: those of operators and of other nodes, and new ones."""
+"""The role that a method needs, for anything in the cluster. Any other needs `admin`: those of operators and of other
+nodes, and new ones."""
 
 _AGAIN_SECONDS = 0.5
 
@@ -72,7 +73,7 @@ class GrpcGuard(grpc.aio.ServerInterceptor):
     def review(self) -> None:
         """End the streams of callers that may not have them any more: the access list has changed."""
         for stream in self._streams:
-            stream.refusal = stream.refusal or self._access.refusal(stream.caller, stream.role)
+            stream.refusal = stream.refusal or self._access.refusal_within(stream.caller, stream.role)
             if stream.refusal is not None:
                 stream.task.cancel()
         if any(stream.refusal for stream in self._streams):  # gRPC swallows a cancellation now and then
@@ -80,7 +81,7 @@ class GrpcGuard(grpc.aio.ServerInterceptor):
 
     async def _let_through(self, context: _Context, role: AccessRole) -> Caller:
         caller = caller_of(context)
-        if (refusal := self._access.refusal(caller, role)) is not None:
+        if (refusal := self._access.refusal_within(caller, role)) is not None:
             await _refuse(context, caller, refusal)
         return caller
 
@@ -121,12 +122,9 @@ def caller_of(context: _Context) -> Caller:
     return caller_by((name.decode(errors="replace") for name in names), str(headers.get("authorization", "")))
 
 
-def command_refusal(access: Access, context: _Context) -> Callable[[], str | None] | None:
-    """A function that says why the caller may not send commands now; None: there is no access list."""
-    if not access.restricted:
-        return None
-    caller = caller_of(context)
-    return lambda: access.refusal(caller, AccessRole.WRITE)
+def permit_of(access: Access, context: _Context) -> Permit | None:
+    """What decides the caller's calls; None: there is no access list."""
+    return Permit(access, caller_of(context)) if access.restricted else None
 
 
 def _arity(streaming: bool) -> str:

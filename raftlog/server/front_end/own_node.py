@@ -1,26 +1,33 @@
 """`OwnNode`: calls of a front end to the node in its own process."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
 from typing import ParamSpec, TypeVar
 
 import msgspec
 
 from raftlog.core.entry import Command
-from raftlog.core.ids import ClusterId, GroupId, Micros, NodeId, Term
-from raftlog.machine.calls import CallFailed, decode_result, encode_call, is_query, version_of
+from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros, NodeId, Term
+from raftlog.machine.calls import CallFailed, CallForbidden, decode_result, encode_call, is_query, version_of
 from raftlog.machine.contract import MACHINE
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.node import Node
 from raftlog.node.answer import future_of_callback
+from raftlog.server.access import AccessRole, Permit, Scope
 from raftlog.server.address import Address
 from raftlog.server.context import ServerContext
+from raftlog.server.services.finding import name_of
 from raftlog.transport.clients.levels import Level
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+CALLER: ContextVar[Permit | None] = ContextVar("client of a front end", default=None)
+"""Decides the calls that are made for the present connection. None: all are allowed."""
 
 _NO_CLUSTER = "this node belongs to no cluster yet"
 
@@ -28,14 +35,30 @@ _NO_CLUSTER = "this node belongs to no cluster yet"
 class OwnNode:
     """A node as its front end sees it.
 
-    Commands go without a session: if the answer is lost, the call is `CallUnknown`, and only the front end's own client
-    can say whether to try again."""
+    Group 0 is that of the front end's own machine, whichever number it has in the cluster; there is no other yet.
 
-    def __init__(self, context: ServerContext, node: Callable[[], Node | None], advertised: Address) -> None:
-        """`node` gives the running node; `advertised` is where clients reach the front end."""
+    Commands go without a session: if the answer is lost, the call is `CallUnknown`, and only the front end's own client
+    can say whether to try again. A call that is made for a connection needs the role of that connection's client.
+    """
+
+    def __init__(
+        self,
+        context: ServerContext,
+        node: Callable[[], Node | None],
+        advertised: Address,
+        group: GroupId = META_GROUP,
+    ) -> None:
+        """`node` gives the running node; clients reach the front end at `advertised`; `group` is its machine's."""
         self._context = context
         self._node = node
+        self._group = group
         self.advertised = advertised
+
+    @property
+    def machine_name(self) -> str:
+        """The name of the front end's machine; empty if it does not run."""
+        node = self._node()
+        return "" if node is None else name_of(node, self._group)
 
     @property
     def id(self) -> NodeId:
@@ -50,23 +73,37 @@ class OwnNode:
 
     def leader(self, group: int) -> NodeId | None:
         """The node that leads the group, as far as this one knows."""
-        node = self._node()
-        return None if node is None else node.leader_id(GroupId(group))
+        node = self._running(group)
+        return None if node is None else node.leader_id(self._group)
 
     def term(self, group: int) -> Term:
         """The term in which `leader` leads."""
-        node = self._node()
-        return Term(0) if node is None else node.term(GroupId(group))
+        node = self._running(group)
+        return Term(0) if node is None else node.term(self._group)
 
     def log_time(self, group: int) -> Micros | None:
         """The log time of a command that is called now; None unless this node leads the group."""
-        node = self._node()
-        return None if node is None else node.log_time(GroupId(group))
+        node = self._running(group)
+        return None if node is None else node.log_time(self._group)
 
     def members(self, group: int) -> tuple[NodeId, ...]:
         """The nodes that have the group."""
-        node = self._node()
-        return () if node is None else node.member_ids(GroupId(group))
+        node = self._running(group)
+        return () if node is None else node.member_ids(self._group)
+
+    def may_read(self, part: str) -> bool:
+        """Whether the client of the present connection may read this part of the machine, such as a topic."""
+        permit = CALLER.get()
+        return permit is None or permit.refusal(AccessRole.READ, Scope(self.machine_name, part)) is None
+
+    @contextmanager
+    def unchecked(self) -> Iterator[None]:
+        """Calls in this block need no role: the front end itself leaves out what its client may not read."""
+        before = CALLER.set(None)
+        try:
+            yield
+        finally:
+            CALLER.reset(before)
 
     def log(self, text: str, **fields: object) -> None:
         """Pass an event to the program's log."""
@@ -81,18 +118,20 @@ class OwnNode:
 
         Raises:
             MachineError: as the method declares.
-            CallFailed: it did not happen.
+            CallFailed: it did not happen; `CallForbidden`: because the connection's client lacks the role.
             CallUnknown: it may or may not have happened.
         """
-        node, body = self._node(), encode_call(method, *args, **kwargs)
+        node, body = self._running(group), encode_call(method, *args, **kwargs)
         if node is None:
-            result: Result | asyncio.Future[Result] = refusal(Kind.FAILED, _NO_CLUSTER)
+            result: Result | asyncio.Future[Result] = refusal(Kind.FAILED, self._why_not_running(group))
+        elif (why := self._why_forbidden(node, method, body)) is not None:
+            return _forbid(method, why)
         elif is_query(method):
-            result = node.query(GroupId(group), MACHINE, body)
+            result = node.query(self._group, MACHINE, body)
         else:
             command = Command(0, 0, 0, MACHINE, version_of(method), body)
             result = future_of_callback(
-                lambda done: node.submit(GroupId(group), [command], lambda results: done(results[0]))
+                lambda done: node.submit(self._group, [command], lambda results: done(results[0]))
             )
         return _decode_answer(method, result)
 
@@ -102,14 +141,32 @@ class OwnNode:
         Raises:
             CallFailed: there is no leader that a majority follows.
         """
-        node = self._node()
+        node = self._running(group)
         if node is None:
-            raise CallFailed("read", Refusal(_NO_CLUSTER))
-        refused: Result | None = await future_of_callback(
-            partial(node.read, GroupId(group), Level.LINEARIZABLE)
-        )
+            raise CallFailed("read", Refusal(self._why_not_running(group)))
+        refused: Result | None = await future_of_callback(partial(node.read, self._group, Level.LINEARIZABLE))
         if refused is not None:
             raise CallFailed("read", msgspec.msgpack.decode(refused.body, type=Refusal))
+
+    def _running(self, group: int) -> Node | None:
+        """The node, if it runs this group of the machine."""
+        node = self._node()
+        return node if node is not None and group == 0 and node.serves(self._group) else None
+
+    def _why_not_running(self, group: int) -> str:
+        if self._node() is None:
+            return _NO_CLUSTER
+        return f"the machine has no group {group}" if group else "the machine was removed from the cluster"
+
+    def _why_forbidden(self, node: Node, method: Method[..., ..., object], body: bytes) -> str | None:
+        if (permit := CALLER.get()) is None:
+            return None
+        role = AccessRole.READ if is_query(method) else AccessRole.WRITE
+        return permit.call_refusal(role, self.machine_name, node.machines.class_of(self._group), body)
+
+
+async def _forbid(method: Method[..., P, R], why: str) -> R:
+    raise CallForbidden(method.call.where, Refusal(why))
 
 
 async def _decode_answer(method: Method[..., P, R], result: "Result | asyncio.Future[Result]") -> R:

@@ -2,40 +2,31 @@
 
 import asyncio
 from collections.abc import Callable
-from pkgutil import resolve_name
-from typing import Protocol
 
-from raftlog.machine.typed import Machine
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.node import Node
-from raftlog.server.access import AccessRole, caller_by, names_in
+from raftlog.server.access import AccessRole, Permit, caller_by, names_in
 from raftlog.server.address import Address, why_not_bound
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.front_end.own_node import OwnNode
+from raftlog.server.front_end.served import ServedFrontEnd, has_front_end
+from raftlog.server.services.finding import running_machines
 from raftlog.text import describe_error
 
 _CHECK_SECONDS = 0.1
 _MAX_CHECKS = 50
 """After the node has started."""
-
-
-class FrontEnd(Protocol):
-    """Speaks a protocol by calls of the machine; made with the `OwnNode` that it calls.
-
-    Invariant: it keeps nothing that the log has not, save what a restart may lose.
-    """
-
-    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer one connection until its end."""
-        ...
-
-    async def run(self) -> None:
-        """Do what is due without a request, for as long as the node runs."""
-        ...
+_FOLLOW_SECONDS = 0.5
+"""Between two looks at the list of machines, unless a client connects."""
+_NO_MACHINE = "no machine of this node has a front end: `raftlog machine add topics` adds one"
 
 
 class FrontEndPort:
-    """Takes connections and hands them to the machine's front end."""
+    """Takes connections and hands them to the front end of the earliest machine that has one.
+
+    When that machine is removed its connections end. A machine that gets calls by its name only never takes its place.
+    """
 
     def __init__(self, listen: Address, context: ServerContext, node: Callable[[], Node | None]) -> None:
         """`node` gives the running node."""
@@ -46,8 +37,11 @@ class FrontEndPort:
         context.connections.add_port(lambda: len(self._connections))
         self._closing = self._ready = False
         self._server: asyncio.Server
-        self._front: FrontEnd
-        self._running: asyncio.Task[None] | None = None
+        self._advertised: Address
+        self._served: ServedFrontEnd | None = None
+        self._group: GroupId | None = None
+        """Of the machine that was chosen last, even if its front end could not be made."""
+        self._following: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
         """Begin to listen.
@@ -70,42 +64,87 @@ class FrontEndPort:
             ) from None
         address = Address(self._listen.host, self._server.sockets[0].getsockname()[1])
         options = self._context.options
-        own_node = OwnNode(self._context, self._node, options.advertise_front_end or address)
-        self._front = _front_end(options.machine)(own_node)
+        self._advertised = options.advertise_front_end or address
+        if has_front_end(options.machine):  # it is there for good
+            self._group = META_GROUP
+            self._served = ServedFrontEnd(
+                options.machine, OwnNode(self._context, self._node, self._advertised)
+            )
+        elif not any(map(has_front_end, options.further_machines.values())):
+            self._context.log("the front end waits for a machine that has one, such as topics")
         self._context.front_end_connections = 0
         self._context.log("listens for clients of the machine's front end", address=str(address))
 
     def start(self) -> None:
         """Begin with what is due without a request; the server's tasks must run."""
-        self._running = self._context.tasks.create_task(self._front.run(), name="front end")
+        if self._served is not None:
+            self._served.start(self._context.tasks)
+        else:
+            self._following = self._context.tasks.create_task(self._follow(), name="front end's machine")
 
     async def close(self) -> None:
         """End all connections. Idempotent."""
         self._closing = True
         self._server.close()
-        tasks = [*self._connections, *([self._running] if self._running is not None else ())]
+        tasks = {*self._connections, *([self._following] if self._following is not None else ())}
         for task in tasks:
             task.cancel()
-        if tasks:
+        if tasks := tasks.union(() if self._served is None else self._served.end()):
             await asyncio.wait(tasks)
+
+    async def _follow(self) -> None:
+        while True:
+            self._choose_machine()
+            await asyncio.sleep(_FOLLOW_SECONDS)
+
+    def _choose_machine(self) -> None:
+        """End the front end of a machine that was removed, and start that of the one that is due."""
+        node = self._node()
+        if node is None or self._following is None or self._closing:
+            return
+        if self._group is not None and node.serves(self._group):
+            return
+        if self._served is not None:
+            self._served.end()
+            self._context.log("the machine of the front end was removed: its connections end")
+        self._group = self._served = None
+        running = running_machines(node)
+        found = next((each for each in running if has_front_end(each.kind) and not each.by_name_only), None)
+        if found is None:
+            return
+        self._group = found.group
+        try:
+            own_node = OwnNode(self._context, self._node, self._advertised, found.group)
+            self._served = ServedFrontEnd(found.kind, own_node)
+        except Exception as error:  # noqa: BLE001 - it would end all nodes, whatever else they run
+            self._context.log("cannot start a front end", machine=found.name, error=describe_error(error))
+            return
+        self._served.start(self._context.tasks)
+        self._context.log("the front end serves a machine", machine=found.name)
 
     async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
         assert task is not None, "connections are served by tasks"
         self._connections.add(task)
         self._context.front_end_connections = len(self._connections)
+        access, served = self._context.access, None
+        # Only its certificate says who a client is: such protocols have no tokens.
+        permit = Permit(access, caller_by(names_in(writer.get_extra_info("peercert") or {}), ""))
         try:
             if self._context.connections.refusal(more=0) is not None:
-                pass  # such protocols have no words for it; the log has
-            elif (refusal := self._refusal(writer)) is not None:
+                return  # such protocols have no words for it; the log has
+            if (refusal := permit.refusal_within(AccessRole.READ)) is None:
+                await self._wait_until_ready()
+                self._choose_machine()
+                refusal = _NO_MACHINE if (served := self._served) is None else served.refusal(permit)
+            if served is None or refusal is not None:
                 self._context.log("refused a connection to the front end", reason=refusal)
             else:
-                await self._wait_until_ready()
-                await self._front.serve(reader, writer)
+                await served.serve(reader, writer, permit if access.restricted else None)
         except (ConnectionError, TimeoutError):
             pass
         except asyncio.CancelledError:
-            if not self._closing:
+            if not (self._closing or (served is not None and served.has_ended)):
                 raise
             # Until Python 3.12, asyncio reports a connection whose task ends as cancelled.
         except Exception as error:  # noqa: BLE001 - the same request would end one node after the other
@@ -120,18 +159,11 @@ class FrontEndPort:
     async def _wait_until_ready(self) -> None:
         """Clients that come early wait until there is a cluster, and then some seconds for its first leader."""
         checks = 0
-        while (node := self._node()) is None or not (self._ready or node.serving or checks >= _MAX_CHECKS):
+        while (node := self._node()) is None or not (self._ready or _runs_all(node) or checks >= _MAX_CHECKS):
             checks += node is not None
             await asyncio.sleep(_CHECK_SECONDS)
         self._ready = True
 
-    def _refusal(self, writer: asyncio.StreamWriter) -> str | None:
-        """Why the client may not read and write. Only its certificate says who it is: such protocols have no tokens."""
-        caller = caller_by(names_in(writer.get_extra_info("peercert") or {}), "")
-        return self._context.access.refusal(caller, AccessRole.WRITE)
 
-
-def _front_end(machine: type[object]) -> Callable[[OwnNode], FrontEnd]:
-    assert issubclass(machine, Machine), "the options were checked"
-    made: Callable[[OwnNode], FrontEnd] = resolve_name(machine.tcp_front_end)
-    return made
+def _runs_all(node: Node) -> bool:
+    return node.knows_all_machines and not node.machines.awaited

@@ -8,7 +8,7 @@ import grpc
 import grpc.aio
 
 from raftlog.server.access import Access
-from raftlog.server.access.grpc_guard import command_refusal
+from raftlog.server.access.grpc_guard import permit_of
 from raftlog.server.connections import Connections
 from raftlog.server.grpc.served_link import ServedLink
 from raftlog.server.grpc.unary_rpc import answer_unary
@@ -40,7 +40,7 @@ class LogRpc:
         connections: Connections | None = None,
     ) -> None:
         """`why_waiting` is the answer to all calls until `open`; `fail` takes unexpected errors, which are defects;
-        `access` says who may send commands, and `connections` how many streams there may be: a client's has a
+        `access` says who may call what, and `connections` how many streams there may be: a client's has a
         connection of its own."""
         self._service: Service | None = None
         self._events: EventService | None = None
@@ -101,17 +101,16 @@ class LogRpc:
 
     async def _call(self, request: bytes, context: _Context) -> bytes:
         service = self._service or await context.abort(*self._refusal)
-        call = partial(service.call, command_refusal=command_refusal(self._access, context))
+        call = partial(service.call, permit=permit_of(self._access, context))
         return await answer_unary(call, request, context, self._fail)
 
     async def _stream(self, _: object, context: _Context) -> None:
         service = self._service or await context.abort(*self._refusal)
-        refuse = command_refusal(self._access, context)
-        await self._serve(partial(service.serve_link, command_refusal=refuse), context)
+        await self._serve(partial(service.serve_link, permit=permit_of(self._access, context)), context)
 
     async def _subscribe(self, _: object, context: _Context) -> None:
         events = self._events or await context.abort(*self._refusal)
-        await self._serve(events.serve_link, context)
+        await self._serve(partial(events.serve_link, permit=permit_of(self._access, context)), context)
 
     async def _serve(self, serve_link: Callable[[Link], Awaitable[None]], context: _Context) -> None:
         if (full := self._connections.refusal()) is not None:

@@ -1,11 +1,10 @@
-"""Calls of the machine's methods over HTTP: `POST /call/METHOD` with the arguments as JSON."""
+"""Calls of machines' methods over HTTP: `POST /call/METHOD` with the arguments as JSON."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from aiohttp import web
 
-from raftlog.client import Client
 from raftlog.machine.calls import (
     CallError,
     CallFailed,
@@ -15,67 +14,68 @@ from raftlog.machine.calls import (
     is_query,
     plain_value,
 )
+from raftlog.machine.contract import StateMachine
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
 from raftlog.machine.typed import Machine, machine_methods
-from raftlog.server.access import AccessRole
-from raftlog.server.http.routes import Handler, HttpRefused, Route, json_response
+from raftlog.server.access import AccessRole, Scope
+from raftlog.server.http.machines import HttpMachines, Reached, also_by_name
+from raftlog.server.http.routes import PERMIT, HttpRefused, Route, json_response, refuse_if
+from raftlog.server.services.finding import has_method
 from raftlog.transport.clients.levels import Level
 
 LONGEST_DEADLINE = 60.0
 """Seconds that a call may take."""
 
 
-def call_routes(machine: type[Machine], client: Callable[[], Client | None]) -> Sequence[Route]:
-    """A route for each method. `client` is connected to this node; None while the node belongs to no cluster.
+def call_routes(machines: HttpMachines) -> Sequence[Route]:
+    """`/call/METHOD` for the methods of all machines.
 
     The status says what happened: 200, the value; 409, a declared error of the machine, which changed nothing; 400,
     503, certainly nothing; 500, the machine broke while running it; 504, perhaps.
     """
 
-    async def unknown(request: web.Request) -> web.Response:
-        known = ", ".join(machine_methods(machine)) or "none"
-        raise HttpRefused(404, f"{machine.name} has no method {request.match_info['name']}; it has: {known}")
-
-    return (
-        *(
-            Route("POST", f"/call/{name}", _role(method), _handler(method, client))
-            for method in machine_methods(machine).values()
-            for name in method.call.ids
-        ),
-        Route("POST", "/call/{name}", AccessRole.READ, unknown),
-    )
-
-
-def _role(method: Method[..., ..., Any]) -> AccessRole:
-    return AccessRole.READ if is_query(method) else AccessRole.WRITE
-
-
-def _handler(method: Method[..., ..., Any], client: Callable[[], Client | None]) -> Handler:
     async def handle(request: web.Request) -> web.Response:
-        calls = client()
-        if calls is None:
-            raise HttpRefused(503, "this node belongs to no cluster yet")
-        try:
-            arguments = decode_arguments(method, await request.read())
-            options = calls.options(deadline=_deadline(request), level=_level(request))
-        except ValueError as error:
-            return _error_response(400, "failed", str(error))
-        try:
-            value = await options.call(method, *arguments)
-        except MachineError as error:
-            return _error_response(409, "error", type(error).__name__, fields=fields_of(error))
-        except CallFailed as error:
-            return _error_response(503, "failed", str(error))
-        except CallUnknown as error:
-            return _error_response(504, "unknown", str(error))
-        except CallError as error:
-            return _error_response(500, "fault", str(error))
-        answer = json_response(plain_value(method, value))
-        answer.headers["Raftlog-Index"] = str(calls.reflected)
-        return answer
+        name, content = request.match_info["name"], await request.read()
+        found = machines.find(request, lambda kind: has_method(kind, name), f"the method {name}")
+        return await _call(request, found, _method(found.kind, name), content)
 
-    return handle
+    return also_by_name(Route("POST", "/call/{name}", AccessRole.READ, handle, takes_limited_roles=True))
+
+
+def _method(kind: type[StateMachine], name: str) -> Method[..., ..., Any]:
+    methods = machine_methods(kind) if issubclass(kind, Machine) else {}
+    for method in methods.values():
+        if name in method.call.ids:
+            return method
+    raise HttpRefused(404, f"{kind.name} has no method {name}; it has: {', '.join(methods) or 'none'}")
+
+
+async def _call(
+    request: web.Request, machine: Reached, method: Method[..., ..., Any], content: bytes
+) -> web.Response:
+    permit, role = request[PERMIT], AccessRole.READ if is_query(method) else AccessRole.WRITE
+    refuse_if(permit.refusal_within(role, machine.name))
+    try:
+        arguments = decode_arguments(method, content)
+        options = machine.client.options(deadline=_deadline(request), level=_level(request))
+    except ValueError as error:
+        return _error_response(400, "failed", str(error))
+    try:
+        if permit.refusal(role, Scope(machine.name)) is not None:  # it has the role for some parts
+            refuse_if(permit.call_refusal(role, machine.name, machine.kind, method.call.encode(*arguments)))
+        value = await options.call(method, *arguments)
+    except MachineError as error:
+        return _error_response(409, "error", type(error).__name__, fields=fields_of(error))
+    except CallFailed as error:
+        return _error_response(503, "failed", str(error))
+    except CallUnknown as error:
+        return _error_response(504, "unknown", str(error))
+    except CallError as error:
+        return _error_response(500, "fault", str(error))
+    answer = json_response(plain_value(method, value))
+    answer.headers["Raftlog-Index"] = str(machine.client.reflected)
+    return answer
 
 
 def _error_response(status: int, outcome: str, error: str, **more: object) -> web.Response:

@@ -1,31 +1,38 @@
-"""The machine's events over HTTP, as server-sent events: `GET /events`."""
+"""A machine's events over HTTP, as server-sent events: `GET /events`."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 
 import msgspec
 from aiohttp import web
 
-from raftlog.client import Client, Compacted, Subscription, SubscriptionRefused
-from raftlog.machine.contract import StateMachine
+from raftlog.client import Compacted, Subscription, SubscriptionRefused
 from raftlog.machine.event import BEGINNING, Event, Position
-from raftlog.server.access import AccessRole
-from raftlog.server.http.routes import STILL_ALLOWED, HttpRefused, Route
+from raftlog.server.access import AccessRole, Scope
+from raftlog.server.http.machines import HttpMachines, also_by_name
+from raftlog.server.http.routes import PERMIT, HttpRefused, Route, refuse_if
 
 
-def event_routes(machine: type[StateMachine], client: Callable[[], Client | None]) -> Sequence[Route]:
-    """A stream of events from a position on, each once and in the order of the log.
+def event_routes(machines: HttpMachines) -> Sequence[Route]:
+    """A stream of one machine's events from a position on, each once and in the order of its log.
 
     An event's id is the position after it: a browser's EventSource, and everyone who sends the last id as
     `Last-Event-ID`, goes on from there at any node. Parameters: `from`, `prefix` (of keys), `kind` (may be repeated).
     """
-    kinds = {kind.__name__: kind for kind in machine.emits}
 
     async def stream(request: web.Request) -> web.StreamResponse:
-        calls = client()
-        if calls is None:
-            raise HttpRefused(503, "this node belongs to no cluster yet")
-        wanted = _kinds(request, kinds)
+        names = request.query.getall("kind", [])
+        found = machines.find(
+            request,
+            lambda kind: bool(kind.emits) and set(names) <= {each.__name__ for each in kind.emits},
+            f"the events {', '.join(names)}" if names else "events",
+        )
+
+        def check_role() -> None:
+            refuse_if(request[PERMIT].refusal(AccessRole.READ, Scope(found.name)))
+
+        check_role()
+        calls, wanted = found.client, _kinds(request, {kind.__name__: kind for kind in found.kind.emits})
         start = _start(request)
         async with calls.subscribe(*wanted, start=start, prefix=request.query.get("prefix", "")) as events:
             try:
@@ -38,12 +45,12 @@ def event_routes(machine: type[StateMachine], client: Callable[[], Client | None
                 SubscriptionRefused, HttpRefused
             ):  # the stream ends; its reader asks again, and is told
                 while text:
+                    check_role()
                     await response.write(text)
-                    request[STILL_ALLOWED]()
                     text = b"" if text.startswith(_GONE) else await _next(events)
         return response
 
-    return (Route("GET", "/events", AccessRole.READ, stream),)
+    return also_by_name(Route("GET", "/events", AccessRole.READ, stream, takes_limited_roles=True))
 
 
 _GONE = b"event: gone\n"

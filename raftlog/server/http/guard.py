@@ -5,7 +5,7 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
-from raftlog.server.access import Access, AccessRole, Caller, caller_by, names_in
+from raftlog.server.access import Access, AccessRole, Caller, Permit, caller_by, names_in
 from raftlog.server.http.routes import HttpRefused
 
 _READING = frozenset(("GET", "HEAD"))
@@ -25,8 +25,10 @@ class Guard:
         self._access = access
         self._own_names = own_names
 
-    def check(self, request: web.Request, role: AccessRole) -> AccessRole:
-        """Let the request through, and return its caller's role.
+    def check(
+        self, request: web.Request, role: AccessRole, *, takes_limited_roles: bool = False
+    ) -> AccessRole:
+        """Let the request through, and return its caller's role for the whole cluster. See `Route` for the arguments.
 
         Raises:
             HttpRefused: it lacks the role, or a page from elsewhere sent it.
@@ -42,10 +44,15 @@ class Guard:
         if request.method not in _READING and not _same_origin(request):
             raise HttpRefused(403, "a page of another site sent this request")
         caller = caller_of(request)
-        has = self._access.role(caller)
-        if (refusal := self._access.refusal(caller, role)) is not None:
-            raise HttpRefused(403 if has else 401, refusal)
-        return has
+        rights = self._access.rights(caller)
+        why_not = self._access.refusal_within if takes_limited_roles else self._access.refusal
+        if (refusal := why_not(caller, role)) is not None:
+            raise HttpRefused(403 if rights.roles else 401, refusal)
+        return rights.role()
+
+    def permit(self, request: web.Request) -> Permit:
+        """What decides the calls of the request's caller."""
+        return Permit(self._access, caller_of(request))
 
     def _is_own(self, host: str) -> bool:
         name = urlsplit(f"//{host}").hostname or ""

@@ -7,7 +7,6 @@ from raftlog import __version__
 from raftlog.client import Client
 from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId
-from raftlog.machine.typed import Machine
 from raftlog.server.address import Address
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
@@ -15,8 +14,9 @@ from raftlog.server.grpc.port import GrpcPort
 from raftlog.server.http.calls import call_routes
 from raftlog.server.http.console import Console
 from raftlog.server.http.events import event_routes
-from raftlog.server.http.front_end import front_end_routes
+from raftlog.server.http.front_end import FrontEndRoutes
 from raftlog.server.http.guard import Guard
+from raftlog.server.http.machines import HttpMachines
 from raftlog.server.http.metric_families import ServerMeasures
 from raftlog.server.http.metrics import metrics_route
 from raftlog.server.http.openapi import openapi_routes
@@ -43,6 +43,7 @@ class NodeHttp:
         """Makes calls."""
         self._listener: Client
         """Follows events."""
+        self._machines = HttpMachines(lambda: server.node, lambda: self._client)
         self.address = listen
         """Where it listens; once open, with the actual port."""
         self._stack = AsyncExitStack()
@@ -71,13 +72,15 @@ class NodeHttp:
             options = context.options
             console = Console(options.display_name, self._grpc.advertised, options.tls, self._newest_entries)
             await stack.enter_async_context(console)
+            given = (options.machine, *options.further_machines.values())
             port = HttpPort(
                 self._listen,
-                [*self._routes(console), *console.routes()],
+                [*self._routes(), *console.routes()],
                 guard,
                 fail=context.fail,
                 tls=None if tls is None else tls.http_context,
                 connections=context.connections,
+                find_route=FrontEndRoutes(given, self._machines, console.nodes, context.log).find,
             )
             try:
                 await stack.enter_async_context(port)
@@ -94,20 +97,13 @@ class NodeHttp:
         """Refuse new requests, and end those in flight within two seconds. Idempotent."""
         await self._stack.aclose()
 
-    def _routes(self, console: Console) -> Iterator[Route]:
-        machine = self._context.options.machine
+    def _routes(self) -> Iterator[Route]:
         yield from probes(self._server.status)
         yield status_route(self._server.status)
         yield metrics_route(self._measure)
-        yield from event_routes(machine, lambda: None if self._server.node is None else self._listener)
-        if issubclass(machine, Machine):
-            yield from call_routes(machine, self._calls)
-            yield from openapi_routes(machine)
-            yield from front_end_routes(machine, self._calls, console.nodes, self._context.log)
-
-    def _calls(self) -> Client | None:
-        """A client of this node; None while it belongs to no cluster."""
-        return None if self._server.node is None else self._client
+        yield from event_routes(HttpMachines(lambda: self._server.node, lambda: self._listener))
+        yield from call_routes(self._machines)
+        yield from openapi_routes(self._context.options.machine, self._machines)
 
     def _newest_entries(self, group: GroupId, most: int) -> Sequence[Entry]:
         node = self._server.node

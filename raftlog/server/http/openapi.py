@@ -1,10 +1,11 @@
-"""Describes a machine's calls in OpenAPI 3.1, from the annotations and docstrings of its methods.
+"""Describes machines' calls in OpenAPI 3.1, from the annotations and docstrings of their methods.
 
 The HTTP port of a node serves it as `/openapi.json`.
 """
 
 import inspect
 from collections.abc import Sequence
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -12,12 +13,15 @@ from aiohttp import web
 
 from raftlog import __version__
 from raftlog.machine.calls import named_arguments
+from raftlog.machine.contract import StateMachine
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
 from raftlog.machine.typed import Machine, machine_methods
 from raftlog.server.access import AccessRole
 from raftlog.server.http.calls import LONGEST_DEADLINE
-from raftlog.server.http.routes import Route, json_response
+from raftlog.server.http.machines import PREFIX, HttpMachines, also_by_name, machine_named_in
+from raftlog.server.http.routes import PERMIT, HttpRefused, Route, json_response, refuse_if
+from raftlog.text import describe_error
 
 _PROBLEM = {
     "type": "object",
@@ -39,23 +43,52 @@ _STATUSES = {
 }
 
 
-def openapi_routes(machine: type[Machine]) -> Sequence[Route]:
-    """`/openapi.json`."""
-    document = openapi(machine)
+def openapi_routes(first: type[StateMachine], machines: HttpMachines) -> Sequence[Route]:
+    """`/openapi.json`: all machines for which the caller has a role, or the one that it names.
 
-    async def show(_: web.Request) -> web.Response:
-        return json_response(document)
+    The calls of the `first` machine are described by the paths that name none, those of others by their names.
+    """
 
-    return (Route("GET", "/openapi.json", AccessRole.READ, show),)
+    async def show(request: web.Request) -> web.Response:
+        permit = request[PERMIT]
+        if machine_named_in(request):
+            found = machines.find(request, lambda _: True, "")
+            refuse_if(permit.refusal_within(AccessRole.READ, found.name))
+            return json_response(_joined([(found.kind, found.name)]))
+        if not (running := machines.running):
+            return json_response(_joined([(first, "")]))
+        allowed = (each for each in running if permit.refusal_within(AccessRole.READ, each.name) is None)
+        return json_response(_joined([(each.kind, each.name if each.group else "") for each in allowed]))
+
+    return also_by_name(Route("GET", "/openapi.json", AccessRole.READ, show, takes_limited_roles=True))
 
 
-def openapi(machine: type[Machine]) -> dict[str, Any]:
-    """The description of all calls, as a JSON value."""
+def _joined(machines: Sequence[tuple[type[StateMachine], str]]) -> dict[str, Any]:
+    """One document for several machines, each with the name that its paths have. Raises HttpRefused."""
+    try:
+        documents = [_cached(kind, name) for kind, name in machines if issubclass(kind, Machine)]
+    except (TypeError, ValueError) as error:  # it would end one node after the other
+        raise HttpRefused(500, f"a machine's types cannot be described: {describe_error(error)}") from error
+    if not documents:
+        raise HttpRefused(404, "there is no machine with named methods to describe")
+    schemas = {name: schema for each in documents for name, schema in each["components"]["schemas"].items()}
+    return {
+        **documents[0],
+        "paths": {path: item for each in documents for path, item in each["paths"].items()},
+        "components": {**documents[0]["components"], "schemas": schemas},
+    }
+
+
+def openapi(machine: type[Machine], name: str = "") -> dict[str, Any]:
+    """The description of all calls, as a JSON value. With a `name`, paths, operations and schemas have it in theirs."""
+    root, prefix = (f"{PREFIX}{name}", f"{name}.") if name else ("", "")
     methods = machine_methods(machine).values()
     types = [kind for method in methods for kind in (named_arguments(method), method.call.result_type)]
-    schemas, components = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
+    schemas, components = msgspec.json.schema_components(
+        types, ref_template=f"#/components/schemas/{prefix}{{name}}"
+    )
     described = {
-        f"/call/{method.name}": {"post": _operation(method, schemas[2 * n], schemas[2 * n + 1])}
+        f"{root}/call/{method.name}": {"post": _operation(method, prefix, schemas[2 * n], schemas[2 * n + 1])}
         for n, method in enumerate(methods)
     }
     return {
@@ -69,7 +102,7 @@ def openapi(machine: type[Machine]) -> dict[str, Any]:
         "paths": described,
         "security": [{}, {"token": []}, {"basic": []}],
         "components": {
-            "schemas": {**components, "Problem": _PROBLEM},
+            "schemas": {**{prefix + key: each for key, each in components.items()}, "Problem": _PROBLEM},
             "securitySchemes": {
                 "token": {"type": "http", "scheme": "bearer"},
                 "basic": {"type": "http", "scheme": "basic", "description": "The token as password."},
@@ -78,8 +111,11 @@ def openapi(machine: type[Machine]) -> dict[str, Any]:
     }
 
 
+_cached = cache(openapi)
+
+
 def _operation(
-    method: Method[..., ..., Any], arguments: dict[str, Any], result: dict[str, Any]
+    method: Method[..., ..., Any], prefix: str, arguments: dict[str, Any], result: dict[str, Any]
 ) -> dict[str, Any]:
     text = inspect.getdoc(method) or ""
     call = method.call
@@ -93,7 +129,7 @@ def _operation(
         parameters.append(_parameter("level", {"type": "string", "default": "linearizable"}, level))
     refused = {"application/json": {"schema": {"$ref": "#/components/schemas/Problem"}}}
     return {
-        "operationId": method.name,
+        "operationId": prefix + method.name,
         "summary": text.partition("\n")[0],
         "description": "\n\n".join(filter(None, (text, _errors(call.errors)))),
         "tags": ["query" if call.is_query else "command"],

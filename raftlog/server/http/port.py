@@ -8,11 +8,20 @@ from typing import Self
 
 from aiohttp import web
 
+from raftlog.server.access import AccessRole
 from raftlog.server.address import Address, why_not_bound
 from raftlog.server.connections import Connections
 from raftlog.server.http.guard import Guard
 from raftlog.server.http.head_and_options import end_at_headers, with_head_and_options
-from raftlog.server.http.routes import CALLER_ROLE, STILL_ALLOWED, HttpRefused, Route, json_response
+from raftlog.server.http.routes import (
+    CALLER_ROLE,
+    PERMIT,
+    STILL_ALLOWED,
+    Handler,
+    HttpRefused,
+    Route,
+    json_response,
+)
 from raftlog.server.http.surplus import SurplusConnection
 from raftlog.shortage import shortage
 
@@ -48,14 +57,16 @@ class HttpPort:
         fail: Callable[[BaseException], None],
         tls: ssl.SSLContext | None = None,
         connections: Connections | None = None,
+        find_route: Callable[[web.Request], Awaitable[Route | None]] | None = None,
     ) -> None:
         """`fail` takes errors of handlers that are defects; the caller gets a 500 without details. `connections` are
-        those of the whole server."""
+        those of the whole server. `find_route` is asked for requests that none of `routes` takes."""
         self._listen = listen
         self._guard = guard
         self._fail = fail
         self._tls = tls
-        app = web.Application(client_max_size=MOST_BYTES, middlewares=[_answer_errors])
+        self._find_route = find_route
+        app = web.Application(client_max_size=MOST_BYTES, middlewares=[_answer_errors, self._find_others])
         app.on_response_prepare.extend([_protect, end_at_headers])
         for route in with_head_and_options(routes):
             app.router.add_route(route.method, route.path, self._guarded(route))
@@ -103,12 +114,21 @@ class HttpPort:
             return SurplusConnection(full, self._surplus)
         return self._runner.server()
 
+    @web.middleware
+    async def _find_others(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        is_unknown = request.match_info.http_exception is not None
+        if is_unknown and self._find_route and (route := await self._find_route(request)) is not None:
+            handler = self._guarded(route)
+        return await handler(request)
+
     def _guarded(self, route: Route) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
         async def handle(request: web.Request) -> web.StreamResponse:
-            def check() -> None:
-                self._guard.check(request, route.role)
+            def check() -> AccessRole:
+                return self._guard.check(request, route.role, takes_limited_roles=route.takes_limited_roles)
 
-            request[CALLER_ROLE] = self._guard.check(request, route.role)
+            request[CALLER_ROLE] = check()
+            if route.takes_limited_roles:
+                request[PERMIT] = self._guard.permit(request)
             request[STILL_ALLOWED] = check
             try:
                 return await route.handler(request)

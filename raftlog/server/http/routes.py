@@ -7,13 +7,16 @@ import msgspec
 from aiohttp import web
 
 from raftlog.portable import Portable
-from raftlog.server.access import AccessRole
+from raftlog.server.access import AccessRole, Permit
 
-STILL_ALLOWED: web.RequestKey[Callable[[], None]] = web.RequestKey("still allowed")
+STILL_ALLOWED: web.RequestKey[Callable[[], object]] = web.RequestKey("still allowed")
 """The key in a request of a function that raises `HttpRefused` once its caller has lost the role: for long answers."""
 
 CALLER_ROLE: web.RequestKey[AccessRole] = web.RequestKey("role")
-"""The key in a request of its caller's role."""
+"""The key in a request of its caller's role for the whole cluster."""
+
+PERMIT: web.RequestKey[Permit] = web.RequestKey("permit")
+"""The key in a request of what decides its caller's calls."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -28,6 +31,8 @@ class Route:
     role: AccessRole
     """The role that a caller needs."""
     handler: Handler
+    takes_limited_roles: bool = False
+    """The role for anything in the cluster will do: the handler asks `PERMIT` once it knows the machine."""
 
 
 class HttpRefused(Portable, Exception):
@@ -36,6 +41,12 @@ class HttpRefused(Portable, Exception):
     def __init__(self, status: int, sentence: str) -> None:
         super().__init__(sentence)
         self.status = status
+
+
+def refuse_if(refusal: str | None) -> None:
+    """Raises HttpRefused if a `Permit` has refused."""
+    if refusal is not None:
+        raise HttpRefused(403, refusal)
 
 
 def json_response(value: object, status: int = 200) -> web.Response:

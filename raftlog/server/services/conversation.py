@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
@@ -13,7 +13,9 @@ from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node import Node
+from raftlog.server.access import AccessRole, Permit
 from raftlog.server.services.answers import pack, too_large
+from raftlog.server.services.finding import name_of
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.transport.clients.client_frames import (
     MISROUTED,
@@ -64,10 +66,10 @@ class Conversation:
         node: Node,
         link: Link,
         limits: ServiceLimits,
-        command_refusal: Callable[[], str | None] | None,
+        permit: Permit | None,
     ) -> None:
         self._node = node
-        self._command_refusal = command_refusal
+        self._permit = permit
         self._link = link
         self._limits = limits
         self._calls = 0
@@ -143,9 +145,7 @@ class Conversation:
         if (refused := self._refuse_frame(frame, calls)) is not None:
             self._answer(received, frame.first_call, [refused] * calls)
             return
-        if commands and (why := self._command_refusal and self._command_refusal()):
-            self._answer(received, frame.first_call, [refusal(Kind.FAILED, why)] * len(commands))
-        elif commands:
+        if commands:
             self._submit_commands(received, frame.first_call, commands)
         if queries:
             self._submit_queries(received, frame.first_call + len(commands), queries)
@@ -192,6 +192,9 @@ class Conversation:
             )
 
     def _refusals(self, received: _Received, commands: Sequence[Command]) -> dict[int, Result]:
+        forbidden = self._forbidden(received.group, AccessRole.WRITE, commands)
+        if len(forbidden) == len(commands):
+            return forbidden
         limit = self._limits.command_bytes
         if received.size > limit:  # else none of them can be over it
             refused = {i: self._over_limit(c.body) for i, c in enumerate(commands) if len(c.body) > limit}
@@ -200,7 +203,18 @@ class Conversation:
         for position, found in self._node.refusals(received.group, commands).items():
             # FAILED: this attempt was not proposed, but an earlier one may have happened.
             refused.setdefault(position, Result(Kind.FAILED, found.body))
-        return refused
+        return refused | forbidden
+
+    def _forbidden(
+        self, group: GroupId, role: AccessRole, calls: Sequence[Command | Query]
+    ) -> dict[int, Result]:
+        """The error replies to those calls for which the client lacks the role now, by position."""
+        permit = self._permit
+        if permit is None or permit.refusal(role) is None:
+            return {}
+        name, kind = name_of(self._node, group), self._node.machines.class_of(group)
+        reasons = (permit.call_refusal(role, name, kind, call.body, call.machine) for call in calls)
+        return {at: refusal(Kind.FAILED, why) for at, why in enumerate(reasons) if why is not None}
 
     def _over_limit(self, body: bytes) -> Result:
         return refusal(
@@ -266,9 +280,10 @@ class Conversation:
         received, first, queries = self._ready_queries.popleft()
         results: list[Result] = []
         done = size = 0
+        forbidden = self._forbidden(received.group, AccessRole.READ, queries[:_SLICE_QUERIES])
         for query in queries[:_SLICE_QUERIES]:
+            result = forbidden[done] if done in forbidden else self._query(received.group, query)
             done += 1
-            result = self._query(received.group, query)
             if not isinstance(result, Result):
                 self._answer_later(received, first + done - 1, result)
                 break

@@ -1,9 +1,8 @@
 """`Service`: serves clients of a node, by streams of frames and by single calls, whatever carries them."""
 
-from collections.abc import Callable
-
 from raftlog.machine.typed import Machine
 from raftlog.node import Node
+from raftlog.server.access import Permit
 from raftlog.server.services.conversation import Conversation
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.unary import answer_call
@@ -16,15 +15,15 @@ class Service:
     def __init__(
         self, node: Node, *, limits: ServiceLimits | None = None, machine: type[Machine] | None = None
     ) -> None:
-        """`machine` is the class whose methods unary calls may name; without it they send encoded bodies."""
+        """`machine` is the class of group 0, if it has methods that unary calls may name."""
         self._node = node
         self._limits = limits or ServiceLimits()
         self._machine = machine
 
-    async def serve_link(self, link: Link, command_refusal: Callable[[], str | None] | None = None) -> None:
+    async def serve_link(self, link: Link, permit: Permit | None = None) -> None:
         """Serve one client's stream to its end, then close it.
 
-        `command_refusal` says why the client may not send commands now, or None if it may; without it, it always may.
+        `permit` decides each of its calls; without it, all are allowed.
 
         If a client disconnects during a call, its commands are still committed and applied, and the answers are
         dropped. Cancel this to stop serving; the caller then ends the link.
@@ -32,14 +31,14 @@ class Service:
         Raises:
             BadFrame: the client does not speak the protocol. End the link with INVALID_ARGUMENT and the message.
         """
-        await Conversation(self._node, link, self._limits, command_refusal).run()
+        await Conversation(self._node, link, self._limits, permit).run()
 
-    async def call(self, request: bytes, command_refusal: Callable[[], str | None] | None = None) -> bytes:
-        """Answer a pb.CallRequest with a pb.CallReply. `command_refusal` as for `serve_link`.
+    async def call(self, request: bytes, permit: Permit | None = None) -> bytes:
+        """Answer a pb.CallRequest with a pb.CallReply. `permit` as for `serve_link`.
 
         If the caller disconnects first, the command may still happen.
 
         Raises:
             CallRefused: the request makes no sense; nothing was done.
         """
-        return await answer_call(self._node, self._machine, self._limits, request, command_refusal)
+        return await answer_call(self._node, self._machine, self._limits, request, permit)

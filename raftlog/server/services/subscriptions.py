@@ -10,6 +10,8 @@ from raftlog.machine.event import Emitted, Position
 from raftlog.machine.result import Refusal
 from raftlog.node import Node
 from raftlog.node.applying.events import EventFilter, EventsGone
+from raftlog.server.access import AccessRole, Permit, Scope
+from raftlog.server.services.finding import name_of
 from raftlog.storage import DiskError
 from raftlog.storage.events import EventPortion
 from raftlog.transport.clients.client_frames import PROTOCOL_VERSION, encode_rows
@@ -45,8 +47,10 @@ class EventService:
         self.subscribers = 0
         """Streams that are open."""
 
-    async def serve_link(self, link: Link) -> None:
+    async def serve_link(self, link: Link, permit: Permit | None = None) -> None:
         """Serve one subscriber until it leaves or must ask another node; then close the link.
+
+        `permit` decides whether it may read the machine's events, at the start and whenever there are some.
 
         Raises:
             BadFrame: the client does not speak the protocol.
@@ -70,7 +74,7 @@ class EventService:
                     refused = self._refusal(request)
             except NoSuchMachine as error:
                 refused = EventsFrame(refusal=str(error), elsewhere=not self._node.knows_all_machines)
-            await _Subscriber(self._node, request, link, refused).serve()
+            await _Subscriber(self._node, request, link, refused, permit).serve()
         finally:
             self.subscribers -= 1
 
@@ -124,13 +128,22 @@ class _Subscriber:
     Invariants: the events of one command are in one frame; a frame's `next` is never ahead of the events sent.
     """
 
-    def __init__(self, node: Node, request: SubscribeFrame, link: Link, refusal: EventsFrame | None) -> None:
+    def __init__(
+        self,
+        node: Node,
+        request: SubscribeFrame,
+        link: Link,
+        refusal: EventsFrame | None,
+        permit: Permit | None,
+    ) -> None:
         self._node = node
         self._request = request
         self._wanted = EventFilter(request.prefix, tuple(decode_kinds(request.kinds)))
         self._silence = SILENCE_SECONDS if request.silence_ms >= 2_000 * SILENCE_SECONDS else POSITION_SECONDS
         self._link = link
         self._refusal = refusal
+        self._permit = permit
+        self._machine_name = "" if permit is None else name_of(node, request.group)
         self._loop = asyncio.get_running_loop()
         self._sent_at = self._in_touch_at = self._loop.time()
         self._sent_position = request.start
@@ -173,6 +186,8 @@ class _Subscriber:
                 found = await events.read(at)
             except DiskError as problem:
                 return EventsFrame(next=at, refusal=f"events cannot be read here: {problem}", elsewhere=True)
+            if (why := self._why_forbidden()) is not None:
+                return EventsFrame(next=at, refusal=why)
             match found:
                 case EventsGone(first=first):
                     return EventsFrame(next=first, gone=True, refusal=f"events before {first} are gone here")
@@ -187,6 +202,11 @@ class _Subscriber:
                         at, self._wanted, POSITION_SECONDS - self._loop.time() % _ROUNDED_TO_SECONDS
                     )
         return EventsFrame(next=at, refusal=refusal, elsewhere=True)
+
+    def _why_forbidden(self) -> str | None:
+        if self._permit is None:
+            return None
+        return self._permit.refusal(AccessRole.READ, Scope(self._machine_name))
 
     def _reason_to_leave(self) -> str | None:
         """Why the subscriber should ask another node, or None."""

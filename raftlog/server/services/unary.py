@@ -1,13 +1,13 @@
 """Unary calls: one protobuf request with JSON arguments, for tools such as grpcurl. `Service.call` answers them."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from enum import Enum
 from functools import partial
 
 from google.protobuf.message import DecodeError
 
 from raftlog.core.entry import Command
-from raftlog.core.ids import GroupId
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.calls import (
     ArgumentsRefused,
     CallFailed,
@@ -18,13 +18,16 @@ from raftlog.machine.calls import (
     method_named,
     result_json,
 )
+from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.result import Kind, Result, undeliverable
 from raftlog.machine.typed import Machine
 from raftlog.node import Node
 from raftlog.node.answer import future_of_callback
 from raftlog.pb import client_pb2 as pb
 from raftlog.portable import Portable
+from raftlog.server.access import AccessRole, Permit
 from raftlog.server.services.answers import too_large
+from raftlog.server.services.finding import MachineNotReady, find_by_method, has_method, name_of
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.transport.clients.levels import Level
 
@@ -54,16 +57,21 @@ async def answer_call(
     machine: type[Machine] | None,
     limits: ServiceLimits,
     encoded: bytes,
-    command_refusal: Callable[[], str | None] | None,
+    permit: Permit | None,
 ) -> bytes:
     """See `Service.call`."""
     request = _decode(encoded)
     if not node.cluster_id:
         raise CallRefused(Code.FAILED_PRECONDITION, "this node has not been initialised: run `raftlog init`")
-    if not node.serves(GroupId(request.group)):
-        raise CallRefused(Code.INVALID_ARGUMENT, f"this node has no group {request.group}")
+    group = request.group = _group(node, machine, request)
+    if not node.serves(group):
+        raise CallRefused(Code.INVALID_ARGUMENT, f"this node has no group {group}")
+    if group != META_GROUP:
+        kind = node.machines.class_of(group)
+        machine = kind if kind is not None and issubclass(kind, Machine) else None
     query, body = _body(machine, request)
-    if not query and command_refusal is not None and (why := command_refusal()) is not None:
+    role = AccessRole.READ if query else AccessRole.WRITE
+    if permit is not None and (why := permit.call_refusal(role, name_of(node, group), machine, body)):
         raise CallRefused(Code.PERMISSION_DENIED, why)
     if len(body) > limits.command_bytes:
         size, limit = len(body), limits.command_bytes
@@ -76,8 +84,8 @@ async def answer_call(
     if (size := reply.ByteSize()) > limits.frame_bytes:
         instead = too_large if query else undeliverable
         reply = _reply(machine, request, instead(size, limits.frame_bytes))
-    if node.serves(GroupId(request.group)):  # still
-        reply.index = node.status_frame(GroupId(request.group)).reflected
+    if node.serves(group):  # still
+        reply.index = node.status_frame(group).reflected
     return reply.SerializeToString()
 
 
@@ -86,6 +94,23 @@ def _decode(encoded: bytes) -> pb.CallRequest:
         return pb.CallRequest.FromString(encoded)
     except DecodeError:
         raise CallRefused(Code.INVALID_ARGUMENT, f"these {len(encoded)} bytes are no CallRequest") from None
+
+
+def _group(node: Node, first: type[Machine] | None, request: pb.CallRequest) -> GroupId:
+    """The group that a request is for; `first` is the class of group 0."""
+    if request.machine and request.group:
+        raise CallRefused(
+            Code.INVALID_ARGUMENT, "a machine has one group: give its name or its number, not both"
+        )
+    is_for_first = not request.method or (first is not None and has_method(first, request.method))
+    if not request.machine and (request.group or is_for_first):
+        return GroupId(request.group)
+    try:
+        return find_by_method(node, request.machine, request.method).group
+    except MachineNotReady as error:
+        raise CallRefused(Code.UNAVAILABLE, str(error)) from None
+    except NoSuchMachine as error:
+        raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
 
 
 def _body(machine: type[Machine] | None, request: pb.CallRequest) -> tuple[bool, bytes]:

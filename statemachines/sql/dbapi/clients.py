@@ -1,4 +1,4 @@
-"""One client of a cluster for all connections of a process."""
+"""One client of a cluster's database for all connections of a process."""
 
 import atexit
 import os
@@ -10,25 +10,30 @@ from pathlib import Path
 from raftlog import BlockingClient, CallError, TlsFiles
 from statemachines.sql.machine import Sql
 
-Key = tuple[int, Path | tuple[str, ...], TlsFiles | None]
+Key = tuple[int, Path | tuple[str, ...], TlsFiles | None, str]
 """With the process: a forked one cannot use the clients of its parent."""
 
 
 class SharedClients:
-    """Opens a client with the first connection to a cluster, and closes it with the last."""
+    """Opens a client with the first connection to a database, and closes it with the last."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._open: dict[Key, tuple[BlockingClient, int]] = {}
         atexit.register(self._close_all)
 
-    def take(self, target: str | Path | Sequence[str], tls: TlsFiles | None) -> tuple[Key, BlockingClient]:
-        """The client of the cluster at `host:port,host:port`, or in the directory of `raftlog cluster`."""
-        key = os.getpid(), _addresses(target), tls
+    def take(
+        self, target: str | Path | Sequence[str], tls: TlsFiles | None, machine: str = ""
+    ) -> tuple[Key, BlockingClient]:
+        """The client of the cluster at `host:port,host:port`, or in the directory of `raftlog cluster`.
+
+        `machine` is the name of the one that it calls; empty: the one of the class `Sql`.
+        """
+        key = os.getpid(), _addresses(target), tls, machine.strip().lower()
         with self._lock:
             client, count = self._open.get(key, (None, 0))
             if client is None:
-                client = BlockingClient(key[1], tls=tls).__enter__()
+                client = BlockingClient(key[1], tls=tls, machine=key[3]).__enter__()
                 with suppress(CallError):
                     client.call(Sql.leave, 0)  # so it learns who leads: only there writers take turns
             self._open[key] = client, count + 1

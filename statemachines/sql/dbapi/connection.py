@@ -30,10 +30,11 @@ class Connection:
         isolation_level: str | None = "",
         *,
         tls: TlsFiles | None = None,
+        machine: str = "",
     ) -> None:
         """`database`: `10.0.0.1:7001,10.0.0.2:7001`, the directory of a cluster on this machine, or a client.
         `timeout`: seconds for each call, the wait for another transaction included. `isolation_level` and
-        `detect_types`: as in `sqlite3`."""
+        `detect_types`: as in `sqlite3`. `machine`: the name of the database, where the cluster has several."""
         self.isolation_level = isolation_level
         self.detect_types = detect_types
         self.row_factory: Callable[[Any, Any], Any] | None = None
@@ -53,8 +54,10 @@ class Connection:
         self._transaction: ClientTransaction | None = None
         self._give_back: Callable[[], object] = lambda: None
         if isinstance(database, str | Path | Sequence):
-            key, database = CLIENTS.take(database, tls)
+            key, database = CLIENTS.take(database, tls, machine)
             self._give_back = partial(CLIENTS.give_back, key)
+        elif machine:
+            database = database.machine(machine)
         self._client = database.options(deadline=timeout)
         self._closed = False
 

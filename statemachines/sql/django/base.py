@@ -1,6 +1,8 @@
 """What Django loads for `ENGINE = "statemachines.sql.django"`: its SQLite backend on `statemachines.sql.dbapi`.
 
 DATABASES = {"default": {"ENGINE": "statemachines.sql.django", "HOST": "10.0.0.1:7001,10.0.0.2:7001"}}
+
+`"OPTIONS": {"machine": "archive"}` names one of a cluster's several databases.
 """
 
 import os
@@ -17,8 +19,8 @@ from statemachines.sql.django.creation import RaftlogCreation
 from statemachines.sql.django.operations import RaftlogOperations
 
 _KEPT: dict[Hashable, dbapi.Connection] = {}
-"""One connection of each process to each cluster. Django closes its own after each request, and the last one would take
-the client along, which takes long to come back."""
+"""One connection of each process to each database. Django closes its own after each request, and the last one would
+take the client along, which takes long to come back."""
 
 
 class Cursor(dbapi.Cursor):
@@ -64,6 +66,8 @@ class RaftlogClient(DatabaseClient):
         """The shell's command line."""
         host = str(settings_dict["HOST"])
         nodes = [f"--node={each.strip()}" for each in host.split(",")] if ":" in host else [f"--dir={host}"]
+        if machine := settings_dict.get("OPTIONS", {}).get("machine"):
+            nodes.append(f"--machine={machine}")
         return [cls.executable_name, "sql", *nodes, *parameters], None
 
 
@@ -97,9 +101,10 @@ class DatabaseWrapper(base.DatabaseWrapper):
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
         """Connect. The nodes have Django's SQL functions."""
-        key = os.getpid(), conn_params["database"], conn_params.get("tls")
+        tls, machine = conn_params.get("tls"), conn_params.get("machine", "")
+        key = os.getpid(), conn_params["database"], tls, machine
         if key not in _KEPT:
-            _KEPT[key] = dbapi.connect(conn_params["database"], tls=conn_params.get("tls"))
+            _KEPT[key] = dbapi.connect(conn_params["database"], tls=tls, machine=machine)
         connection = dbapi.connect(**conn_params)
         for command in filter(None, map(str.strip, self.init_commands)):
             connection.execute(command)

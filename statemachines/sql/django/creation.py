@@ -24,7 +24,13 @@ class RaftlogCreation(BaseDatabaseCreation):
     def set_as_test_mirror(self, primary_settings_dict: dict[str, Any]) -> None:
         """Use the test database of another alias."""
         super().set_as_test_mirror(primary_settings_dict)
-        self.connection.settings_dict["HOST"] = primary_settings_dict["HOST"]
+        settings, machine = self.connection.settings_dict, _machine_name(primary_settings_dict)
+        settings["HOST"] = primary_settings_dict["HOST"]
+        settings["OPTIONS"] = {**settings["OPTIONS"], "machine": machine}
+
+    def test_db_signature(self) -> tuple[object, ...]:
+        """Equal for aliases of one database: two machines of a cluster are two."""
+        return (*super().test_db_signature(), _machine_name(self.connection.settings_dict))
 
     def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> str:
         """Start a cluster, which is new in any case, and have all connections go there."""
@@ -37,7 +43,8 @@ class RaftlogCreation(BaseDatabaseCreation):
             TemporaryDirectory(prefix="raftlog-test-", ignore_cleanup_errors=True)
         )
         runner = self._started.enter_context(asyncio.Runner())
-        cluster = raftlog.LocalCluster(Path(folder), nodes=1, machine=_MACHINE)
+        machine = f"{name}={_MACHINE}" if (name := _machine_name(settings)) else _MACHINE
+        cluster = raftlog.LocalCluster(Path(folder), nodes=1, machine=machine)
         runner.run(cluster.__aenter__())
         self._started.callback(lambda: runner.run(cluster.__aexit__(None, None, None)))
         runner.run(cluster.until_serving())
@@ -46,3 +53,7 @@ class RaftlogCreation(BaseDatabaseCreation):
 
     def _destroy_test_db(self, test_database_name: str, verbosity: int) -> None:
         self._started.close()
+
+
+def _machine_name(settings: dict[str, Any]) -> str:
+    return str(settings["OPTIONS"].get("machine", "")).strip().lower()

@@ -2,18 +2,26 @@
 
 from collections.abc import Awaitable, Callable, Iterable
 
-from raftlog import CallError, CallFailed, CallUnknown, MachineError
+from raftlog import CallError, CallFailed, CallForbidden, CallUnknown, MachineError
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.schema import Message
 
 
-async def answer_of(call: Awaitable[Message | None], *, no_answer: Code | None = None) -> Message:
+async def answer_of(
+    call: Awaitable[Message | None],
+    *,
+    no_answer: Code | None = None,
+    forbidden: Code = Code.TOPIC_AUTHORIZATION_FAILED,
+) -> Message:
     """What a call gives, or its error.
 
     `no_answer` is the code where the cluster did not answer; by default it says whether the call may have happened.
+    `forbidden` is the code where the client lacks the role.
     """
     try:
         return await call or {}
+    except CallForbidden as error:
+        return {"error": forbidden, "message": error.refusal.reason}
     except (MachineError, CallError) as error:
         has_no_answer = no_answer is not None and isinstance(error, CallError)
         reason = error.reason if isinstance(error, TopicsError) else str(error)

@@ -3,7 +3,7 @@
 import asyncio
 import time
 
-from raftlog import CallError, OwnNode
+from raftlog import CallError, CallForbidden, OwnNode
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.connection import Connection, Unanswerable
 from statemachines.topics.kafka.group_requests import GroupRequests
@@ -116,6 +116,8 @@ class FrontEnd:
             return {"error": Code.INVALID_REQUEST}
         try:
             return {"producer": await self._node.call(self._routing.topic_list, Topics.new_producer)}
+        except CallForbidden:
+            return {"error": Code.CLUSTER_AUTHORIZATION_FAILED}
         except CallError:
             # Not that there is no coordinator: clients would look for one, although they have no transactions.
             return {"error": Code.COORDINATOR_LOAD_IN_PROGRESS}

@@ -15,6 +15,7 @@ from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.routing import Log, Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
+from statemachines.topics.roles import GROUP
 from statemachines.topics.views import Commit
 
 _POLL_SECONDS = 0.5
@@ -232,13 +233,15 @@ class GroupRequests:
 
     async def list(self, request: Message) -> Message:
         """List the groups that this node coordinates."""
-        groups = [
-            {"group": view.name, "protocol_type": view.protocol_type}
-            for log in self._routing.logs
-            if await self._routing.leads(log)
-            for view in await self._node.call(log, Topics.groups, None)
-        ]
-        return {"groups": groups}
+        with self._node.unchecked():
+            views = [
+                view
+                for log in self._routing.logs
+                if await self._routing.leads(log)
+                for view in await self._node.call(log, Topics.groups, None)
+            ]
+        visible = (view for view in views if self._node.may_read(GROUP + view.name))
+        return {"groups": [{"group": view.name, "protocol_type": view.protocol_type} for view in visible]}
 
     async def delete(self, request: Message) -> Message:
         """Forget groups."""
@@ -347,4 +350,4 @@ def _raise_if_refused(code: int) -> None:
 
 async def _answer_of(call: Awaitable[Message | None]) -> Message:
     """A call that failed or got lost makes a member look for the coordinator again; no call does harm twice."""
-    return await answer_of(call, no_answer=Code.NOT_COORDINATOR)
+    return await answer_of(call, no_answer=Code.NOT_COORDINATOR, forbidden=Code.GROUP_AUTHORIZATION_FAILED)

@@ -96,9 +96,13 @@ class RecordRequests:
     async def _read(self, parts: list[Part], most: int) -> list[Read]:
         """What the partitions have, each from its log."""
         logs: dict[Log, list[int]] = {}
-        for at, part in enumerate(parts):
-            logs.setdefault(self._routing.log_of_partition(part.topic, part.partition), []).append(at)
         found = [Read(Code.NOT_LEADER_OR_FOLLOWER)] * len(parts)
+        readable = set(filter(self._routing.may_read, {part.topic for part in parts}))
+        for at, part in enumerate(parts):
+            if part.topic in readable:
+                logs.setdefault(self._routing.log_of_partition(part.topic, part.partition), []).append(at)
+            else:
+                found[at] = Read(Code.TOPIC_AUTHORIZATION_FAILED)
         for log, places in logs.items():
             try:
                 reads = await self._read_log(log, [parts[at] for at in places], most)

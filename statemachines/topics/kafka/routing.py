@@ -9,6 +9,7 @@ from typing import NewType
 
 from raftlog import CallFailed, OwnNode
 from statemachines.topics.machine import Topics
+from statemachines.topics.roles import topic_part
 from statemachines.topics.views import Broker
 
 Log = NewType("Log", int)
@@ -45,6 +46,10 @@ class Routing:
     def log_of_group(self, group: str) -> Log:
         """The log that has the consumer group."""
         return _ONLY
+
+    def may_read(self, topic: str) -> bool:
+        """Whether the client of the present connection may see the topic and its records."""
+        return self.node.may_read(topic_part(topic))
 
     async def leads(self, log: Log) -> bool:
         """Whether this node leads the log, and its state reflects everything from before that."""

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog import CallFailed, CallUnknown, MachineError
+from raftlog import CallFailed, CallForbidden, CallUnknown, MachineError
 from statemachines.topics.codecs import reads_all_codecs
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.answers import answer_of, code_of
@@ -94,7 +94,7 @@ class TopicRequests:
     async def _describe_without_leaders(self, names: list[str] | None, replicas: list[int]) -> list[Message]:
         """The topics as far as this node knows them; it may have missed some."""
         missing, topics = {"error": Code.LEADER_NOT_AVAILABLE}, dict[str, Message]()
-        for view in await self._node.call(self._log, Topics.topics, names):
+        for view in await self._visible_topics(names):
             partitions = [
                 {**missing, "partition": at, "replicas": replicas, "in_sync": replicas}
                 for at in range(view.partitions)
@@ -105,12 +105,17 @@ class TopicRequests:
     async def _find(self, names: list[str] | None, *, create: bool) -> dict[str, TopicView | Code]:
         """Topics by name, with every change that was answered before; missing ones are made if `create` is set."""
         answers: dict[str, TopicView | Code] = {**await self._existing_topics(names)}
+        answers |= {
+            name: Code.TOPIC_AUTHORIZATION_FAILED for name in names or () if not self._routing.may_read(name)
+        }
         missing = [name for name in names or () if name not in answers]
         if not create or not missing:
             return answers
         for name in missing:
             try:
                 await self._node.call(self._log, Topics.create, name, self._default_partitions, {})
+            except CallForbidden:
+                pass  # it stays unknown, and a reader waits for a writer to make it
             except (CallFailed, CallUnknown):
                 answers[name] = Code.LEADER_NOT_AVAILABLE
             except MachineError as error:
@@ -121,7 +126,12 @@ class TopicRequests:
     async def _existing_topics(self, names: list[str] | None) -> dict[str, TopicView]:
         with suppress(CallFailed):  # without a leader, clients get what is known here, and ask again
             await self._node.catch_up(self._log)
-        return {view.name: view for view in await self._node.call(self._log, Topics.topics, names)}
+        return {view.name: view for view in await self._visible_topics(names)}
+
+    async def _visible_topics(self, names: list[str] | None) -> list[TopicView]:
+        with self._node.unchecked():
+            views = await self._node.call(self._log, Topics.topics, names)
+        return [view for view in views if self._routing.may_read(view.name)]
 
     async def create(self, request: Message) -> Message:
         """Make topics."""
@@ -164,14 +174,16 @@ class TopicRequests:
             try:
                 await self._node.call(self._log, method, *arguments)
                 return
-            except CallFailed:  # it did not happen; programs that make topics seldom try again
-                if time.monotonic() > ends:
+            except CallFailed as error:  # it did not happen; programs that make topics seldom try again
+                if isinstance(error, CallForbidden) or time.monotonic() > ends:
                     raise
                 await asyncio.sleep(_RETRY_SECONDS)
 
     async def describe_disks(self, request: Message) -> Message:
         """Say how many bytes of each partition this node keeps."""
-        sizes = await self._node.call(self._log, Topics.sizes)
+        with self._node.unchecked():
+            sizes = await self._node.call(self._log, Topics.sizes)
+        sizes = {name: each for name, each in sizes.items() if self._routing.may_read(name)}
         wanted = request["topics"]
         if wanted is None:
             wanted = [{"name": name, "partitions": range(len(sizes[name]))} for name in sizes]
@@ -199,6 +211,8 @@ class TopicRequests:
                 view = (await self._find([resource["name"]], create=False)).get(resource["name"])
                 if isinstance(view, TopicView):
                     answer = {"settings": _described(view.settings, DEFAULTS, FIXED, resource["settings"])}
+                elif view is not None:
+                    answer = {"error": view}
             answers.append({"kind": resource["kind"], "name": resource["name"], **answer})
         return {"resources": answers}
 

@@ -34,6 +34,9 @@ class Node:
     def term(self, group):
         return 1
 
+    def may_read(self, part):
+        return True
+
     async def catch_up(self, group):
         pass
 
