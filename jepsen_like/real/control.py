@@ -46,6 +46,9 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     listen: str
     machine: str
+    machine_name: str = ""
+    further_machines: dict[str, str] = {}
+    """`module:Class` by name."""
     http: str = ""
     """Where it also listens for HTTP; empty: nowhere."""
     front_end: str = ""

@@ -27,11 +27,14 @@ from raftlog import BlockingClient, StateMachine
 from raftlog.clock import SystemClock
 from raftlog.cluster import LOCALHOST, free_ports
 from raftlog.core.ids import META_GROUP
-from raftlog.server import load_machine
+from raftlog.machine.naming import MachineFlag, default_name, name_objection
+from raftlog.server import BadMachine, load_machine
 
 T = TypeVar("T")
 Side: TypeAlias = str | Sequence[str]
 """One node or several, by name; `leader` is the present leader."""
+Given: TypeAlias = type[StateMachine] | str
+"""A machine: its class, or what `raftlog serve --machine` takes."""
 
 
 class NotEqual(AssertionError):
@@ -41,7 +44,8 @@ class NotEqual(AssertionError):
 class RaftCluster:
     """Real nodes `n1`, `n2` and so on, each a process with its own directory. Made by `raft_cluster`.
 
-    Wherever a node is named, `leader` is the present leader. All nodes end with the process that made them.
+    Wherever a node is named, `leader` is the present leader of the first machine, and `leader:sql` that of the machine
+    `sql`. All nodes end with the process that made them.
     """
 
     def __init__(self, cluster: ProcessCluster, directory: Path, loop: asyncio.AbstractEventLoop) -> None:
@@ -63,7 +67,7 @@ class RaftCluster:
 
     @property
     def url(self) -> str:
-        """For SQLAlchemy, where the machine is `statemachines.sql:Sql`."""
+        """For SQLAlchemy, where a machine is `statemachines.sql:Sql`. With `&machine=NAME` it is for that one."""
         return "raftlog:///?" + "&".join(f"host={address}" for address in self.addresses)
 
     @property
@@ -77,13 +81,16 @@ class RaftCluster:
         """A client of all nodes, for a `with`; the options are those of `raftlog.BlockingClient`."""
         return BlockingClient(self.addresses, **options)
 
-    def leader(self) -> str:
-        """Wait for a leader, and return its name. A leader that was cut off counts until another is elected.
+    def leader(self, machine: str = "") -> str:
+        """Wait for a leader of the machine of this name, or of the first, and return its name.
+
+        A leader that was cut off counts until another is elected.
 
         Raises:
             HostFailed: there is no leader within half a minute.
+            ValueError: there is no such machine.
         """
-        return self._wait(self._leader())
+        return self._wait(self._leader(machine))
 
     # -- faults
 
@@ -151,10 +158,24 @@ class RaftCluster:
     def _wait(self, work: Coroutine[Any, Any, T]) -> T:
         return _wait(self._loop, work)
 
-    async def _leader(self) -> str:
-        while (leader := await self._cluster.leader()) is None:
-            await self._cluster.until("a leader is known", self._cluster.has_leader)
-        return leader
+    async def _leader(self, machine: str) -> str:
+        leading: list[tuple[int, str]] = []
+
+        async def is_led() -> bool:
+            statuses = await self._cluster.statuses()
+            names = {each.name: each.group for status in statuses.values() for each in status.machines}
+            if machine and machine not in names and any(status.serving for status in statuses.values()):
+                raise ValueError(f"there is no machine {machine!r}, only {', '.join(names)}")
+            leading.extend(
+                (group.term, name)
+                for name, status in statuses.items()
+                for group in status.groups
+                if group.group == (names.get(machine) if machine else META_GROUP) and group.role == "leader"
+            )
+            return bool(leading)
+
+        await self._cluster.until("a leader is known", is_led)
+        return max(leading)[1]
 
     async def _named(self, nodes: Iterable[str]) -> tuple[str, ...]:
         """The names of these nodes, with `leader` replaced, each once.
@@ -162,7 +183,10 @@ class RaftCluster:
         Raises:
             ValueError: there is no such node.
         """
-        found = [await self._leader() if node == LEADER else node for node in nodes]
+        found = []
+        for node in nodes:
+            word, _, machine = node.partition(":")
+            found.append(await self._leader(machine) if word == LEADER else node)
         for node in found:
             if node not in self.names:
                 raise ValueError(f"there is no node {node!r}, only {', '.join(self.names)} and {LEADER!r}")
@@ -202,13 +226,9 @@ class RaftCluster:
 
     async def _agree_on_leader(self) -> bool:
         statuses = await self._cluster.statuses()
-        leaders = {
-            group.leader
-            for status in statuses.values()
-            for group in status.groups
-            if group.group == META_GROUP
-        }
-        return len(statuses) == len(self.names) and len(leaders) == 1 and None not in leaders
+        views = {tuple((each.group, each.leader) for each in status.groups) for status in statuses.values()}
+        is_led = all(view and all(leader for _, leader in view) for view in views)
+        return len(statuses) == len(self.names) and len(views) == 1 and is_led
 
     async def _check(self) -> Sequence[str]:
         await self._heal()
@@ -224,7 +244,7 @@ class RaftCluster:
 def raft_cluster(
     directory: Path,
     *,
-    machine: type[StateMachine] | str = "statemachines.kv:KeyValue",
+    machine: Given | Sequence[Given] = "statemachines.kv:KeyValue",
     nodes: int = 3,
     disk: Literal["local", "volatile"] = "local",
     seed: int | None = None,
@@ -233,7 +253,8 @@ def raft_cluster(
 
     Args:
         directory: for this cluster alone; the nodes' files stay there.
-        machine: the nodes' state machine: a class that another process can import, or `module:Class`.
+        machine: the nodes' state machine: a class that another process can import, or a text as for `raftlog serve
+            --machine`, such as `module:Class` or `archive=sql`. A list: several.
         nodes: how many, from one on.
         disk: `volatile`: a node that is killed loses unsynced writes.
         seed: of the network's random delays.
@@ -242,8 +263,9 @@ def raft_cluster(
         BadMachine: the machine cannot be served; says why.
         HostFailed: they did not become a cluster within half a minute; has the end of their logs.
     """
-    spec = machine if isinstance(machine, str) else f"{machine.__module__}:{machine.__qualname__}"
-    has_front_end = bool(getattr(load_machine(spec), "tcp_front_end", ""))
+    specs = _by_name([machine] if isinstance(machine, str | type) else machine)
+    (name, spec), *further = specs.items()
+    has_front_end = any(getattr(load_machine(each), "tcp_front_end", "") for each in specs.values())
     seed = SystemClock().entropy() if seed is None else seed
     with _event_loop() as loop:
         cluster = ProcessCluster(
@@ -254,14 +276,44 @@ def raft_cluster(
             disk=disk,
             environment=_environment(),
         )
+        for host in cluster.hosts.values():
+            host.setting = msgspec.structs.replace(
+                host.setting, machine_name=name, further_machines=dict(further)
+            )
         if has_front_end:
             for host, port in zip(cluster.hosts.values(), free_ports(nodes), strict=True):
                 host.setting = msgspec.structs.replace(host.setting, front_end=f"{LOCALHOST}:{port}")
         _wait(loop, cluster.__aenter__())
         try:
+            if further:
+                _wait(loop, cluster.until("all machines are led", partial(_all_are_led, cluster, len(specs))))
             yield RaftCluster(cluster, directory, loop)
         finally:
             _wait(loop, cluster.__aexit__(None, None, None))
+
+
+def _by_name(machines: Sequence[Given]) -> dict[str, str]:
+    """`module:Class` of each machine. Raises BadMachine."""
+    specs: dict[str, str] = {}
+    for each in machines:
+        flag = MachineFlag.parse(each if isinstance(each, str) else f"{each.__module__}:{each.__qualname__}")
+        name = flag.name or default_name(load_machine(flag.spec).name)
+        if name in specs:
+            raise BadMachine(
+                f"two machines are called {name}: give one another name, as in 'other={flag.spec}'"
+            )
+        if objection := name_objection(name):
+            raise BadMachine(objection)
+        specs[name] = flag.spec
+    if not specs:
+        raise BadMachine("a cluster has one machine at least")
+    return specs
+
+
+async def _all_are_led(cluster: ProcessCluster, count: int) -> bool:
+    """Whether every node runs so many machines, and knows their leaders."""
+    led = [sum(bool(each.leader) for each in status.groups) for status in (await cluster.statuses()).values()]
+    return led == [count] * len(cluster.hosts)
 
 
 def _wait(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:

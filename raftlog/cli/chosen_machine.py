@@ -22,7 +22,7 @@ def read_directory(client: BlockingCalls, level: Level = Level.LINEARIZABLE) -> 
 
 
 def choose_machine(client: BlockingCalls, name: str, kind: str) -> str | None:
-    """The name of the machine that is called `name` and has the class `kind`; either may be empty.
+    """The name of the machine that is called `name` and has the class `kind`; one of them may be empty.
 
     None: no name was given, and the cluster has only ever had one machine.
 
@@ -49,9 +49,4 @@ def _choose(directory: MachineDirectory | None, name: str, kind: str) -> str:
         if kind and kind not in found.classes:
             raise NoSuchMachine(f"the machine {found.name} runs {found.classes[0]}, not {kind}")
         return found.name
-    if kind:
-        return directory.of_class(kind).name
-    if len(directory.machines) > 1:
-        names = ", ".join(each.name for each in directory.machines)
-        raise NoSuchMachine(f"the cluster has several machines: give --machine with one of {names}")
-    return directory.machines[0].name
+    return directory.of_class(kind).name

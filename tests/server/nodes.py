@@ -10,6 +10,7 @@ from raftlog.clock import SystemClock
 from raftlog.core.ids import ClusterId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.settings import Settings
+from raftlog.core.versions import MANY_GROUPS
 from raftlog.machine.contract import StateMachine
 from raftlog.operations.backup.checking import check_backup
 from raftlog.operations.backup.restoring import restore
@@ -41,6 +42,34 @@ async def member(
         while not server.node.serving:  # noqa: ASYNC110 - it sets no event of ours
             await asyncio.sleep(0.01)
         yield server
+
+
+@asynccontextmanager
+async def member_of_all(
+    directory: Path, first: type[StateMachine], further: dict[str, type[StateMachine]], **more: object
+) -> AsyncIterator[Server]:
+    """The same with further machines, once all are led."""
+    async with member(directory, first, further_machines=further, **more) as server:
+        await _until_all_are_led(server)
+        yield server
+
+
+async def add_machine(server: Server, name: str, machine: type[StateMachine]) -> None:
+    """Add a machine to a cluster of one node, and wait until it is led."""
+    await server.node.machines.add(name, f"{machine.__module__}:{machine.__name__}", machine)
+    await _until_all_are_led(server)
+
+
+async def _until_all_are_led(server: Server) -> None:
+    async def are_led() -> bool:
+        node = server.node
+        first = node.status()
+        has_level = first.membership.versions.level >= MANY_GROUPS
+        is_settled = has_level and first.committed_membership_index == first.membership_index
+        runs_all = node.knows_all_machines and not node.machines.awaited
+        return is_settled and runs_all and all(map(node.in_touch, node.groups()))
+
+    await until("all machines are led", are_led)
 
 
 async def create_log(directory: Path) -> None:

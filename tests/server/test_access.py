@@ -4,7 +4,15 @@ import json
 
 import pytest
 
-from raftlog.server.access import Access, AccessRole, BadAccessList, Scope, caller_by, fingerprint, read_access_list
+from raftlog.server.access import (
+    Access,
+    AccessRole,
+    BadAccessList,
+    Scope,
+    caller_by,
+    fingerprint,
+    read_access_list,
+)
 from tests.cli.running import raftlog
 
 LIST = f"""
@@ -48,7 +56,10 @@ def test_limited_roles_of_names_and_token_add_up(tmp_path):
         "this needs the role read:topics/orders.eu, and the access list of this node (raftlog serve --access) gives "
         "only the roles write:shop, read:sql, write:topics/Orders.eu to a, the token"
     )
-    assert "read: nobody; write:shop: a; read:sql: everyone who can connect; write:topics/Orders.eu: 1 token" in str(access)
+    assert (
+        "read: nobody; write:shop: a; read:sql: everyone who can connect; write:topics/Orders.eu: 1 token"
+        in str(access)
+    )
 
 
 def test_a_changed_access_list_is_applied_and_an_invalid_one_is_ignored(tmp_path):

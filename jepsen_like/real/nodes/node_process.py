@@ -22,7 +22,7 @@ from raftlog.admin import Joining
 from raftlog.clock import SystemClock
 from raftlog.failpoints import BadRule, Failpoints
 from raftlog.server import Address, ServeOptions, Server
-from raftlog.server.machine_spec import load_machine
+from raftlog.server.machine_spec import load_further_machine, load_machine
 from raftlog.server.options import DiskFactory
 from raftlog.storage import Disk
 from raftlog.storage.local import LocalDisk
@@ -70,6 +70,10 @@ class NodeProcess:
             front_end=Address.parse(setting.front_end) if setting.front_end else None,
             insecure=True,  # loopback, or a network namespace that only this machine reaches
             machine=load_machine(setting.machine),
+            machine_name=setting.machine_name,
+            further_machines={
+                name: load_further_machine(spec) for name, spec in setting.further_machines.items()
+            },
             disk_factory=self._open_disk,
             failpoints=self._failpoints,
             routes=setting.routes,

@@ -29,6 +29,35 @@ def test_the_leader_dies_between_two_statements(raft_cluster: Any) -> None:
     engine.dispose()
 
 
+@pytest.mark.raft_cluster(machine=["kv", Sql, "archive=sql"])
+def test_each_of_several_databases_is_reached(raft_cluster: Any) -> None:
+    usual, archive = (
+        dbapi.connect(raft_cluster.addresses),
+        create_engine(f"{raft_cluster.url}&machine=archive"),
+    )
+    with usual, raft_cluster.client() as client:
+        usual.execute("create table t (name)")
+        named = dbapi.connect(client, machine="archive")
+        named.execute("create table t (name)")
+        client.machine("archive").call(Sql.follow, "audit", ["t"])
+        usual.execute("insert into t values ('usual')")
+        leader = raft_cluster.leader("archive")
+        assert raft_cluster.kill("leader:archive") == (leader,)
+        with archive.begin() as db:
+            db.execute(text("insert into t values ('archived')"))
+        assert named.execute("select * from t").fetchall() == [("archived",)]
+        changes = client.machine("archive").follow(lambda each: Changes(each, "t", name="audit"))
+        assert next(changes).after == {"name": "archived"}
+    assert usual.execute("select * from t").fetchall() == [("usual",)]
+    with pytest.raises(dbapi.OperationalError, match="no machine 'nope'"):
+        dbapi.connect(raft_cluster.addresses, machine="nope").execute("select * from t")
+    with pytest.raises(ValueError, match="only kv, sql, archive"):
+        raft_cluster.leader("nope")
+    usual.close()
+    archive.dispose()
+    raft_cluster.check()
+
+
 FORGETFUL = """
 import os, sys
 from statemachines.sql import dbapi

@@ -58,6 +58,26 @@ def test_librdkafka_writes_reads_and_commits(addresses):
         consumer.close()
 
 
+@pytest.mark.slow
+@pytest.mark.raft_cluster(machine=["sql", "topics"])
+def test_topics_beside_another_machine_outlive_their_leader(raft_cluster):
+    kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
+    brokers = {"bootstrap.servers": ",".join(raft_cluster.front_ends)}
+    producer = kafka.Producer({**brokers, "enable.idempotence": True})
+    for at, value in enumerate(VALUES):
+        producer.produce("orders", value)
+        if at == len(VALUES) // 2:
+            assert producer.flush(60) == 0
+            raft_cluster.kill("leader:topics")
+    assert producer.flush(60) == 0
+    consumer = kafka.Consumer({**brokers, "group.id": "billing", "auto.offset.reset": "earliest"})
+    consumer.subscribe(["orders"])
+    try:
+        assert [each.value() for each in consumer.consume(len(VALUES), 60)] == VALUES
+    finally:
+        consumer.close()
+
+
 def test_kafka_python_manages_topics_and_reads_in_order(addresses):
     kafka = pytest.importorskip("kafka", reason="needs kafka-python")
     admin = kafka.KafkaAdminClient(bootstrap_servers=addresses[2])
