@@ -113,3 +113,35 @@ def test_the_examples_run_as_a_project(tmp_path: Path) -> None:
         manage("flush", "--noinput")
         manage("loaddata", "all.json")
         manage("shell", text=LOOK)
+
+
+TWO_DATABASES = """
+import sys
+import django
+from django.conf import settings
+from django.db import connections
+from django.test.utils import setup_databases, teardown_databases
+
+usual = {"ENGINE": "statemachines.sql.django", "HOST": sys.argv[1]}
+settings.configure(DATABASES={"default": usual, "old": {**usual, "OPTIONS": {"machine": "archive"}}})
+django.setup()
+
+def fill():
+    for alias in connections:
+        connections[alias].cursor().execute(f"create table of_{alias} (a)")
+    assert [connections[alias].introspection.table_names() for alias in connections] == [["of_default"], ["of_old"]]
+
+fill()
+old = connections["old"]
+assert "--machine=archive" in old.client.settings_to_cmd_args_env(old.settings_dict, [])[0]
+made = setup_databases(0, False, serialized_aliases=())
+fill()
+teardown_databases(made, 0)
+"""
+
+
+@pytest.mark.real
+@pytest.mark.slow
+@pytest.mark.raft_cluster(machine=["kv", "sql", "archive=sql"], nodes=1)
+def test_two_databases_of_one_cluster_stay_two_also_in_tests(raft_cluster) -> None:
+    subprocess.run([sys.executable, "-c", TWO_DATABASES, *raft_cluster.addresses], timeout=240, check=True)

@@ -4,6 +4,7 @@ import asyncio
 import json
 import ssl
 from contextlib import AsyncExitStack, asynccontextmanager
+from operator import itemgetter
 
 import aiohttp
 import msgspec
@@ -169,7 +170,14 @@ async def by_http(stack, server, directory, caller):
     return is_allowed
 
 
-@pytest.mark.parametrize("way", [by_stream, by_unary_call, by_raw_unary_call, by_http])
+@pytest.mark.parametrize(
+    "way",
+    [
+        by_stream,
+        by_http,
+        *(pytest.param(each, marks=pytest.mark.slow) for each in (by_unary_call, by_raw_unary_call)),
+    ],
+)
 async def test_each_call_is_for_its_roles_only(tmp_path, way):
     async with guarded(tmp_path) as server, AsyncExitStack() as stack:
         callers = {caller: await way(stack, server, tmp_path, caller) for caller in CALLERS}
@@ -304,33 +312,39 @@ def _codes(answer):
     return [topic["partitions"][0]["error"] for topic in answer["topics"]]
 
 
+def _names(answer):
+    return [topic["name"] for topic in answer["topics"]]
+
+
 def _errors(key):
     return lambda answer: [each["error"] for each in answer[key]]
 
 
 OK, TOPIC, GROUP = Code.NONE, Code.TOPIC_AUTHORIZATION_FAILED, Code.GROUP_AUTHORIZATION_FAILED
+CLUSTER = Code.CLUSTER_AUTHORIZATION_FAILED
 BOTH = ["orders", "secret"]
 PRODUCE = (0, 8, {"acks": -1, "topics": _partitions({"records": batch(b"x")})}, _codes)
 FETCH = (1, 11, {"max_bytes": 999, "topics": _partitions({"max_bytes": 999})}, _codes)
+SETTINGS = {"resources": [{"kind": 2, "name": each} for each in BOTH]}
 COMMIT = {"generation": -1, "topics": _partitions({})[:1]}
 REQUESTS = [
     # key, version, request, what to take of the answer, and that for each caller
     (3, 8, {"topics": BOTH, "create": True}, _errors("topics"), {"checkout": [OK, TOPIC], "broker": [OK, OK]}),
-    (3, 8, {"topics": None}, lambda got: [each["name"] for each in got["topics"]], {"billing": ["orders"], "reader": BOTH}),
+    (3, 8, {"topics": None}, _names, {"billing": ["orders"], "reader": BOTH}),
     (3, 8, {"topics": ["new"], "create": True}, _errors("topics"), {"reader": [Code.UNKNOWN_TOPIC_OR_PARTITION]}),
     (*PRODUCE, {"broker": [OK, OK], "checkout": [OK, TOPIC], "billing": [TOPIC] * 2, "reader": [TOPIC] * 2}),
     (*FETCH, {"billing": [OK, TOPIC], "reader": [OK, OK]}),
     (2, 5, {"topics": _partitions({"time": -1})}, _codes, {"billing": [OK, TOPIC]}),
     (21, 1, {"topics": _partitions({})}, _codes, {"checkout": [OK, TOPIC]}),
     (20, 3, {"topics": BOTH}, _errors("topics"), {"billing": [TOPIC, TOPIC]}),
-    (32, 2, {"resources": [{"kind": 2, "name": each} for each in BOTH]}, _errors("resources"), {"billing": [OK, TOPIC]}),
-    (33, 1, {"resources": [{"kind": 2, "name": each} for each in BOTH]}, _errors("resources"), {"checkout": [OK, TOPIC]}),
-    (35, 1, {"topics": None}, lambda got: [each["name"] for each in got["disks"][0]["topics"]], {"billing": ["orders"]}),
-    (22, 1, {"transactional_id": None}, lambda got: got["error"], {"checkout": OK, "reader": Code.CLUSTER_AUTHORIZATION_FAILED}),
+    (32, 2, SETTINGS, _errors("resources"), {"billing": [OK, TOPIC]}),
+    (33, 1, SETTINGS, _errors("resources"), {"checkout": [OK, TOPIC]}),
+    (35, 1, {"topics": None}, lambda got: _names(got["disks"][0]), {"billing": ["orders"]}),
+    (22, 1, {"transactional_id": None}, itemgetter("error"), {"checkout": OK, "reader": CLUSTER}),
     (8, 7, {"group": "billing", **COMMIT}, _codes, {"billing": [OK], "checkout": [GROUP]}),
     (8, 7, {"group": "audit", **COMMIT}, _codes, {"billing": [GROUP], "broker": [OK]}),
     (9, 5, {"group": "audit", "topics": None}, lambda got: (got["error"], got["topics"]), {"billing": (GROUP, [])}),
-    (11, 3, {"group": "audit", "session_ms": 1000}, lambda got: got["error"], {"billing": GROUP}),
+    (11, 3, {"group": "audit", "session_ms": 1000}, itemgetter("error"), {"billing": GROUP}),
     (15, 4, {"groups": ["billing", "audit"]}, _errors("groups"), {"billing": [OK, GROUP]}),
     (16, 2, {}, lambda got: [each["group"] for each in got["groups"]], {"billing": ["billing"], "checkout": []}),
 ]  # fmt: skip

@@ -42,7 +42,7 @@ from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
 @click.option(
     "--front-end",
     type=ADDRESS,
-    help="Also listen here for clients of the machine's front end, such as Kafka's.",
+    help="Also listen here for clients of a machine's front end, such as Kafka's.",
 )
 @click.option("--advertise-front-end", type=ADDRESS, help="Where they reach it, if not at --front-end.")
 @click.option("--name", default="", help="For people; the data directory's name if not given.")

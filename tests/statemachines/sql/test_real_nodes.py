@@ -29,6 +29,7 @@ def test_the_leader_dies_between_two_statements(raft_cluster: Any) -> None:
     engine.dispose()
 
 
+@pytest.mark.slow
 @pytest.mark.raft_cluster(machine=["kv", Sql, "archive=sql"])
 def test_each_of_several_databases_is_reached(raft_cluster: Any) -> None:
     usual, archive = (

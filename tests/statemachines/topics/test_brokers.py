@@ -1,6 +1,7 @@
 """The list of brokers that Kafka clients get while the cluster has no leader."""
 
 import asyncio
+from contextlib import nullcontext
 
 import pytest
 
@@ -22,6 +23,12 @@ class Leaderless:
     def __init__(self, *brokers):
         self.brokers = brokers
         self.found = None
+
+    def unchecked(self):
+        return nullcontext()
+
+    def may_read(self, part):
+        return True
 
     def leader(self, _):
         return self.found
