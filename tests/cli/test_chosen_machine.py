@@ -39,7 +39,7 @@ def test_timers_are_listed_and_resumed_of_one_machine_or_of_all(node: str) -> No
 
 
 @pytest.mark.parametrize(
-    ("command", "error"),
+    "command, error",
     [
         ("sql .tables", "it is unclear which machine of the class Sql is meant: name one of old, new"),
         ("kv count --machine old", "the machine old runs Sql, not KeyValue; nothing was done"),
@@ -51,7 +51,7 @@ def test_a_command_for_no_machine_or_for_several_is_refused(node: str, command: 
     assert (done.code, error in done.error) == (1, True), done.error
 
 
-@pytest.mark.parametrize(("flags", "prefix"), [((), ""), (("--machine", "events"), "events=")])
+@pytest.mark.parametrize("flags, prefix", [((), ""), (("--machine", "events"), "events=")])
 def test_raftlog_topics_starts_a_cluster_of_its_machine(
     flags: tuple[str, ...], prefix: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
