@@ -120,6 +120,7 @@ class Enrolment:
             if self._writing.locked():
                 return  # a cluster has added it already
             self._joining.cancel()  # the cluster shows whether the old request was carried out
+        self.problem = ""  # `raftlog member add` would take an earlier refusal for the answer
         self._joining = self._context.tasks.create_task(
             self._join(joining, end_if_refused=end_if_refused), name="join"
         )

@@ -6,17 +6,45 @@ from pathlib import Path
 import pytest
 
 from raftlog.cli.exits import Exit
-from tests.cli.running import raftlog, running_node
+from tests.cli.running import initialise_cluster, raftlog, running_node
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 QUICK = ("--election-timeout", "300", "--heartbeat", "30")
+SHOP = """
+from raftlog import Machine, command
+
+class Shop(Machine):
+    @command
+    def sell(self) -> int:
+        return 1
+"""
 
 
 def document(*arguments: str) -> dict:
     done = raftlog(*arguments, "--json")
     assert done.code == Exit.OK, done
     return json.loads(done.out)
+
+
+def test_node_joins_once_it_has_the_module_of_every_machine(tmp_path: Path) -> None:
+    has, lacks = tmp_path / "has", tmp_path / "lacks"
+    has.mkdir()
+    lacks.mkdir()
+    (has / "shop.py").write_text(SHOP)
+    with (
+        running_node(tmp_path / "n1", *QUICK, environ={"PYTHONPATH": str(has)}) as founder,
+        running_node(tmp_path / "n2", *QUICK, environ={"PYTHONPATH": str(lacks)}) as second,
+    ):
+        initialise_cluster(founder)
+        first, added = (str(each.event("listening")["address"]) for each in (founder, second))
+        at = ("--node", first, "--timeout", "200")
+        document("machine", "add", "shop:Shop", *at)
+        refused = raftlog("member", "add", added, *at)
+        assert "has the machine shop (shop:Shop), which this node cannot run" in refused.error
+        assert len(document("member", "list", *at)["members"]) == 1
+        (lacks / "shop.py").write_text(SHOP)
+        assert document("member", "add", added, *at)["lagging"] == {}
 
 
 def test_commands_cover_all_machines_or_the_named_one(tmp_path: Path) -> None:

@@ -12,11 +12,12 @@ from raftlog.operations.comparison import compare
 from raftlog.operations.members import CannotJoin, ChangeUnknown, Members, commands
 from raftlog.operations.members import join as ask_to_join
 from raftlog.operations.status import machine_values, remarks, verdict
-from tests.groups.machines import Notes, leader_in, remove_machine
+from tests.groups.machines import Notes, add_machine, leader_in, leaders, remove_machine
 from tests.groups.test_members import assert_kept, join, with_two_machines
 from tests.server.http.test_metric_families import sample_values
-from tests.simulation.cluster import cluster_test, leader_of, node_of, until
+from tests.simulation.cluster import client_of, cluster_test, leader_of, node_of, until
 from tests.simulation.operator import SimOperator
+from tests.simulation.tally import Tally
 from tests.simulation.world import World
 
 
@@ -121,3 +122,31 @@ async def test_metrics_name_each_machine_until_it_is_removed(world: World) -> No
     assert {("machine_info", "2", "more", "Notes"), ("term", "2")} <= set(sample_values(node))
     await remove_machine(world, "more")
     assert [key for key in sample_values(node) if "2" in key] == []
+
+
+@cluster_test()
+async def test_node_that_stops_hands_over_all_its_groups_without_an_election_timeout(world: World) -> None:
+    await with_two_machines(world)
+    await add_machine(world, "last", Notes)
+    await until(lambda: sorted(leaders(world).values()) == [1, 1, 2])
+    old, longest = leader_in(world, 0), 0.0
+    assert leaders(world)[old.name] == 2
+    election_timeout = old.node.settings.election_timeout / 1e6
+
+    async def write(client, *call) -> None:
+        nonlocal longest
+        for _ in range(100):
+            began = world.loop.time()
+            await client.call(*call)
+            longest = max(longest, world.loop.time() - began)
+            await asyncio.sleep(0.005)
+
+    async with client_of(world, "e") as client, asyncio.TaskGroup() as tasks:
+        tasks.create_task(write(client, Tally.add, "a", 1))
+        for name in ("notes", "more", "last"):
+            tasks.create_task(write(client.machine(name), Notes.note, "line"))
+        await asyncio.sleep(0.2)
+        await old.node.drain(5)
+        assert old.name not in leaders(world)
+        await old.stop()
+    assert longest < election_timeout / 2

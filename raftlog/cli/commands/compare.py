@@ -61,7 +61,7 @@ async def _compare_each(
             bar.update(task, description=f"nodes that have digested {what}", completed=0)
             try:
                 results[view.name] = await compare(
-                    members,
+                    members.answering(),
                     timeout=timeout,
                     group=view.group,
                     on_progress=lambda done, total: bar.update(task, completed=done, total=total),

@@ -43,7 +43,7 @@ async def _transfer(invocation: Invocation, members: Members, node: str | None, 
     errors: dict[str, Exception] = {}
     for view in chosen:
         try:
-            done.append(await _transfer_one(members, node, view))
+            done.append(await _transfer_one(members.answering(), node, view))
         except Forbidden:
             raise
         except (ChangeNotDone, ChangeUnknown, Refused, Unled) as error:

@@ -65,6 +65,7 @@ class Members:
         self.operator = operator
         self.known: list[str] = list(dict.fromkeys(addresses))
         self._on_following = on_following
+        self._answering: list[str] = []
 
     async def view(self, group: GroupId = META_GROUP) -> MembersView:
         """The members as their leader sees them.
@@ -95,13 +96,19 @@ class Members:
     look = view  # its name in earlier releases
 
     async def groups(self) -> list[GroupView]:
-        """The cluster's groups, as all members that answer see them. Raises as `view` does if none runs a group."""
+        """The cluster's groups; several as all members that answer see them. Raises as `view` does if none runs one."""
         answers = await self.operator.statuses(self.known)
-        self._add_known(_members_in(answers.values()))
-        answers |= await self.operator.statuses([each for each in self.known if each not in answers])
+        if len(group_views(answers.values())) > 1:
+            self._add_known(_members_in(answers.values()))
+            answers |= await self.operator.statuses([each for each in self.known if each not in answers])
         if not (views := group_views(answers.values())):
             raise _no_leader_error(answers)
+        self._answering = [address for address, answer in answers.items() if isinstance(answer, StatusReply)]
         return views
+
+    def answering(self) -> "Members":
+        """A copy that begins with the nodes that `groups` has reached: a node that hangs costs seconds at each look."""
+        return Members(self.operator, self._answering or self.known, self._on_following)
 
     async def lagging(self, view: MembersView) -> dict[str, str]:
         """The machines that do not have the members of `view`, or later ones, each with the reason.
