@@ -125,7 +125,10 @@ async def test_the_routes_of_rqlite_come_and_go_with_their_machine(tmp_path):
 async def test_the_front_end_follows_its_machine(tmp_path):
     async with member_of_all(tmp_path, Counter, {}, front_end=HERE) as server:
         port = port_of(server)
-        assert await exchange(port, "a\n\n") == ""
+        logged = []
+        server._context.on_event = lambda text, _: logged.append(text)
+        assert [await exchange(port, "a\n\n") for _ in range(3)] == [""] * 3
+        assert logged.count("refused a connection to the front end") == 1
         await add_machine(server, "lines", Lines)
         assert await exchange(port, "b c\n\n") == "b c"
         waiting = asyncio.create_task(exchange(port, "d\n"))

@@ -19,6 +19,7 @@ _MAX_CHECKS = 50
 """After the node has started."""
 _FOLLOW_SECONDS = 0.5
 """Between two looks at the list of machines, unless a client connects."""
+_REPEAT_SECONDS = 60.0
 _NO_MACHINE = "no machine of this node has a front end: `raftlog machine add topics` adds one"
 
 
@@ -42,6 +43,8 @@ class FrontEndPort:
         self._group: GroupId | None = None
         """Of the machine that was chosen last, even if its front end could not be made."""
         self._following: asyncio.Task[None] | None = None
+        self._logged: dict[str, float] = {}
+        """When the latest reasons for refusing a connection were logged."""
 
     async def open(self) -> None:
         """Begin to listen.
@@ -136,9 +139,9 @@ class FrontEndPort:
             if (refusal := permit.refusal_within(AccessRole.READ)) is None:
                 await self._wait_until_ready()
                 self._choose_machine()
-                refusal = _NO_MACHINE if (served := self._served) is None else served.refusal(permit)
+                refusal = None if (served := self._served) is None else served.refusal(permit)
             if served is None or refusal is not None:
-                self._context.log("refused a connection to the front end", reason=refusal)
+                self._log_refusal(refusal or _NO_MACHINE)
             else:
                 await served.serve(reader, writer, permit if access.restricted else None)
         except (ConnectionError, TimeoutError):
@@ -155,6 +158,14 @@ class FrontEndPort:
             self._connections.discard(task)
             self._context.front_end_connections = len(self._connections)
             writer.close()
+
+    def _log_refusal(self, reason: str) -> None:
+        """Log each reason once in a while: clients connect again twenty times a second."""
+        now = asyncio.get_running_loop().time()
+        self._logged = {each: at for each, at in self._logged.items() if now - at < _REPEAT_SECONDS}
+        if reason not in self._logged:
+            self._logged[reason] = now
+            self._context.log("refused a connection to the front end", reason=reason)
 
     async def _wait_until_ready(self) -> None:
         """Clients that come early wait until there is a cluster, and then some seconds for its first leader."""

@@ -17,11 +17,10 @@ from raftlog.machine.calls import (
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
-from raftlog.machine.typed import Machine, machine_methods
 from raftlog.server.access import AccessRole, Scope
 from raftlog.server.http.machines import HttpMachines, Reached, also_by_name
 from raftlog.server.http.routes import PERMIT, HttpRefused, Route, json_response, refuse_if
-from raftlog.server.services.finding import has_method
+from raftlog.server.services.finding import has_method, methods_of
 from raftlog.transport.clients.levels import Level
 
 LONGEST_DEADLINE = 60.0
@@ -44,11 +43,11 @@ def call_routes(machines: HttpMachines) -> Sequence[Route]:
 
 
 def _method(kind: type[StateMachine], name: str) -> Method[..., ..., Any]:
-    methods = machine_methods(kind) if issubclass(kind, Machine) else {}
-    for method in methods.values():
-        if name in method.call.ids:
-            return method
-    raise HttpRefused(404, f"{kind.name} has no method {name}; it has: {', '.join(methods) or 'none'}")
+    methods = methods_of(kind)
+    if name in methods:
+        return methods[name]
+    known = ", ".join(dict.fromkeys(each.name for each in methods.values())) or "none"
+    raise HttpRefused(404, f"{kind.name} has no method {name}; it has: {known}")
 
 
 async def _call(

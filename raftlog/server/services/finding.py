@@ -1,11 +1,13 @@
 """Finds the machine that a request is for where it names no class: a method's name, a kind of events, a path."""
 
-from collections.abc import Callable
-from typing import NamedTuple
+from collections.abc import Callable, Mapping
+from functools import cache
+from typing import Any, NamedTuple
 
 from raftlog.core.ids import GroupId
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.method import Method
 from raftlog.machine.typed import Machine, machine_methods
 from raftlog.node import Node
 
@@ -81,7 +83,14 @@ def find_by_method(node: Node, name: str, method: str) -> RunningMachine:
 
 def has_method(kind: type[StateMachine], name: str) -> bool:
     """Whether the class has a command or query of this name or alias."""
-    return issubclass(kind, Machine) and any(name in each.call.ids for each in machine_methods(kind).values())
+    return name in methods_of(kind)
+
+
+@cache
+def methods_of(kind: type[StateMachine]) -> Mapping[str, Method[..., ..., Any]]:
+    """The commands and queries of a class, by their names and aliases."""
+    methods = machine_methods(kind).values() if issubclass(kind, Machine) else ()
+    return {name: method for method in methods for name in method.call.ids}
 
 
 def _named(node: Node, running: list[RunningMachine], name: str) -> RunningMachine:
