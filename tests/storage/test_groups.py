@@ -4,6 +4,8 @@ import json
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from raftlog.core.durable import HardState
 from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import GroupId
@@ -69,6 +71,17 @@ async def test_no_damage_makes_a_node_forget_a_vote_and_none_keeps_it_out_after_
         after_stop = await repairs(storage.disk.platter.contents())
         assert (after_stop["stays out"], after_stop["birth"]) == (0, 1)
     assert after_crash["stays out"], "some damage has no vote of the idle group behind it"
+
+
+async def test_log_is_not_mended_without_group_0_where_only_the_birth_of_another_can_be_read() -> None:
+    storage = TrackedStorage(1)
+    wal = await storage.start()
+    await wal.adopt_list(listing(1, 2, 1))
+    await wal.close()
+    files = storage.disk.platter.contents()
+    first, *_ = [row async for row in dump(disk_with(files)) if isinstance(row, BatchRow)]
+    with pytest.raises(LogDamaged, match="which members group 0 has"):
+        await open_log(disk_with(broken(first.file, first.batch.offset + 60)(files)), repair=True)
 
 
 def test_log_tools_show_names_and_ended_groups(tmp_path: Path) -> None:

@@ -35,7 +35,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from raftlog.core.durable import HardState, SnapshotMeta
-from raftlog.core.ids import NOTHING, GroupId, NodeId
+from raftlog.core.ids import META_GROUP, NOTHING, GroupId, NodeId
 from raftlog.core.membership import Membership, MembershipAt
 from raftlog.storage.damage import Damage, LogDamaged, set_aside_name
 from raftlog.storage.directory.identity import DirectoryIdentity
@@ -172,6 +172,8 @@ async def _cut(
     memberships = {group: log.membership for group, log in groups.items()} | _memberships(parts)
     if not memberships:
         raise LogDamaged(damaged.damage, "nothing that can be read says which groups there are")
+    if META_GROUP not in memberships:  # only the birth of another group can be read
+        raise LogDamaged(damaged.damage, "nothing that can be read says which members group 0 has")
     listed = await load_group_list(disk)
     memberships = {each.id: each.membership for each in listed.groups} | {
         group: membership for group, membership in memberships.items() if not listed.has_ended(group)
