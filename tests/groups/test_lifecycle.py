@@ -92,6 +92,20 @@ async def test_removed_machine_leaves_no_files_and_pins_no_segment(world: World)
     assert host.node.wal.size < 400_000
 
 
+@cluster_test()
+async def test_snapshots_of_other_groups_hold_up_no_end_and_no_birth(world: World) -> None:
+    group, node = await add_machine(world, "notes", Notes), node_of(world.hosts[0])
+    await write(world, group, 1)
+    await until(lambda: node.applied(group) > 1)
+    while not node.snapshot_turns.locked():
+        await node.snapshot_turns.acquire()
+    node.snapshot_soon(group, node.applied(group))
+    await until(lambda: node.snapshot_soon(group, node.applied(group)).writing)
+    await remove_machine(world, "notes")
+    born = await add_machine(world, "purse", Purse)
+    await until(lambda: node.groups() == (0, born))
+
+
 @pytest.mark.parametrize("operations", range(1, 14))
 @cluster_test()
 async def test_crash_while_a_group_is_born(world: World, operations: int) -> None:

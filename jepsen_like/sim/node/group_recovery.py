@@ -94,10 +94,11 @@ def _leftovers(world: World, host: Host) -> Iterator[str]:
         if has_ended(each.manifest.group):
             yield f"{host.name} keeps {each.manifest.name} of group {each.manifest.group}"
     parts = {name for each in snapshots for name in each.manifest.part_names}
+    is_settled = not (host.integrity.damaged or (host.node is not None and host.node.takes_snapshot))
     for name in sorted(platter.names):
         if (group := group_in(name)) is not None and has_ended(group):
             yield f"{host.name} keeps {name} of group {group}"
-        if name.endswith(".part") and name not in parts and not host.integrity.damaged:
+        if name.endswith(".part") and name not in parts and is_settled:
             yield f"{host.name} keeps {name}, which belongs to no snapshot"
     if host.node is not None and (scratch := host.node.scratch) is not None:
         for group in filter(has_ended, world.groups):

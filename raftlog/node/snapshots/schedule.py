@@ -120,6 +120,8 @@ class SnapshotSchedule:
         self._void = False
         """What is in the making is of a state that was given up since."""
         self._ended = False
+        self._has_begun = False
+        """The present snapshot has had its turn."""
         self._idle = asyncio.Event()
         self._idle.set()
         self._failures_in_a_row = 0
@@ -173,10 +175,14 @@ class SnapshotSchedule:
         self._overtaken.set()
 
     async def end(self) -> None:
-        """The group has ended: give up the present snapshot, and take no other."""
+        """The group has ended: give up the present snapshot, and take no other.
+
+        One that still waits for those of other groups has touched no file, and is cancelled with the group's tasks.
+        """
         self._ended = True
         self.give_up()
-        await self.wait_until_idle()
+        if self._has_begun:
+            await self.wait_until_idle()
 
     async def wait_until_idle(self) -> None:
         """Wait until no snapshot is being taken."""
@@ -300,7 +306,7 @@ class SnapshotSchedule:
             if self._events is not None:
                 await self._events.flush()
             async with self._context.snapshot_turns:
-                begun = self._context.clock.monotonic()
+                self._has_begun, begun = True, self._context.clock.monotonic()
                 manifest = await maker()
             if self._ended:
                 return  # it goes with the group's other snapshots
@@ -324,7 +330,7 @@ class SnapshotSchedule:
         except DiskError as problem:
             self._report_failure(f"old snapshots stay: {problem}", self._context.clock.monotonic())
         finally:
-            self._busy = self._void = False
+            self._busy = self._void = self._has_begun = False
             self._idle.set()
             self._context.schedule_full_turn()
 

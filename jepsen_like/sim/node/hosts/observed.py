@@ -73,6 +73,11 @@ class ObservedNode(Node):
         """The applier of a group that it runs."""
         return self._replicas[group].applier
 
+    @property
+    def takes_snapshot(self) -> bool:
+        """Whether a snapshot of any group is being taken."""
+        return any(each.snapshot_schedule.progress.writing for each in self._replicas.values())
+
     def stop_reporting(self) -> None:
         """The process is dead: report nothing from now on."""
         self._silent = True
