@@ -19,7 +19,7 @@ from raftlog.clock import SystemClock
 from raftlog.cluster import FILE as CLUSTER_FILE
 from raftlog.cluster import ClusterFailed, ClusterFile
 from raftlog.core.group_list import GroupList
-from raftlog.machine.naming import MachineFlag
+from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
 from raftlog.operations.backup.checking import Contents, check_backup
 from raftlog.operations.backup.restoring import machine_of, restore
 from raftlog.storage import DirectoryIdentity, LocalDisk
@@ -73,7 +73,7 @@ def command(
             next_step = (
                 f"start it with `{typed_command()} serve --data-dir {shlex.quote(str(data_dir))}{runs}` and the flags "
                 f"of its address, the others too; then `{typed_command()} init` with all their addresses"
-                f"{_further(found.listed)}"
+                f"{_further(found.listed, name)}"
             )
         else:
             assert directory is not None, "one of the two was given"
@@ -109,12 +109,18 @@ def command(
     )
 
 
-def _further(listed: GroupList) -> str:
-    """What the nodes need for the machines after the first."""
+def _further(listed: GroupList, first: str) -> str:
+    """What the nodes of a cluster with several machines need; `first` is the class of group 0."""
+    short = default_name(first)
+    own = (
+        f". For raftlog's own {first}, write --machine {short}"
+        if short in SHORT_NAMES and short != "kv"
+        else ""
+    )
     machines = ", ".join(f"{each.name}={each.spec}" for each in listed.groups)
     return (
         machines
-        and f". The other machines need no flag, but each node must be able to import them: {machines}"
+        and f"{own}. The other machines need no flag, but each node must be able to import them: {machines}"
     )
 
 
