@@ -120,6 +120,8 @@ class NodeTierContext:
             elif self.groups[each.id].listed != each:
                 raise Violation("G1", f"{node} lists {each}, which was {self.groups[each.id].listed}")
         if listed.changes > self.listed.changes:
+            if listed.next_id < self.listed.next_id:
+                raise Violation("G1", f"{node} would use the id {listed.next_id} again")
             self.listed = listed
             self.trace.count(f"event/groups-{len(listed.groups) + 1}")
         for group in self.groups.values():

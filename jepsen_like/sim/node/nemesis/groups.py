@@ -83,6 +83,6 @@ class GroupChanges:
                 group = await node.machines.remove(fault.name)
                 holds = node.machines.listed.has_ended(group)
             if not holds:
-                raise Violation(
-                    "G1", f"{host.name} says that it has done {fault}, and lists {node.machines.listed}"
+                world.fail_run(
+                    Violation("G1", f"{host.name} has done {fault}, and lists {node.machines.listed}")
                 )
