@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TypeVar
+from typing import NamedTuple
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId
@@ -12,22 +12,35 @@ from raftlog.machine.calls import CallFailed, call_error, decode_result, encode_
 from raftlog.machine.contract import GROUPS, StateMachine
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine
 from raftlog.machine.groups import FirstMachine, Groups, MachineNotChanged
-from raftlog.machine.method import Method
 from raftlog.machine.naming import name_objection
 from raftlog.machine.result import Refusal, Result
 from raftlog.node.answer import future_of_callback
 from raftlog.node.replica import Replica
 from raftlog.transport.clients.levels import Level
 
-R = TypeVar("R")
+
+class NewMachine(NamedTuple):
+    """A machine that is to be added."""
+
+    name: str
+    spec: str
+    """`module:Class`, by which nodes load it."""
+    machine: type[StateMachine]
+
+    @classmethod
+    def of(cls, name: str, machine: type[StateMachine]) -> "NewMachine":
+        """By its class alone."""
+        return cls(name, f"{machine.__module__}:{machine.__qualname__}", machine)
 
 
-async def add_machine(
-    first: Replica, first_name: str, name: str, spec: str, machine: type[StateMachine]
-) -> GroupId:
-    """See `NodeMachines.add`. `first` is the replica of group 0, whose machine is called `first_name`."""
-    if objection := name_objection(name):
-        raise MachineNotChanged(objection)
+async def add_machines(first: Replica, first_name: str, machines: Sequence[NewMachine]) -> Sequence[Result]:
+    """Add them in their order, as one batch; returns the results of `Groups.add`.
+
+    `first` is the replica of group 0, whose machine is called `first_name`. Raises as `NodeMachines.add`.
+    """
+    for each in machines:
+        if objection := name_objection(each.name):
+            raise MachineNotChanged(objection)
     await catch_up(first)
     state = first.raft.state
     cluster = state.membership
@@ -39,8 +52,13 @@ async def add_machine(
     if cluster.joint or state.memberships[-1].index > state.committed:
         raise CallFailed("add", Refusal("the members of the cluster are just being changed: try again"))
     described = FirstMachine(first_name, first.applier.generations.name)
-    membership = _first_membership(cluster, machine.version)
-    return GroupId(await _propose(first, Groups.add, name, spec, machine.name, membership, described))
+    bodies = (
+        encode_call(
+            Groups.add, name, spec, machine.name, _first_membership(cluster, machine.version), described
+        )
+        for name, spec, machine in machines
+    )
+    return await _propose(first, *bodies)
 
 
 async def remove_machine(first: Replica, directory: MachineDirectory, name: str) -> GroupId:
@@ -53,7 +71,8 @@ async def remove_machine(first: Replica, directory: MachineDirectory, name: str)
         raise MachineNotChanged(
             f"{name} is the cluster's first machine, whose log lists all others: it stays"
         )
-    await _propose(first, Groups.remove, group)
+    (result,) = await _propose(first, encode_call(Groups.remove, group))
+    decode_result(Groups.remove, result)
     return group
 
 
@@ -65,11 +84,10 @@ async def catch_up(first: Replica) -> None:
         raise call_error("the list of machines", refused)
 
 
-async def _propose(first: Replica, method: Method[..., ..., R], *args: object) -> R:
-    command = Command(0, 0, 0, GROUPS, Groups.version, encode_call(method, *args))
+async def _propose(first: Replica, *bodies: bytes) -> Sequence[Result]:
+    commands = tuple(Command(0, 0, 0, GROUPS, Groups.version, body) for body in bodies)
     first.context.schedule_turn()
-    results: Sequence[Result] = await future_of_callback(partial(first.proposals.submit, (command,)))
-    return decode_result(method, results[0])
+    return await future_of_callback(partial(first.proposals.submit, commands))
 
 
 def _first_membership(cluster: Membership, version: int) -> Membership:

@@ -2,7 +2,7 @@
 
 import asyncio
 import shutil
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Protocol, TypeAlias
 
@@ -12,13 +12,14 @@ from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.versions import MANY_GROUPS, OutdatedRelease
 from raftlog.machine.applying.faults import LocalFailure
-from raftlog.machine.calls import CallError, CallFailed
+from raftlog.machine.calls import CallError, CallFailed, decode_result
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.directory import MachineDirectory, ServedMachine, class_names, event_name
-from raftlog.machine.groups import MachineNotChanged
+from raftlog.machine.groups import Groups, MachineNotChanged
 from raftlog.machine.naming import default_name
+from raftlog.machine.result import Result
 from raftlog.node.context import NodeContext
-from raftlog.node.machine_changes import add_machine, catch_up, remove_machine
+from raftlog.node.machine_changes import NewMachine, add_machines, catch_up, remove_machine
 from raftlog.node.replica import Replica
 from raftlog.node.writer import FULL_RETRY
 from raftlog.storage import DiskError
@@ -152,11 +153,15 @@ class NodeMachines:
             MachineNotChanged: it cannot be added.
             CallFailed, CallUnknown: it did not happen, or may have; it is safe to try again.
         """
-        if not self.listed.changes and len(self._replicas) > 1:  # the new one might get the id of one of them
+        (result,) = await self._add([NewMachine(name, spec, machine)])
+        return GroupId(decode_result(Groups.add, result))
+
+    async def _add(self, machines: Sequence[NewMachine]) -> Sequence[Result]:
+        if not self.listed.changes and len(self._replicas) > 1:  # a new one might get the id of one of them
             raise MachineNotChanged("this cluster's log was made with several groups, which no list names")
-        group = await add_machine(self._first, self.directory.machines[0].name, name, spec, machine)
+        results = await add_machines(self._first, self.directory.machines[0].name, machines)
         self.note_applied()
-        return group
+        return results
 
     async def remove(self, name: str) -> GroupId:
         """Remove a machine with all its data; returns the group that it had. Raises as `add` does."""
@@ -178,31 +183,31 @@ class NodeMachines:
 
     async def add_declared(self) -> None:
         """Add the declared machines that the cluster has never had, in their order, as soon as it can have them."""
-        for name, machine in list(self._declared.items()):
-            while not await self._add_once(name, machine):  # noqa: ASYNC110 - no event tells of a leader
-                await asyncio.sleep(_DECLARED_SECONDS)
+        while self._declared and not await self._add_awaited():  # noqa: ASYNC110 - no event tells of a leader
+            await asyncio.sleep(_DECLARED_SECONDS)
+        for name in self._declared:
+            if name in self.listed.removed_names and all(each.name != name for each in self.listed.groups):
+                says = f"the machine {name} was removed: `raftlog machine add` adds it anew, flags do not"
+                self._on_event(says, {})
         self._declared = {}
         self._first.context.schedule_full_turn()
 
-    async def _add_once(self, name: str, machine: type[StateMachine]) -> bool:
+    async def _add_awaited(self) -> bool:
         """Returns whether nothing more is to be done."""
-        if name in self.listed.removed_names and all(each.name != name for each in self.listed.groups):
-            self._on_event(
-                f"the machine {name} was removed: `raftlog machine add` adds it anew, flags do not", {}
-            )
-        if name not in self.awaited:
+        if self.awaited and not await self.catch_up():
+            return False
+        if not (names := self.awaited):
             return self._first.membership.versions.level >= MANY_GROUPS
         try:
-            await catch_up(self._first)
-            self.note_applied()
-            if name in self.awaited:
-                await self.add(name, f"{machine.__module__}:{machine.__qualname__}", machine)
+            for result in await self._add([NewMachine.of(name, self._declared[name]) for name in names]):
+                decode_result(Groups.add, result)
         except CallError:
             return False
         except MachineNotChanged as refused:
-            self._refused.append(f"it was started with the machine {name}, which cannot be added: {refused}")
+            left = ", ".join(self.awaited)
+            self._refused.append(f"it was started with machines that cannot be added ({left}): {refused}")
             return True
-        return name not in self.awaited
+        return not self.awaited
 
     # -- following the list
 
