@@ -247,6 +247,7 @@ class LocalCluster:
         `seconds`. Raises ClusterFailed: one of them ended."""
         left, starts = list(nodes), _StartReporter(self._on_event)
         while True:
+            asked = time.monotonic()
             statuses = await self._ask_statuses()
             left = [node for node in left if not reached(self._processes[node], statuses[node])]
             for node in (self._processes[node] for node in left):
@@ -255,7 +256,9 @@ class LocalCluster:
             starts.add(status for node in left if (status := statuses[node]) is not None)
             if not left or time.monotonic() - starts.progress_at > seconds:
                 return left
-            await asyncio.sleep(_POLL_SECONDS)
+            await asyncio.sleep(
+                _POLL_SECONDS + min(time.monotonic() - asked, 1.0)
+            )  # spare nodes that are busy
 
     # -- kill, restart, add and remove nodes
 

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from functools import partial
+from itertools import chain
 from operator import attrgetter
 from pathlib import Path
 from random import Random
@@ -493,17 +494,21 @@ class Node(NodeView):
     async def _run(self) -> None:
         if self.failpoints.armed:
             await self.failpoints.hit("node.before_first_pump", FailpointError)
-        wanted = self.turns.wanted
+        wanted, waited = self.turns.wanted, 0
         while True:
             await wanted.wait()
-            self._take_turn()
+            # Groups get as much time as all else together. With less, the elections of many outlast their timeouts.
+            self._take_turn(max(_LONGEST_ROUND, min(waited, self.settings.heartbeat)))
             if not self.turns:
                 wanted.clear()
+                waited = 0
             else:
+                paused = self.clock.monotonic()
                 await asyncio.sleep(0)  # waiting for an event that is set lets no other task run
+                waited = self.clock.monotonic() - paused
 
-    def _take_turn(self) -> None:
-        """Give each group that wants a turn one, with a slice of its own."""
+    def _take_turn(self, longest: Micros) -> None:
+        """Give each group that wants a turn one, with a slice of its own, until `longest` has passed."""
         begun = now = self.clock.monotonic()
         self.peers.frames_processed()
         always_full, any_full = self._draining or self.wal.full, False
@@ -521,7 +526,7 @@ class Node(NodeView):
                     self._end_full_turn(replica, now)
                 elif self._followers:  # a leader that was idle beats sooner now
                     self.turns.schedule_full_at(group, replica.raft.deadline, now)
-            if left > 1 and (now := self.clock.monotonic()) - begun >= _LONGEST_ROUND:
+            if left > 1 and (now := self.clock.monotonic()) - begun >= longest:
                 break
         self.machines.note_applied()
         self._pulses.send(now)
@@ -566,9 +571,12 @@ class Node(NodeView):
     def _has_started(self) -> bool:
         """Whether all groups that there were by then have once caught up and known a leader."""
         if self._caught_up is not None:
-            self._caught_up.update(group for group, replica in self._replicas.items() if replica.serving)
-            known = {*self._replicas, *(each.id for each in self.machines.listed.groups)}
-            if self.machines.awaited or not known <= self._caught_up:
+            for group in chain(self._replicas, (each.id for each in self.machines.listed.groups)):
+                if group not in self._caught_up:
+                    if (replica := self._replicas.get(group)) is None or not replica.serving:
+                        return False
+                    self._caught_up.add(group)
+            if self.machines.awaited:
                 return False
             self._caught_up = None
         return True

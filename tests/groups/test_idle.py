@@ -10,6 +10,7 @@ from raftlog import Level
 from raftlog.node.replica import Replica
 from raftlog.testing.transport import SimTransport
 from tests.groups.machines import Notes, Purse, add_machine, leader_in, leaders, remove_machine
+from tests.node.test_disk_health import slow_down_syncs
 from tests.simulation.cluster import add, client_of, cluster_test, node_of, until
 from tests.simulation.world import World
 
@@ -127,3 +128,19 @@ async def test_state_of_a_removed_machine_is_freed_without_the_collector(world: 
         assert state() is None
     finally:
         gc.enable()
+
+
+@cluster_test()
+async def test_elections_that_outlast_their_timeouts_are_given_more_time(world: World) -> None:
+    """As when hundreds of groups elect at once on a busy processor; a slow disk has the same effect."""
+    await with_idle_groups(world, 3)
+    for host in world.hosts:
+        await host.crash()
+    for host in world.hosts:
+        await host.start()
+        slow_down_syncs(host, 2.1)
+    elected = set()
+    async with asyncio.timeout(60):
+        while len(elected) < 3:
+            await asyncio.sleep(0.05)
+            elected.update(group for group in range(3) if leader_in(world, group))

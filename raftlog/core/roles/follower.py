@@ -149,6 +149,7 @@ class Follower(Role):
             return False
         self.leader = sender
         self._deferred = 0
+        self.state.led_term = self.state.term
         self._election_deadline = self.state.election_deadline(leader=sender)
         self.state.removed = False
         return True

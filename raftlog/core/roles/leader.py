@@ -98,6 +98,7 @@ class Leader(Role):
 
     def enter(self) -> Transition | None:
         """Append a no-op and send the first heartbeat."""
+        self.state.led_term = self.state.term
         self.term_start = self._create(EntryKind.NO_OP, b"").index
         self._heartbeat()
         return None

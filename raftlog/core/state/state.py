@@ -72,6 +72,8 @@ class State:
         self.vote: NodeId | None = recovered.hard_state.vote
         self.log = Log(base, recovered.runs, recovered.last, max_bytes=settings.max_recent)
         self._enter_later_term(recovered.impaired)
+        self.led_term = self.term
+        """The last term of which it has known a leader; at first that of its start."""
         self.memberships = [base.membership, *recovered.memberships]
         self.snapshot: EntryId = base.last if recovered.snapshot is None else recovered.snapshot
         """The newest durable snapshot of the state machine."""
@@ -218,12 +220,17 @@ class State:
         others, because those may have just split the votes. It also follows the promise not to vote, or nodes that
         restarted together would all campaign at its end. Where voters differ in priority, the highest draw from the
         first half of the range and the others from the second.
+
+        Where many groups elect at once, an election may take longer than a timeout, and each new one adds to the work.
+        So among several groups the timeout doubles after two terms without a leader, and again after three.
         """
         if (
             self.term == 0 and self.is_preferred
         ):  # the group is just born: it waits only for the others to hear of that
             return self.now + 2 * self.settings.heartbeat
         timeout = self.settings.election_timeout
+        if self.slot is not None:
+            timeout <<= min(max(self.term - self.led_term - 1, 0), 2)
         drawn, most = self.random.randrange(timeout), timeout
         if leader is not None:
             drawn, most = drawn // 2, timeout // 2

@@ -11,7 +11,7 @@ from jepsen_like.sim.notation import KIND_NAMES
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.change import Change
 from raftlog.core.group_list import NO_GROUPS
-from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
+from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.core.ready import ChangeProposal, Ready, TransferAnswer
 from raftlog.machine.applying.applier import Applier
@@ -126,8 +126,8 @@ class ObservedNode(Node):
                 self._observers[frame.group].sent(frame)
         return super().send(frame, to)
 
-    def _take_turn(self) -> None:
-        super()._take_turn()
+    def _take_turn(self, longest: Micros) -> None:
+        super()._take_turn(longest)
         if self._silent:
             return
         for group in self._replicas:
