@@ -19,6 +19,7 @@ from raftlog.operations.backup.taking import BackupOptions, CannotBackUp
 from raftlog.operations.backup.writing import BackupWriter
 from raftlog.storage import StorageRefused
 from raftlog.testing.network import NetworkConditions
+from raftlog.transport.nodes.bulk import PieceWanted
 from tests.backup.nodes import SimNodes, back_up_to
 from tests.groups.machines import Notes, Purse, add_machine, leader_in, remove_machine
 from tests.groups.test_members import change
@@ -117,6 +118,29 @@ async def test_backup_begins_again_if_a_machine_is_removed_before_it_was_copied(
     nodes.on_piece = on_piece
     await back_up_to(nodes, tmp_path / "b")
     assert names_in(tmp_path / "b") == ["tally", "notes", "new"]
+
+
+@cluster_test()
+async def test_further_machine_is_copied_anew_if_its_node_dies(world: World, tmp_path: Path) -> None:
+    world.part_size = 100
+    for host in world.hosts:
+        await host.stop()
+        await host.start()
+    await wait_for_leader(world)
+    await add_machine(world, "notes", Notes)
+    async with client_of(world, "c") as client:
+        await client.call(Notes.note, "long " * 600)
+    nodes, died = SimNodes(world), []
+
+    async def on_piece(host: Host, wanted: PieceWanted) -> None:
+        if wanted.part == 25 and not died:  # only the notes have so many
+            died.append(host.name)
+            await host.crash()
+
+    nodes.on_piece = on_piece
+    backup = await back_up_to(nodes, tmp_path / "b")
+    assert backup.groups[1].node != died[0]
+    assert names_in(tmp_path / "b") == ["tally", "notes"]
 
 
 @cluster_test()
