@@ -4,37 +4,30 @@ The server runs one. Embedding programs and simulations do the same with other p
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import AbstractContextManager, suppress
 from functools import partial
 from itertools import chain
-from operator import attrgetter
 from pathlib import Path
 from random import Random
 from types import TracebackType
 from typing import Self, TypeVar
 
-import msgspec
-
 from raftlog.clock import Clock
-from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, Boot, GroupId, Index, Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.core.settings import Settings
 from raftlog.core.versions import LEVEL
 from raftlog.failpoints import INERT, FailpointError, Failpoints
-from raftlog.machine.contract import GROUPS, StateMachine
-from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.contract import StateMachine
 from raftlog.node.answer import future_of_callback
 from raftlog.node.applying.apply_queue import APPLY_SLICE
-from raftlog.node.applying.queries import deliver_answer
 from raftlog.node.applying.watchdog import Watchdog
-from raftlog.node.calls.batches import Done
-from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.context import GroupContext, Tasks
 from raftlog.node.copies import ProcessCopies
 from raftlog.node.counts import NodeCounts
 from raftlog.node.disk_health import DiskMonitor
+from raftlog.node.entrance import NodeEntrance
 from raftlog.node.following import MembershipFollower
 from raftlog.node.limits import NodeLimits
 from raftlog.node.machines import LoadMachine, NodeMachines, RemoveEnded, load_nothing
@@ -44,19 +37,16 @@ from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.peers import Peers
 from raftlog.node.pulses import PulseExchange
 from raftlog.node.replica import Replica
-from raftlog.node.replicas import NoSuchGroup, Replicas
+from raftlog.node.replicas import Replicas
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotAttempts
 from raftlog.node.snapshots.source import SnapshotSource
 from raftlog.node.turns import Turns
-from raftlog.node.view import NodeView
 from raftlog.node.writer import LogWriter
 from raftlog.replay import SnapshotBuilder
 from raftlog.storage import DirectoryIdentity, Wal
 from raftlog.storage.directory.new_addresses import NewAddresses
 from raftlog.storage.directory.skipped import Skipped, by_group
-from raftlog.transport.clients.client_frames import MISROUTED, Routing
-from raftlog.transport.clients.levels import Level
 from raftlog.transport.nodes.bulk import Bulk, NoBulk
 from raftlog.transport.nodes.codec import encode_frame, lane_of
 from raftlog.transport.nodes.events import OnEvent
@@ -71,13 +61,11 @@ _LONGEST_ROUND: Micros = 2 * APPLY_SLICE
 """After which the groups that still want a turn wait until the event loop has seen to everything else."""
 _SNAPSHOTS_AT_ONCE = 2
 """One of a large state may take minutes, and must not keep the logs of the other groups growing."""
-_NOT_FOR_CLIENTS = refusal(Kind.BAD_COMMAND, "operators change the list of machines: see `raftlog machine`")
-_machine_number = attrgetter("machine")
 FULL_TURN_EVERY = 2
 """Heartbeats for which turns that are not full may follow each other. A leader takes a full one with each heartbeat."""
 
 
-class Node(NodeView):
+class Node(NodeEntrance):
     """A member of a cluster, entered with `async with`; runs as a process of its own or inside any asyncio program.
 
     It owns the log and the transport and closes both on leaving. After a crash or a failed sync, recovery at the next
@@ -359,85 +347,6 @@ class Node(NodeView):
         self._draining = True
         self._idle.clear()
         self.schedule_full_turn()
-
-    # -- for clients: every method returns at once, and callbacks run on the event loop, perhaps at once
-
-    def refusals(self, group: GroupId, commands: Sequence[Command]) -> Mapping[int, Result]:
-        """The error replies to those commands that must not enter the log, by position."""
-        refused = self._replicas[group].command_versions.refusals(commands)
-        if group == META_GROUP and GROUPS in map(_machine_number, commands):
-            refused = {
-                **refused,
-                **{at: _NOT_FOR_CLIENTS for at, each in enumerate(commands) if each.machine == GROUPS},
-            }
-        if refused:
-            self.counts.commands.add(tuple(refused.values()))
-        return refused
-
-    def check(self, group: GroupId, command: Command) -> Result | None:
-        """Why a command can never succeed, or None. Too slow to be called for every command."""
-        replica = self._replicas.get(group)
-        return None if replica is None else replica.applier.checks.why_refused(command)
-
-    def submit(self, group: GroupId, commands: Sequence[Command], done: Done) -> None:
-        """Propose or forward the commands as one batch; `done` gets one result per command, once."""
-        done = self.counts.commands.with_counting(done)
-        replica = self._replicas.get(group)
-        if replica is None or self._draining:
-            done([self.no_group(group) if replica is None else replica.closing()] * len(commands))
-            return
-        replica.proposals.submit(tuple(commands), done)  # theirs to change again once this returns
-        self.turns.schedule(group)
-
-    def read(self, group: GroupId, level: Level, done: ReadDone) -> None:
-        """Call `done` once local state may answer queries of this level, or with the error reply."""
-        done = self.counts.queries.with_counting_refusals(done)
-        if (replica := self._replicas.get(group)) is None:
-            done(self.no_group(group))
-        elif level == Level.LOCAL:
-            done(None)
-        elif self._draining:
-            done(replica.closing())
-        else:
-            replica.read(level, done)
-            self.turns.schedule(group)
-
-    def query(self, group: GroupId, machine: int, body: bytes) -> "Result | asyncio.Future[Result]":
-        """Answer one query from local state; a long one beside the event loop."""
-        if (replica := self._replicas.get(group)) is None:
-            return self.no_group(group)
-        if machine == GROUPS:
-            return self._directory_reply()
-        ask_again = partial(self.query, group, machine, body)
-        if replica.apply_queue.running and not replica.apply_queue.overruns(self.clock.monotonic()):
-            return replica.query_later(ask_again)
-        answer = replica.query(machine, body, ask_again)
-        deliver_answer(answer, self.counts.queries.add_one)
-        return replica.answer_when_certain(answer) if replica.in_doubt else answer
-
-    def no_group(self, group: GroupId, *, expected: bool = False) -> Result:
-        """The error reply to a call for a group that this node does not have. `expected`: another node has named it."""
-        listed = self.machines.listed
-        if listed.has_ended(group):
-            return refusal(Kind.FAILED, f"the machine of group {group} was removed from the cluster")
-        may_come = expected or listed.find(group) is not None
-        return refusal(Kind.FAILED, str(NoSuchGroup(group)), retry_after=self.settings.heartbeat * may_come)
-
-    def routing_refusal(self, group: GroupId, routing: int) -> Result | None:
-        """The error reply to calls for which a client has chosen the group by what it knew; None: it was right."""
-        machines = self.machines
-        if routing != Routing.ASSUMED:
-            return MISROUTED if machines.listed.has_ended(group) else None
-        if machines.awaited:
-            return self._directory_reply()
-        return MISROUTED if machines.listed.changes else None
-
-    def _directory_reply(self) -> Result:
-        """The answer to a query of machine 2. It needs no state of group 0, which may be busy."""
-        if awaited := self.machines.awaited:
-            reason = f"the cluster is just adding the machines {', '.join(awaited)}"
-            return refusal(Kind.FAILED, reason, retry_after=self.settings.heartbeat)
-        return Result(Kind.OK, msgspec.msgpack.encode(self.machines.directory))
 
     # -- what operators ask
 
