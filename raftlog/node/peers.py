@@ -1,6 +1,6 @@
 """`Peers`: a node's connections to the other nodes, whose frames it hands to the replicas."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
@@ -58,6 +58,7 @@ class Peers:
         self._joining_nodes = JoiningNodes(settings.election_timeout)
         self._copies = DirectoryCopies(settings.election_timeout)
         self._leader_address = LeaderAddress(settings.election_timeout)
+        self._former_members: dict[NodeId, str] = {}
         self._connected: object = None
         """The nodes that the transport was told of last."""
 
@@ -133,6 +134,8 @@ class Peers:
             else {}
         )
         moved = self._leader_address.choose(self._transport.announced_address, now)
+        if len(contacts) > len(raft.contacts):
+            moved = {**self._addresses_of_former_members(contacts), **moved}
         if (contacts, joining, moved) != self._connected:
             self._connected = contacts, joining, moved
             new = self._new_addresses()
@@ -143,6 +146,17 @@ class Peers:
         for node in self._joining_nodes.due_notices(now):
             raft.non_member_connected(node, now)
             self._context.turns.schedule_full(META_GROUP)
+
+    def _addresses_of_former_members(self, contacts: Sequence[Member]) -> dict[NodeId, str]:
+        """Where those that only further groups still have say they are: no command can change their addresses."""
+        members = {each.id for each in self._replicas[META_GROUP].raft.contacts}
+        self._former_members = {
+            each.id: address
+            for each in contacts
+            if each.id not in members
+            and (address := self._transport.announced_address(each.id) or self._former_members.get(each.id))
+        }
+        return self._former_members
 
     def _all_contacts(self) -> tuple[Member, ...]:
         """Addresses are those of group 0. A group that does not name this node yet may know an earlier cluster's."""

@@ -5,7 +5,7 @@ from typing import Literal
 import msgspec
 import pytest
 
-from jepsen_like.sim.faults import AddGroup, Crash, Damage, MemberChange, NewCluster, RemoveGroup
+from jepsen_like.sim.faults import AddGroup, Crash, Damage, MemberChange, NewCluster, Readdress, RemoveGroup
 from jepsen_like.sim.node import run
 from jepsen_like.sim.plan import Snapshotting
 from jepsen_like.sim.swarm import FIRST_GROUPS_SEED, FIRST_LATER_SEED, draw
@@ -43,6 +43,17 @@ def test_a_new_cluster_has_all_groups_but_those_that_ended(source: Literal["back
         *added, RemoveGroup(at=2 * SECOND, name="a"), NewCluster(at=2 * SECOND, source=source), span=START
     )
     assert run_recorded(made).run.coverage["effect/new-cluster-of-groups"] == 1
+
+
+@pytest.mark.slow
+def test_a_group_reaches_removed_voters_that_it_still_needs_at_their_new_addresses() -> None:
+    made = plan(
+        AddGroup(at=SECOND, name="a"),
+        MemberChange(at=START, how="reshape", nodes=("n3",)),
+        Readdress(at=START + 10_000, down=100_000),
+        span=START + SECOND,
+    )
+    assert run_recorded(made).simulation.world.groups[1].membership.voters == (3,)
 
 
 @pytest.mark.slow
