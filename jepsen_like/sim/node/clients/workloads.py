@@ -47,7 +47,8 @@ class Workloads:
     async def run_client(self, caller: Caller, until: float) -> None:
         """See `ClientWorkload.run_client`."""
         if not self._added:
-            return await self._groups[META_GROUP].run_client(caller, until)
+            await self._groups[META_GROUP].run_client(caller, until)
+            return
         world, called = caller.world, set[GroupId]()
         async with asyncio.TaskGroup() as tasks:
             while not caller.is_over(until):

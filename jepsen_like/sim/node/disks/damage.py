@@ -51,9 +51,9 @@ class SnapshotDamage(NamedTuple):
 def damage_snapshot(platter: Platter, how: str, place: float) -> SnapshotDamage | None:
     """Damage one file of a snapshot, or lose it; None if there is nothing to damage.
 
-    Parts of a group's newest snapshot may be lost, but their content is not changed: a node that finds such damage while it
-    restores its state reports it, and applies nothing until an operator helps. Files that snapshots share are left
-    alone, since their damage can cost all of them.
+    Parts of a group's newest snapshot may be lost, but their content is not changed: a node that finds such damage
+    while it restores its state reports it, and applies nothing until an operator helps. Files that snapshots share are
+    left alone, since their damage can cost all of them.
     """
     sound = snapshots_on(platter)
     files = [kept.manifest.name for kept in sound]

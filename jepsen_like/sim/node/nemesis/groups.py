@@ -78,11 +78,11 @@ class GroupChanges:
                 )
                 if is_reused:
                     world.trace.count("event/group-name-reused")
-                holds = group < node.machines.listed.next_id
+                holds = group in [each.id for each in self._named(fault.name)]
             else:
                 group = await node.machines.remove(fault.name)
-                holds = node.machines.listed.has_ended(group)
+                holds = world.listed.has_ended(group)
             if not holds:
                 world.fail_run(
-                    Violation("G1", f"{host.name} has done {fault}, and lists {node.machines.listed}")
+                    Violation("G1", f"{host.name} has done {fault}, and the list is {world.listed}")
                 )
