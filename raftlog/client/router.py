@@ -139,12 +139,19 @@ class Router:
         self._routes.clear()
         if directory.changes and self._only is not None and self._options.routing:
             self._only = None
-            self.first.stop_assuming()
+            self.first.stop_assuming(self._is_first)
             self.first.use_dialer(self._links.dialer_of(META_GROUP))
         for group, (engine, _) in self._engines.items():
             if known is not None and known.of_group(group) and not directory.of_group(group):
                 engine.group_ended()
         return directory
+
+    def _is_first(self, owner: str) -> bool:
+        """Whether the first machine gets the methods of this class."""
+        try:
+            return self.group_of("", owner) == META_GROUP
+        except NoSuchMachine:
+            return False
 
     def _start(self, options: EngineOptions, dialer: Dialer, random: Random) -> Engine:
         engine = Engine(self._addresses, dialer, random, options, self.learn)

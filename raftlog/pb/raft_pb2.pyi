@@ -1038,9 +1038,12 @@ class Forward(_message.Message):
     GROUP_FIELD_NUMBER: _builtins.int
     ID_FIELD_NUMBER: _builtins.int
     COMMANDS_FIELD_NUMBER: _builtins.int
+    KNOWS_GROUPS_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     commands: _builtins.bytes
     """MessagePack: array of command arrays, as in an entry's payload"""
+    knows_groups: _builtins.bool
+    """the sender has heard that the cluster has a list of further groups"""
     @_builtins.property
     def id(self) -> Global___RequestId: ...
     def __init__(
@@ -1049,10 +1052,11 @@ class Forward(_message.Message):
         group: _builtins.int = ...,
         id: Global___RequestId | None = ...,
         commands: _builtins.bytes = ...,
+        knows_groups: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commands", b"commands", "group", b"group", "id", b"id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commands", b"commands", "group", b"group", "id", b"id", "knows_groups", b"knows_groups"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -79,6 +79,8 @@ class Engine:
         self._end_sequence = self._sessions.end_sequence
         self._frames = FrameBuilder(options, self._queues, self._in_flight, self._sessions, self._resolve)
         self._closed = False
+        self._strays: list[PendingCall] = []
+        """Commands that were sent here by assumption, and are for another machine: they are never sent again."""
 
         self.applied: Index = 0
         """Answers so far reflect the log up to here."""
@@ -278,6 +280,8 @@ class Engine:
                 else:
                     self._handle_unfinished(call, result)
         self._in_flight.bytes -= size
+        if self._strays:
+            self._end_strays()
         if worked:
             self._connection.record_success()
         if outer.applied > self.applied:
@@ -338,10 +342,27 @@ class Engine:
         """See `Connection.use_dialer`."""
         self._connection.use_dialer(dialer)
 
-    def stop_assuming(self) -> None:
-        """The cluster has several machines: calls that have not happened here are to find theirs."""
+    def bind_to(self, cluster: ClusterId) -> None:
+        """Accept no other cluster, unless one has answered already."""
+        self._frames.cluster_id = self._frames.cluster_id or cluster
+
+    def stop_assuming(self, is_here: Callable[[str], bool]) -> None:
+        """The cluster has several machines: calls that have not happened here are to find theirs.
+
+        `is_here`: whether this group gets the methods of the class of that name.
+        """
         self._frames.routing = Routing.BY_DIRECTORY
         self._give_back_calls()
+        calls = [*self._in_flight.calls.values(), *self._queues.commands, *self._retry_queue]
+        self._strays = [call for call in calls if call.method and not is_here(call.method.owner)]
+        self._end_strays()
+
+    def _end_strays(self) -> None:
+        """Give an outcome to those that are not on the link. Sent again, they would run in the wrong machine."""
+        for call in self._strays:
+            if call.state not in (CallState.SENT, CallState.DONE):
+                self._resolve(call, errors.SENT_TO_FIRST if call.uncertain else MISROUTED)
+        self._strays = [call for call in self._strays if call.state is CallState.SENT]
 
     def group_ended(self) -> None:
         """Its machine was removed; another one may have its name or class by now."""
@@ -421,6 +442,7 @@ class Engine:
             call.uncertain = call.level is COMMAND and call.sequence > 0
             again.append(call)
         self._queues.queue_first(again)
+        self._end_strays()
 
     # Closing.
 

@@ -15,6 +15,10 @@ OTHER_LOOP = (
 EXPIRED = Result(Kind.SESSION_EXPIRED)
 CANCELLED = refusal(Kind.UNKNOWN, "its caller was cancelled")
 MACHINE_REMOVED = refusal(Kind.UNKNOWN, "its machine was removed from the cluster before the answer came")
+SENT_TO_FIRST = refusal(
+    Kind.UNKNOWN,
+    f"it went to the first machine before others were known, and got no answer: {MAY_HAVE_HAPPENED}",
+)
 CLOSED = refusal(Kind.FAILED, "the client is closed, so nothing was sent: open a new one")
 
 

@@ -66,7 +66,15 @@ class Forwards:
         """Whether too much is under way already."""
         return self.size >= self._max_bytes
 
-    def make(self, group: GroupId, parts: Sequence[CommandBatch], leader: NodeId, until: Micros) -> Forward:
+    def make(
+        self,
+        group: GroupId,
+        parts: Sequence[CommandBatch],
+        leader: NodeId,
+        until: Micros,
+        *,
+        knows_groups: bool = False,
+    ) -> Forward:
         """Remember the callers and give the frame to send."""
         self._counter += 1
         id = RequestId(self._boot, self._counter)
@@ -74,7 +82,7 @@ class Forwards:
         size = sum(part.size for part in parts)
         self._sent[id] = _SentForward(UnansweredCommands(0, commands, parts), size, leader, until)
         self.size += size
-        return Forward(group, id, encode_commands(commands))
+        return Forward(group, id, encode_commands(commands), knows_groups)
 
     def refuse_unsent(self, id: RequestId, result: Result) -> None:
         """The transport dropped the frame before it left: its commands have certainly not happened."""

@@ -7,10 +7,11 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from raftlog.core.entry import Command, Entry, encode_commands
-from raftlog.core.ids import GroupId, Index, Micros, NodeId
+from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Busy, NoSpace, NotLeader, Proposed
 from raftlog.core.settings import Settings
+from raftlog.machine.contract import GROUPS
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.applying.doubts import Doubts
@@ -140,12 +141,25 @@ class ProposalQueue:
             reply = reply_to(forward, results, applied, leader=self._errors.own_address)
             self._context.send(reply, sender)
 
+        if refused is None and self._may_be_misrouted(forward, commands):
+            reason = "the node that was asked has yet to hear of the cluster's further machines"
+            refused = self._errors.refused(reason, self._settings.heartbeat)
         if refused is not None:
             answer([refused] * len(commands))
         elif unfit := self._command_versions.refusals(commands):
             self._submit_accepted(unfit, commands, answer, sender)
         else:
             self.submit(commands, answer, sender)
+
+    def _may_be_misrouted(self, forward: Forward, commands: Sequence[Command]) -> bool:
+        """Whether clients may have meant another machine, which the node that they asked could not tell them."""
+        if forward.knows_groups or self._group != META_GROUP or not self._knows_groups:
+            return False
+        return any(command.machine != GROUPS for command in commands)
+
+    @property
+    def _knows_groups(self) -> bool:
+        return bool(self._context.wal.listed.changes or self._apply_queue.applier.group_list.changes)
 
     def _submit_accepted(
         self, unfit: Mapping[int, Result], commands: Sequence[Command], done: Done, origin: NodeId
@@ -253,9 +267,8 @@ class ProposalQueue:
         if self._forwards.full:
             refuse_all(ours, self._errors.busy("too many commands are on their way to the leader"))
             return
-        forward = self._forwards.make(
-            self._group, ours, leader, now + FORWARD_TIMEOUT * self._settings.election_timeout
-        )
+        until = now + FORWARD_TIMEOUT * self._settings.election_timeout
+        forward = self._forwards.make(self._group, ours, leader, until, knows_groups=self._knows_groups)
         points = self._failpoints
         kept_back = points.armed and points.fails("forwards.before_send")
         if kept_back or not self._context.send(forward, leader):

@@ -45,10 +45,11 @@ _kind = attrgetter("kind")
 class _Received:
     """A frame that was read. It counts against the stream's limits until all of its calls are answered."""
 
-    __slots__ = ("group", "left", "size")
+    __slots__ = ("group", "left", "routing", "size")
 
-    def __init__(self, group: GroupId, calls: int, size: int) -> None:
+    def __init__(self, group: GroupId, routing: int, calls: int, size: int) -> None:
         self.group = group
+        self.routing = routing
         self.left = calls
         self.size = size
 
@@ -135,7 +136,7 @@ class Conversation:
             )
         commands, queries = decode_commands(frame.commands), decode_queries(frame.queries)
         calls = len(commands) + len(queries)
-        received = _Received(frame.group, calls, len(frame.commands) + len(frame.queries))
+        received = _Received(frame.group, frame.routing, calls, len(frame.commands) + len(frame.queries))
         if not calls:
             self._pings[frame.group] = None
             self._has_work.set()
@@ -164,9 +165,7 @@ class Conversation:
                 f"this node belongs to cluster {cluster:016x}, not to {frame.cluster_id:016x}:"
                 " check the client's addresses",
             )
-        if frame.routing and (refused := self._node.routing_refusal(frame.group, frame.routing)) is not None:
-            if refused is MISROUTED:
-                self._misrouted.add(frame.group)
+        if frame.routing and (refused := self._routing_refusal(frame.group, frame.routing)) is not None:
             return refused
         if not self._node.serves(frame.group):
             return self._node.no_group(frame.group, expected=bool(frame.routing))
@@ -175,6 +174,11 @@ class Conversation:
                 Kind.FAILED, f"{calls} calls in one frame are over the limit of {self._limits.frame_calls}"
             )
         return None
+
+    def _routing_refusal(self, group: GroupId, routing: int) -> Result | None:
+        if (refused := self._node.routing_refusal(group, routing)) is MISROUTED:
+            self._misrouted.add(group)
+        return refused
 
     # Commands.
 
@@ -278,6 +282,10 @@ class Conversation:
     def _answer_queries(self) -> None:
         # Only when the answers can be sent: a slow client delays its own queries, and does not fill the node's memory.
         received, first, queries = self._ready_queries.popleft()
+        if received.routing and (refused := self._routing_refusal(received.group, received.routing)):
+            # While they waited for the read index, this node has heard of other machines.
+            self._answers.append((received, first, [refused] * len(queries)))
+            return
         results: list[Result] = []
         done = size = 0
         forbidden = self._forbidden(received.group, AccessRole.READ, queries[:_SLICE_QUERIES])

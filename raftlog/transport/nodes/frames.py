@@ -18,6 +18,8 @@ class Forward(msgspec.Struct, frozen=True):
     id: RequestId
     commands: bytes
     """As `encode_commands` makes them: the bytes the clients sent."""
+    knows_groups: bool = False
+    """The sender has heard of further groups. One that has not lets calls for any machine into group 0."""
 
 
 class ForwardReply(msgspec.Struct, frozen=True):

@@ -1,0 +1,52 @@
+"""A call never runs in the first machine because its client, or its node, has not heard of the others yet."""
+
+import asyncio
+
+import pytest
+
+from raftlog import CallUnknown
+from tests.groups.machines import Purse, add_machine
+from tests.simulation.cluster import client_of, cluster_test, follower_of, leader_of, node_of, until
+from tests.simulation.tally import Tally
+from tests.simulation.world import World
+
+
+@cluster_test()
+async def test_command_whose_link_was_lost_is_not_repeated_in_the_first_machine(world: World) -> None:
+    async with client_of(world, "c", deadline=15.0) as client:
+        await client.call(Tally.add, "x", 1)
+        await add_machine(world, "purse", Purse)
+        gone = next(
+            host for host in world.hosts if client._router.first._connection.address == f"{host.name}:2"
+        )
+        world.network.cut("c", gone.name)
+        purse, tally = await asyncio.gather(client.outcome(Purse.add, "x", 1), client.call(Tally.add, "y", 1))
+        assert (await client.call(Tally.read, "x"), tally) == (1, 1)
+        assert isinstance(purse, CallUnknown)
+
+
+@pytest.mark.parametrize("method, arguments, answer", [(Purse.read, ("x",), 0), (Purse.add, ("x", 1), 100)])
+@cluster_test()
+async def test_node_that_lags_runs_no_call_in_the_first_machine(
+    world: World, method, arguments: tuple, answer: int
+) -> None:
+    lagging = follower_of(world)
+    async with client_of(world, "c", [lagging], follow=False) as client:
+        await client.call(Tally.add, "x", 1)
+        await asyncio.sleep(1)
+        world.network.slow(leader_of(world).name, lagging.name, 300_000)
+        await node_of(leader_of(world)).machines.add("purse", f"{Purse.__module__}:Purse", Purse)
+        assert not node_of(lagging).machines.listed.changes
+        assert await client.call(method, *arguments) == answer
+        assert await client.call(Tally.read, "x") == 1
+
+
+@cluster_test()
+async def test_directory_that_a_pipeline_has_got_binds_the_client_to_its_cluster(world: World) -> None:
+    """A cluster that is restored from a backup may give the same number to another machine."""
+    await add_machine(world, "purse", Purse)
+    await until(lambda: all(host.node.serves(1) for host in world.hosts))
+    async with client_of(world, "c") as client:
+        async with client.pipeline() as pipeline:
+            await pipeline.call(Purse.add, "x", 1)
+        assert client._router.options.cluster_id == node_of(world.hosts[0]).cluster_id
