@@ -64,7 +64,9 @@ class MachineDirectory(msgspec.Struct, frozen=True):
     def of_class(self, name: str) -> ServedMachine:
         """The machine for methods of the class of this name. Raises NoSuchMachine."""
         found = [each for each in self.machines if name in each.classes]
-        if any(each.classes[0] == name and not each.by_name_only for each in found):
+        usual = [each for each in found if not each.by_name_only]
+        # One that has a name of its own takes no calls from an earlier machine, which has the class as a base.
+        if any(each.classes[0] == name and (each.has_default_name or each is usual[0]) for each in usual):
             found = [each for each in found if each.classes[0] == name]
         return self._choose(found, f"of the class {name}")
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from raftlog import CallUnknown
-from tests.groups.machines import Purse, add_machine
+from tests.groups.machines import Notes, Purse, add_machine
 from tests.simulation.cluster import client_of, cluster_test, follower_of, leader_of, node_of, until
 from tests.simulation.tally import Tally
 from tests.simulation.world import World
@@ -50,3 +50,17 @@ async def test_directory_that_a_pipeline_has_got_binds_the_client_to_its_cluster
         async with client.pipeline() as pipeline:
             await pipeline.call(Purse.add, "x", 1)
         assert client._router.options.cluster_id == node_of(world.hosts[0]).cluster_id
+
+
+class Diary(Notes):
+    """It has the methods of `Notes`."""
+
+
+@cluster_test()
+async def test_machine_with_a_name_of_its_own_takes_no_calls_from_a_subclass(world: World) -> None:
+    await add_machine(world, "diary", Diary)
+    async with client_of(world, "c") as client:
+        await client.call(Diary.note, "kept")
+    await add_machine(world, "archive", Notes)
+    async with client_of(world, "d") as client:
+        assert await client.call(Diary.all) == ["kept"]
