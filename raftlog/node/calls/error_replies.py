@@ -73,7 +73,9 @@ class ErrorReplies:
         """The state cannot be shown."""
         why = self._trouble() or "it cannot apply the log at the moment"
         return NoStateReply.of(
-            self.refused(f"this node answers no call of this machine, for {why}; ask another", self._retry_after)
+            self.refused(
+                f"this node answers no call of this machine, for {why}; ask another", self._retry_after
+            )
         )
 
     def lags_behind(self) -> Result:
