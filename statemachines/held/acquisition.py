@@ -62,6 +62,7 @@ class Grant(NamedTuple):
     sent: float
     """The time before the request left."""
     seconds: float
+    holder: str
 
 
 def milliseconds(seconds: float) -> int:
@@ -127,7 +128,7 @@ class Acquisition:
                     raise
             else:
                 if self._clock() - sent < seconds / 2:
-                    return Grant(token, sent, seconds)
+                    return Grant(token, sent, seconds, self._holder)
         raise _TooSlow(
             f"Locks.acquire: answers take longer than half of the lease of {seconds:g} s: raise its ttl"
         )

@@ -87,6 +87,8 @@ class Tenure:
         self.pid = os.getpid()
         self._clock: Callable[[], float] = boot_time
         self._keep_until = 0.0
+        self._holder = ""
+        """The name that has the lease; empty: the token is another holder's."""
         self._acquiring = asyncio.Lock()
         self._watcher: asyncio.Task[None] | None = None
 
@@ -97,7 +99,7 @@ class Tenure:
             self._clock = loop.time
         async with self._acquiring:
             grant = await Acquisition(client, self._request, self._clock).run()
-            self._keep_until = grant.sent + self._request.at_least
+            self._keep_until, self._holder = grant.sent + self._request.at_least, grant.holder
             self.lock = lock = HeldLock(self._request.name, grant, self._clock)
             self._watcher = loop.create_task(self._watch(client, lock, grant.sent), name=f"hold {lock.name}")
         return lock
@@ -124,6 +126,8 @@ class Tenure:
         return loss
 
     async def _give_up(self, client: Client, lock: HeldLock) -> None:
+        if not self._holder:
+            return
         for _ in range(2):
             with suppress(SessionLost):  # the next command has a new session
                 if (rest := self._keep_until - self._clock()) > 0:
@@ -156,7 +160,7 @@ class Tenure:
             # With `at_least` in every lease, the lock is kept so long also if this process dies.
             seconds = max(self._request.ttl, self._keep_until - sent)
             try:
-                await client.call(Locks.renew, lock.name, lock.token, milliseconds(seconds))
+                lease = await client.call(Locks.renew, lock.name, lock.token, milliseconds(seconds))
             except CallError as error:
                 # A node may refuse for good what others do not. Either way the lease is safe until its end.
                 lock._last_failure = str(error)
@@ -165,7 +169,10 @@ class Tenure:
                 if not lock.lost:
                     lock._lose(_ENDED_BY_CLUSTER)
             else:
-                if not lock.lost:
+                if lease.holder != self._holder:  # a machine that was added anew gives the same tokens again
+                    self._holder = ""
+                    lock._lose("its machine was removed, and another has taken its place")
+                elif not lock.lost:
                     lock.valid_until, lock._last_failure = sent + TRUSTED_SHARE * seconds, ""
                 due = sent + RENEW_SHARE * self._request.ttl
 

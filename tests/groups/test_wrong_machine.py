@@ -1,11 +1,14 @@
 """A call never runs in the first machine because its client, or its node, has not heard of the others yet."""
 
 import asyncio
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 
 from raftlog import CallUnknown
-from tests.groups.machines import Notes, Purse, add_machine
+from statemachines.held import LockLost, held
+from statemachines.lock import Locks
+from tests.groups.machines import Notes, Purse, add_machine, remove_machine
 from tests.simulation.cluster import client_of, cluster_test, follower_of, leader_of, node_of, until
 from tests.simulation.tally import Tally
 from tests.simulation.world import World
@@ -64,3 +67,20 @@ async def test_machine_with_a_name_of_its_own_takes_no_calls_from_a_subclass(wor
     await add_machine(world, "archive", Notes)
     async with client_of(world, "d") as client:
         assert await client.call(Diary.all) == ["kept"]
+
+
+@cluster_test()
+async def test_lock_of_a_removed_machine_is_lost_although_a_new_one_gives_the_same_token(
+    world: World,
+) -> None:
+    await add_machine(world, "locks", Locks)
+    async with client_of(world, "c") as client, AsyncExitStack() as block:
+        old = await block.enter_async_context(held(client, "a", ttl=60, interrupt=False))
+        await remove_machine(world, "locks")
+        await add_machine(world, "locks", Locks)
+        new = await client.call(Locks.acquire, "a", "another", 60_000)
+        assert new.token == old.token
+        await until(lambda: old.lost)
+        with suppress(LockLost):
+            await block.aclose()
+        assert (await client.call(Locks.holding, "a")).lease.holder == "another"
