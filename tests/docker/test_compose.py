@@ -52,7 +52,7 @@ def test_the_compose_file_starts_nodes_with_valid_options(node: tuple[str, dict[
         listen=arguments["listen"],
         advertise=arguments["advertise"],
         name=arguments["name"],
-        machine=load_machine(arguments["machine"]),
+        machine=load_machine(*arguments["machine"]),
         insecure=arguments["insecure"],
     )
     assert options.display_name == name

@@ -270,10 +270,10 @@ def test_an_unknown_machine_or_method_changes_nothing() -> None:
         b"\x91\xa4read",
         b"\x91" * 99_999,
     ]
-    results = applier.apply(log.entry(*map(sessionless, bodies), sessionless(ADD, machine=2)))
+    results = applier.apply(log.entry(*map(sessionless, bodies), sessionless(ADD, machine=9)))
     assert results == [NOT_FITTING] * len(bodies) + [NO_MACHINE]
     assert all(applier.checks.why_refused(sessionless(body)) is not None for body in bodies)
-    assert applier.checks.why_refused(sessionless(ADD, machine=2)) is not None
+    assert applier.checks.why_refused(sessionless(ADD, machine=9)) is not None
     assert applier.checks.why_refused(sessionless(ADD)) is None
     assert applier.checks.why_refused(opening()) is None
 
@@ -342,7 +342,7 @@ def test_only_commands_that_could_stop_a_replica_are_kept_out_of_the_log() -> No
     misfit, newer, elsewhere = (
         sessionless(b"\x92\xa3add\xa1x"),
         sessionless(NEW, version=2),
-        sessionless(ADD, machine=2),
+        sessionless(ADD, machine=9),
     )
     deep = sessionless(b"\x92\xa3put\x81\xa1q" + b"\x91" * 100_000)
     for make, bad in ((Till, {1, 2}), (Open, {1, 2, 4})):

@@ -152,12 +152,14 @@ PLANS: Final[dict[type, CopyPlan]] = {
             State,
             "_unwritten_base _was_member _written applied applying calls committed digest fetching group"
             " hole impaired installing lacks log_time may_lead node now origin removed restoring settings snapshot"
-            " passed_over state_digest synced term versions vote votes_refused_until wall wall_at",
+            " passed_over slot state_digest synced term versions vote votes_refused_until wall wall_at",
             disk=_PART,
             digests=_PART,
             fence=_PART,
             log=_PART,
             _reported=_STATELESS,  # only for what people are shown
+            _ranked=(lambda _: (None, None, {}), lambda _: None),  # a cache
+            led_term=_STATELESS,  # only for the length of timeouts
             memberships=_LIST,
             outbox=_EMPTY,
             random=_STATELESS,
@@ -208,7 +210,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
         ),
         CopyPlan(
             Leader,
-            "leader _wanted_after _clock _heartbeat_due _round _unapplied_bytes term_start",
+            "leader _wanted_after _clock _heartbeat_due _idle _pulses_left _round _unapplied_bytes term_start",
             state=_ITS_CORE,
             _reconfiguration=_PART,
             _replication=_PART,
