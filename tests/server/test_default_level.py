@@ -6,6 +6,7 @@ import aiohttp
 import pytest
 
 from raftlog import Client
+from raftlog.machine.contract import GROUPS
 from raftlog.node import Node
 from raftlog.transport.clients.levels import Level
 from statemachines.kv import KeyValue
@@ -16,7 +17,14 @@ from tests.server.unary import call
 
 @pytest.mark.real
 async def test_queries_without_a_level_are_linearizable(tmp_path, monkeypatch):
-    levels, read = [], Node.read
+    levels, read, query = [], Node.read, Node.query
+
+    def without_lookups(node, group, machine, body):
+        if machine == GROUPS:  # which machines there are, any node may say
+            levels.pop()
+        return query(node, group, machine, body)
+
+    monkeypatch.setattr(Node, "query", without_lookups)
     monkeypatch.setattr(
         Node, "read", lambda node, group, level, done: (levels.append(level), read(node, group, level, done))
     )
