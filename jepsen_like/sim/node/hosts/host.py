@@ -89,7 +89,11 @@ class Host(Hardware):
     def run_aside(self, work: Callable[[], Coroutine[object, object, None]]) -> None:
         """Have the node do something, as one of its services would: it ends with the process."""
         assert self.node is not None, f"{self.name} does not run"
-        self._new_context().run(self.node.start_aside, work())
+        begun = work()
+        try:
+            self._new_context().run(self.node.start_aside, begun)
+        except RuntimeError:  # the node is just ending
+            begun.close()
 
     def _new_context(self) -> Context:
         context = self.context.loop.context_of(self.name)
