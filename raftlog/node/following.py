@@ -9,7 +9,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from raftlog.core.change import AddLearner, Change, Demote, Describe, Remove
+from raftlog.core.change import AddLearner, Change, Demote, Describe, Remove, leave_joint
 from raftlog.core.ids import Micros, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.ready import Proposed
@@ -83,7 +83,10 @@ class MembershipFollower:
 
     @property
     def _cluster(self) -> Membership:
+        """That of group 0. A removed node may never hear what was committed last: it goes by the end of its log."""
         state = self._first.raft.state
+        if not state.is_member:
+            return leave_joint(state.membership) if state.membership.joint else state.membership
         return state.membership_at(state.committed).membership
 
     def follow(self, now: Micros) -> None:
