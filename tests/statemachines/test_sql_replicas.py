@@ -46,7 +46,14 @@ def test_copied_and_restored_databases_stay_equal(seed: int, tmp_path: Path) -> 
     assert ended.keys() == {Kind.OK, Kind.ERROR}
 
 
-@pytest.mark.parametrize("seeds, span", [([1], "5s"), pytest.param(20, "30s", marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    "seeds, span",
+    [
+        ([1], "5s"),
+        pytest.param(4, "30s", marks=pytest.mark.slow),
+        pytest.param(20, "30s", marks=pytest.mark.accept),
+    ],
+)
 def test_replicas_agree_under_faults(seeds: int | list[int], span: str) -> None:
     async def workload(client, random):
         if not client.shared:
