@@ -103,7 +103,7 @@ def _record(line: str, end: CommandEnd) -> None:
         case ["started", pid]:
             end.group = int(pid)
         case ["failed", number]:
-            end.start_error = int(number)
+            end.group, end.start_error = 0, int(number)
         case ["ended", code]:
             end.code = int(code)
         case _:

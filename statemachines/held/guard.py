@@ -17,6 +17,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 FORWARDED = (
@@ -55,12 +56,11 @@ class Guard:
             self._report_overdue()
             return
         try:
-            process = _start(command)
+            process = _start(command, self._before_exec)
         except OSError as error:
             self._send(f"failed {error.errno}")
             return
         self._group, process.returncode = process.pid, 0  # `_reap` waits for it
-        self._send(f"started {self._group}")
         while self._reap():
             self._enforce_deadline()
             self._lend_terminal()
@@ -71,6 +71,11 @@ class Guard:
             _kill_descendants()
         _move_terminal(self._group, self._parents_group)
         self._send(f"ended {self._code}")
+
+    def _before_exec(self) -> None:
+        """In the command's process. It reports itself: the guard may be killed before it could."""
+        _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+        self._send(f"started {os.getpid()}")
 
     def _reap(self) -> bool:
         """Collect the children that have ended or stopped. Returns whether the group has processes left."""
@@ -166,13 +171,13 @@ def initial_environment() -> dict[bytes, bytes]:
     return {name: value for name, equals, value in entries if name and equals}
 
 
-def _start(command: list[str]) -> "subprocess.Popen[bytes]":
+def _start(command: list[str], before_exec: Callable[[], None]) -> "subprocess.Popen[bytes]":
     return subprocess.Popen(
         command,
         env=initial_environment(),
         close_fds=False,
         process_group=0,
-        preexec_fn=_die_with_parent,  # noqa: PLW1509 - there is one thread
+        preexec_fn=before_exec,  # noqa: PLW1509 - there is one thread
     )
 
 
@@ -213,10 +218,6 @@ def _wake_on_signals() -> socket.socket:
 def _prctl(option: int, value: int) -> None:
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value), 0, 0, 0)
-
-
-def _die_with_parent() -> None:
-    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def _move_terminal(owner: int, to: int) -> bool:
