@@ -411,6 +411,8 @@ class SnapshotSchedule:
         kept = self._known_snapshots
         if len(kept) < self._keep_count:
             return None
+        if self._raft.state.installing:  # the newest was just fetched, and the log on disk may end before it
+            return None
         base = wal.recovered(group).base.last.index
         newest, before = kept[-1].meta.last.index, kept[-self._keep_count].meta.last.index
         if wal.size < keep.most_bytes and not wal.full:
