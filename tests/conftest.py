@@ -9,7 +9,11 @@ import sys
 import pytest
 from hypothesis import settings
 
+from raftlog.machine.checking import fewest
 from raftlog.testing.loop import run as run_in_virtual_time
+
+# Each attempt to shrink a failure is a fork, which takes a second in a large process on a busy machine.
+fewest._SECONDS = 60.0
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # Whoever starts the tests in the background of a script has them ignore Ctrl-C, and every process they start.

@@ -4,7 +4,6 @@
 run them in forks, so that none sees what another one left behind, and none hangs the test.
 """
 
-import gc
 import os
 import select
 import socket
@@ -97,7 +96,6 @@ class Fork:
 
     def _serve(self, to_parent: socket.socket) -> None:
         status = 1
-        gc.freeze()  # or each fork would collect all that the parent has at the same step, and call that step endless
         try:
             for other in _running:
                 other._close()  # or that fork would not notice when the parent ends

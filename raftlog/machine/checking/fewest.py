@@ -21,10 +21,10 @@ _LAST_ID: Final = 100
 
 
 def fewest_commands(
-    machine: type[Machine], log: CommandLog, fails: Callable[[CommandLog], bool], seconds: float = _SECONDS
+    machine: type[Machine], log: CommandLog, fails: Callable[[CommandLog], bool], seconds: float | None = None
 ) -> CommandLog:
     """The smallest log that was found to fail. `fails` is asked about many; this one does."""
-    search = _Search(log, fails, time.monotonic() + seconds)
+    search = _Search(log, fails, time.monotonic() + (_SECONDS if seconds is None else seconds))
     search.use_usual_times()
     search.remove_commands()
     search.use_usual_times()
