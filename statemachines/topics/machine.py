@@ -38,7 +38,7 @@ class Topics(Machine):
     Records are in files that the node gives to each instance, or in memory where it gives none.
     """
 
-    version = 2
+    version = 3
     tcp_front_end = "statemachines.topics.kafka:FrontEnd"
     part_roles = "statemachines.topics.roles:part_roles"
 
