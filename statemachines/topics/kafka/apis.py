@@ -1,6 +1,8 @@
-"""The requests of Kafka's protocol that are answered, with their versions; they are those that Kafka 2.3 knows."""
+"""The requests of Kafka's protocol that are answered, with their versions."""
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+from statemachines.topics.kafka.schema import Message, read_message, skip_tagged_fields, write_message
 
 
 class Api(NamedTuple):
@@ -13,6 +15,28 @@ class Api(NamedTuple):
     last: int
     request: str
     answer: str
+    flexible: int = 1 << 15
+    """The first flexible version (KIP-482); by default there is none."""
+
+    def read_request(self, version: int, frame: bytes, at: int) -> dict[str, Any]:
+        """Read a request whose header has been read up to `at`, the end of the client's name.
+
+        Raises:
+            Malformed: it is none.
+        """
+        flexible = version >= self.flexible
+        start = skip_tagged_fields(frame, at) if flexible else at
+        return read_message(self.request, version, frame, start, flexible=flexible)
+
+    def write_answer(self, version: int, into: bytearray, answer: Message) -> None:
+        """Add what follows the correlation id."""
+        if self.has_tags_before_answer(version):
+            into.append(0)
+        write_message(self.answer, version, into, answer, flexible=version >= self.flexible)
+
+    def has_tags_before_answer(self, version: int) -> bool:
+        """Whether the answer's header is of version 1. A client reads that of ApiVersions before it knows versions."""
+        return version >= self.flexible and self.name != "ApiVersions"
 
 
 API_VERSIONS = 18
@@ -103,10 +127,10 @@ APIS = {
         "throttle_ms:int32@1+ error:int16 groups:[group:string protocol_type:string]",
     ),
     API_VERSIONS: Api(
-        "ApiVersions", 0, 3,
-        "",
-        "error:int16 apis:[key:int16 first:int16 last:int16]@-2 apis:[key:int16 first:int16 last:int16 tags:int8]~@3+ "
-        "throttle_ms:int32@1+ tags:int8@3+",
+        "ApiVersions", 0, 4,
+        "software:string@3+ software_version:string@3+",
+        "error:int16 apis:[key:int16 first:int16 last:int16] throttle_ms:int32@1+",
+        flexible=3,
     ),
     19: Api(
         "CreateTopics", 2, 4,

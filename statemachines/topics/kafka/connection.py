@@ -7,7 +7,7 @@ from struct import Struct
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka.apis import API_VERSIONS, APIS
 from statemachines.topics.kafka.group_requests import Caller
-from statemachines.topics.kafka.schema import Malformed, Message, read_message, write_message
+from statemachines.topics.kafka.schema import Malformed, Message
 
 MOST_BYTES = 16 << 20
 """Of one request, and of the produce requests of one connection that wait for their answers."""
@@ -87,14 +87,14 @@ class Connection:
             )
         caller = Caller(client, self._host, lambda: self._reader.at_eof() or self._writer.is_closing())
         try:
-            request = {**read_message(api.request, version, frame, at), "version": version, "caller": caller}
+            request = {**api.read_request(version, frame, at), "version": version, "caller": caller}
         except Malformed as error:
             reason = f"{client or 'a client'} sent {api.name} in version {version}: {error}"
             raise Unanswerable(reason) from None
 
         async def send(answer: Message) -> None:
             into = bytearray(_SIZE.pack(number))
-            write_message(api.answer, version, into, answer)
+            api.write_answer(version, into, answer)
             await self._send(into)
 
         handler = self._handlers[api.name]
@@ -157,5 +157,5 @@ def _api_versions(version: int) -> bytearray:
     is_known = api.first <= version <= api.last
     rows = [{"key": key, "first": each.first, "last": each.last} for key, each in APIS.items()]
     answer = {"error": Code.NONE if is_known else Code.UNSUPPORTED_VERSION, "apis": rows}
-    write_message(api.answer, version if is_known else 0, into, answer)
+    api.write_answer(version if is_known else 0, into, answer)
     return into

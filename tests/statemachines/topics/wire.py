@@ -10,9 +10,9 @@ from statemachines.topics.kafka.schema import read_message, write_message
 def through_wire(key, version, message, *, is_answer=False):
     """A request as a node reads it, or an answer as a client does: with all fields of the version."""
     description = APIS[key].answer if is_answer else APIS[key].request
-    into = bytearray()
-    write_message(description, version, into, message)
-    return {**read_message(description, version, bytes(into), 0), "version": version}
+    into, flexible = bytearray(), version >= APIS[key].flexible
+    write_message(description, version, into, message, flexible=flexible)
+    return {**read_message(description, version, bytes(into), 0, flexible=flexible), "version": version}
 
 
 class Connection:
@@ -29,8 +29,9 @@ class Connection:
         self.socket.close()
 
     def send(self, key, version, message):
-        body = bytearray(pack(">hhih", key, version, 7, -1))
-        write_message(APIS[key].request, version, body, message)
+        flexible = version >= APIS[key].flexible
+        body = bytearray(pack(">hhih", key, version, 7, -1) + b"\0" * flexible)
+        write_message(APIS[key].request, version, body, message, flexible=flexible)
         self.socket.sendall(pack(">i", len(body)) + body)
 
     def bytes(self, size):
@@ -43,7 +44,9 @@ class Connection:
 
     def answer(self, key, version):
         (size,) = unpack(">i", self.bytes(4))
-        return read_message(APIS[key].answer, version, self.bytes(size), 4)
+        api = APIS[key]
+        at = 4 + api.has_tags_before_answer(version)
+        return read_message(api.answer, version, self.bytes(size), at, flexible=version >= api.flexible)
 
     def ask(self, key, version, message):
         self.send(key, version, message)
