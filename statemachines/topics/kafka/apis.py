@@ -41,6 +41,9 @@ class Api(NamedTuple):
 
 API_VERSIONS = 18
 """The request in which a client asks for the versions of all others."""
+_OFFSETS = (
+    "[name:string partitions:[partition:int32 offset:int64 epoch:int32@5+ metadata:string? error:int16]]"
+)
 
 APIS = {
     0: Api(
@@ -67,64 +70,78 @@ APIS = {
         "offset:int64=-1 leader_epoch:int32=-1@4+]]",
     ),
     3: Api(
-        "Metadata", 0, 8,
-        "topics:[string]? create:bool=1@4+ cluster_operations:bool@8+ topic_operations:bool@8+",
+        "Metadata", 0, 9,
+        "topics:[string]?@-8 wanted:[id:uuid@10+ name:string?]?@9+ create:bool=1@4+ cluster_operations:bool@8-10 "
+        "topic_operations:bool@8+",
         "throttle_ms:int32@3+ brokers:[id:int32 host:string port:int32 rack:string?@1+] cluster:string?@2+ "
-        "controller:int32@1+ topics:[error:int16 name:string internal:bool@1+ partitions:[error:int16 partition:int32 "
-        "leader:int32=-1 leader_epoch:int32=-1@7+ replicas:[int32] in_sync:[int32] offline:[int32]@5+] "
-        "operations:int32=-2147483648@8+] operations:int32=-2147483648@8+",
+        "controller:int32@1+ topics:[error:int16 name:string? id:uuid@10+ internal:bool@1+ partitions:[error:int16 "
+        "partition:int32 leader:int32=-1 leader_epoch:int32=-1@7+ replicas:[int32] in_sync:[int32] offline:[int32]@5+] "
+        "operations:int32=-2147483648@8+] operations:int32=-2147483648@8-10 error:int16@13+",
+        flexible=9,
     ),
     8: Api(
-        "OffsetCommit", 2, 7,
-        "group:string generation:int32 member:string instance:string?@7+ retention_ms:int64@-4 "
-        "topics:[name:string partitions:[partition:int32 offset:int64 epoch:int32=-1@6+ metadata:string?]]",
+        "OffsetCommit", 0, 9,
+        "group:string generation:int32=-1@1+ member:string@1+ instance:string?@7+ retention_ms:int64@2-4 "
+        "topics:[name:string partitions:[partition:int32 offset:int64 epoch:int32=-1@6+ time:int64@1-1 "
+        "metadata:string?]]",
         "throttle_ms:int32@3+ topics:[name:string partitions:[partition:int32 error:int16]]",
+        flexible=8,
     ),
     9: Api(
-        "OffsetFetch", 1, 5,
-        "group:string topics:[name:string partitions:[int32]]?",
-        "throttle_ms:int32@3+ topics:[name:string partitions:[partition:int32 offset:int64 epoch:int32@5+ "
-        "metadata:string? error:int16]] error:int16@2+",
+        "OffsetFetch", 0, 9,
+        "group:string@-7 topics:[name:string partitions:[int32]]?@-7 groups:[group:string member:string?@9+ "
+        "member_epoch:int32@9+ topics:[name:string partitions:[int32]]?]@8+ stable:bool@7+",
+        f"throttle_ms:int32@3+ topics:{_OFFSETS}@-7 error:int16@2-7 "
+        f"groups:[group:string topics:{_OFFSETS} error:int16]@8+",
+        flexible=6,
     ),
     10: Api(
-        "FindCoordinator", 0, 2,
-        "key:string kind:int8@1+",
-        "throttle_ms:int32@1+ error:int16 message:string?@1+ id:int32=-1 host:string port:int32=-1",
+        "FindCoordinator", 0, 6,
+        "key:string@-3 kind:int8@1+ keys:[string]@4+",
+        "throttle_ms:int32@1+ error:int16@-3 message:string?@1-3 id:int32=-1@-3 host:string@-3 port:int32=-1@-3 "
+        "coordinators:[key:string id:int32=-1 host:string port:int32=-1 error:int16 message:string?]@4+",
+        flexible=3,
     ),
     11: Api(
-        "JoinGroup", 0, 5,
+        "JoinGroup", 0, 9,
         "group:string session_ms:int32 rebalance_ms:int32=-1@1+ member:string instance:string?@5+ protocol_type:string "
-        "protocols:[name:string metadata:bytes]",
-        "throttle_ms:int32@2+ error:int16 generation:int32=-1 protocol:string leader:string member:string "
-        "members:[member:string instance:string?@5+ metadata:bytes]",
+        "protocols:[name:string metadata:bytes] reason:string?@8+",
+        "throttle_ms:int32@2+ error:int16 generation:int32=-1 protocol_type:string?@7+ protocol:string leader:string "
+        "is_assigned:bool@9+ member:string members:[member:string instance:string?@5+ metadata:bytes]",
+        flexible=6,
     ),
     12: Api(
-        "Heartbeat", 0, 3,
+        "Heartbeat", 0, 4,
         "group:string generation:int32 member:string instance:string?@3+",
         "throttle_ms:int32@1+ error:int16",
+        flexible=4,
     ),
     13: Api(
-        "LeaveGroup", 0, 3,
-        "group:string member:string@-2 members:[member:string instance:string?]@3+",
+        "LeaveGroup", 0, 5,
+        "group:string member:string@-2 members:[member:string instance:string? reason:string?@5+]@3+",
         "throttle_ms:int32@1+ error:int16 members:[member:string instance:string? error:int16]@3+",
+        flexible=4,
     ),
     14: Api(
-        "SyncGroup", 0, 3,
-        "group:string generation:int32 member:string instance:string?@3+ "
+        "SyncGroup", 0, 5,
+        "group:string generation:int32 member:string instance:string?@3+ protocol_type:string?@5+ protocol:string?@5+ "
         "assignments:[member:string assignment:bytes]",
-        "throttle_ms:int32@1+ error:int16 assignment:bytes",
+        "throttle_ms:int32@1+ error:int16 protocol_type:string?@5+ protocol:string?@5+ assignment:bytes",
+        flexible=4,
     ),
     15: Api(
-        "DescribeGroups", 0, 4,
+        "DescribeGroups", 0, 6,
         "groups:[string] operations:bool@3+",
-        "throttle_ms:int32@1+ groups:[error:int16 group:string state:string protocol_type:string protocol:string "
-        "members:[member:string instance:string?@4+ client:string host:string metadata:bytes assignment:bytes] "
-        "operations:int32=-2147483648@3+]",
+        "throttle_ms:int32@1+ groups:[error:int16 message:string?@6+ group:string state:string protocol_type:string "
+        "protocol:string members:[member:string instance:string?@4+ client:string host:string metadata:bytes "
+        "assignment:bytes] operations:int32=-2147483648@3+]",
+        flexible=5,
     ),
     16: Api(
-        "ListGroups", 0, 2,
-        "",
-        "throttle_ms:int32@1+ error:int16 groups:[group:string protocol_type:string]",
+        "ListGroups", 0, 5,
+        "states:[string]@4+ types:[string]@5+",
+        "throttle_ms:int32@1+ error:int16 groups:[group:string protocol_type:string state:string@4+ type:string@5+]",
+        flexible=3,
     ),
     API_VERSIONS: Api(
         "ApiVersions", 0, 4,
@@ -133,20 +150,24 @@ APIS = {
         flexible=3,
     ),
     19: Api(
-        "CreateTopics", 2, 4,
+        "CreateTopics", 0, 4,
         "topics:[name:string partitions:int32 replicas:int16 assignments:[partition:int32 brokers:[int32]] "
-        "settings:[name:string value:string?]] timeout_ms:int32 only_check:bool",
-        "throttle_ms:int32 topics:[name:string error:int16 message:string?]",
+        "settings:[name:string value:string?]] timeout_ms:int32 only_check:bool@1+",
+        "throttle_ms:int32@2+ topics:[name:string id:uuid@7+ error:int16 message:string?@1+ partitions:int32=-1@5+ "
+        "replicas:int16=-1@5+ settings:[name:string value:string? fixed:bool source:int8 secret:bool]?@5+]",
+        flexible=5,
     ),
     20: Api(
-        "DeleteTopics", 1, 3,
+        "DeleteTopics", 0, 5,
         "topics:[string] timeout_ms:int32",
-        "throttle_ms:int32 topics:[name:string error:int16]",
+        "throttle_ms:int32@1+ topics:[name:string error:int16 message:string?@5+]",
+        flexible=4,
     ),
     21: Api(
-        "DeleteRecords", 0, 1,
+        "DeleteRecords", 0, 2,
         "topics:[name:string partitions:[partition:int32 offset:int64]] timeout_ms:int32",
         "throttle_ms:int32 topics:[name:string partitions:[partition:int32 start:int64=-1 error:int16]]",
+        flexible=2,
     ),
     22: Api(
         "InitProducerId", 0, 1,
@@ -154,36 +175,43 @@ APIS = {
         "throttle_ms:int32 error:int16 producer:int64=-1 epoch:int16",
     ),
     32: Api(
-        "DescribeConfigs", 1, 2,
-        "resources:[kind:int8 name:string settings:[string]?] synonyms:bool",
+        "DescribeConfigs", 0, 4,
+        "resources:[kind:int8 name:string settings:[string]?] synonyms:bool@1+ documentation:bool@3+",
         "throttle_ms:int32 resources:[error:int16 message:string? kind:int8 name:string settings:[name:string "
-        "value:string? fixed:bool source:int8 secret:bool synonyms:[name:string value:string? source:int8]]]",
+        "value:string? fixed:bool is_default:bool@-0 source:int8@1+ secret:bool "
+        "synonyms:[name:string value:string? source:int8]@1+ type:int8@3+ documentation:string?@3+]]",
+        flexible=4,
     ),
     33: Api(
-        "AlterConfigs", 0, 1,
+        "AlterConfigs", 0, 2,
         "resources:[kind:int8 name:string settings:[name:string value:string?]] only_check:bool",
         "throttle_ms:int32 resources:[error:int16 message:string? kind:int8 name:string]",
+        flexible=2,
     ),
     35: Api(
-        "DescribeLogDirs", 0, 1,
+        "DescribeLogDirs", 0, 4,
         "topics:[name:string partitions:[int32]]?",
-        "throttle_ms:int32 disks:[error:int16 path:string topics:[name:string partitions:[partition:int32 size:int64 "
-        "lag:int64 future:bool]]]",
+        "throttle_ms:int32 error:int16@3+ disks:[error:int16 path:string topics:[name:string "
+        "partitions:[partition:int32 size:int64 lag:int64 future:bool]] total:int64=-1@4+ free:int64=-1@4+]",
+        flexible=2,
     ),
     37: Api(
-        "CreatePartitions", 0, 1,
+        "CreatePartitions", 0, 3,
         "topics:[name:string partitions:int32 assignments:[brokers:[int32]]?] timeout_ms:int32 only_check:bool",
         "throttle_ms:int32 topics:[name:string error:int16 message:string?]",
+        flexible=2,
     ),
     42: Api(
-        "DeleteGroups", 0, 1,
+        "DeleteGroups", 0, 2,
         "groups:[string]",
         "throttle_ms:int32 groups:[group:string error:int16]",
+        flexible=2,
     ),
     44: Api(
-        "IncrementalAlterConfigs", 0, 0,
+        "IncrementalAlterConfigs", 0, 1,
         "resources:[kind:int8 name:string settings:[name:string operation:int8 value:string?]] only_check:bool",
         "throttle_ms:int32 resources:[error:int16 message:string? kind:int8 name:string]",
+        flexible=1,
     ),
 }  # fmt: skip
 """By the number that a request begins with."""

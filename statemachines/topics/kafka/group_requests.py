@@ -1,7 +1,7 @@
 """Answers Kafka's requests of consumer groups, and removes members that have been silent for too long."""
 
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from itertools import repeat
 from typing import NamedTuple
 from uuid import uuid4
@@ -29,6 +29,12 @@ _ID_VALID_SECONDS = 60.0
 """How long it may take to join with this id."""
 _SEVERAL_LEAVE_VERSION = 3
 """From this version of LeaveGroup on, it names several members."""
+_SEVERAL_KEYS_VERSION, _SEVERAL_GROUPS_VERSION = 4, 8
+"""From these versions of FindCoordinator and of OffsetFetch on, they ask for several."""
+_NOT_FOUND_VERSION = 6
+"""From this version of DescribeGroups on, a group that is not there is an error."""
+_TYPE = "classic"
+"""Of all groups: a member computes the assignment."""
 _STATES = {
     Phase.EMPTY: "Empty",
     Phase.JOINING: "PreparingRebalance",
@@ -71,12 +77,20 @@ class GroupRequests:
     # -- requests
 
     async def find_coordinator(self, request: Message) -> Message:
-        """Say which broker coordinates a group."""
-        if request["kind"] != _GROUP_COORDINATOR:
+        """Say which broker coordinates each group."""
+        if request["version"] < _SEVERAL_KEYS_VERSION:
+            return await self._find_coordinator(request["kind"], request["key"])
+        found = [
+            {"key": key, **await self._find_coordinator(request["kind"], key)} for key in request["keys"]
+        ]
+        return {"coordinators": found}
+
+    async def _find_coordinator(self, kind: int, key: str) -> Message:
+        if kind != _GROUP_COORDINATOR:
             # Clients take most other errors for temporary ones, and would ask for ever.
             refused = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
             return {"error": refused, "message": "transactions are not supported"}
-        return msgspec.structs.asdict(await self._routing.leader(self._routing.log_of_group(request["key"])))
+        return msgspec.structs.asdict(await self._routing.leader(self._routing.log_of_group(key)))
 
     async def join(self, request: Message) -> Message:
         """Take a member into the group, and answer once the next generation begins."""
@@ -119,7 +133,13 @@ class GroupRequests:
             {"member": member, "instance": instance, "metadata": metadata}
             for member, instance, metadata in standing.members
         ]
-        return {**msgspec.structs.asdict(standing), "members": members}
+        return {
+            **msgspec.structs.asdict(standing),
+            "protocol_type": request["protocol_type"],
+            "is_assigned": standing.phase is Phase.STABLE
+            and standing.leader == id,  # a static leader has restarted
+            "members": members,
+        }
 
     async def sync(self, request: Message) -> Message:
         """Take the leader's assignment, and answer with that of the member."""
@@ -138,7 +158,8 @@ class GroupRequests:
         )
         if standing.phase is not Phase.STABLE or standing.generation != generation:
             raise TopicsError(Code.REBALANCE_IN_PROGRESS, "another generation begins")
-        return {"assignment": standing.assignment}
+        protocol = {"protocol_type": request["protocol_type"], "protocol": standing.protocol}
+        return {**protocol, "assignment": standing.assignment}
 
     async def heartbeat(self, request: Message) -> Message:
         """Note that a member is alive, and answer whether it must join again."""
@@ -193,7 +214,14 @@ class GroupRequests:
         return await by_partition(request["topics"], next_code)
 
     async def committed(self, request: Message) -> Message:
-        """Say how far the group has read."""
+        """Say how far each group has read."""
+        if request["version"] < _SEVERAL_GROUPS_VERSION:
+            return await self._committed(request)
+        return {
+            "groups": [{**each, **await self._committed({**request, **each})} for each in request["groups"]]
+        }
+
+    async def _committed(self, request: Message) -> Message:
         known = dict[tuple[str, int], Committed]()
 
         async def read() -> None:
@@ -213,12 +241,14 @@ class GroupRequests:
 
     async def describe(self, request: Message) -> Message:
         """Describe groups with their members."""
-        answers = [(name, await _answer_of(self._describe(name))) for name in request["groups"]]
+        answers = [(name, await _answer_of(self._describe(name, request))) for name in request["groups"]]
         return {"groups": [{"group": name, "state": "Dead", **answer} for name, answer in answers]}
 
-    async def _describe(self, name: str) -> Message:
+    async def _describe(self, name: str, request: Message) -> Message:
         views = await self._node.call(await self._log_led_here(name), Topics.groups, [name])
         if not views:
+            if request["version"] >= _NOT_FOUND_VERSION:
+                raise TopicsError(Code.GROUP_ID_NOT_FOUND, "there is no such group")
             return {}
         members = [
             {
@@ -232,7 +262,9 @@ class GroupRequests:
         return {**msgspec.structs.asdict(views[0]), "state": _STATES[views[0].phase], "members": members}
 
     async def list(self, request: Message) -> Message:
-        """List the groups that this node coordinates."""
+        """List the groups that this node coordinates, of the states and types that are asked for."""
+        if any(self._node.leader(log) is None for log in self._routing.logs):
+            return {"error": Code.COORDINATOR_LOAD_IN_PROGRESS}  # not that there are none
         with self._node.unchecked():
             views = [
                 view
@@ -240,8 +272,17 @@ class GroupRequests:
                 if await self._routing.leads(log)
                 for view in await self._node.call(log, Topics.groups, None)
             ]
-        visible = (view for view in views if self._node.may_read(GROUP + view.name))
-        return {"groups": [{"group": view.name, "protocol_type": view.protocol_type} for view in visible]}
+        groups = [
+            {
+                "group": view.name,
+                "protocol_type": view.protocol_type,
+                "state": _STATES[view.phase],
+                "type": _TYPE,
+            }
+            for view in views
+            if _passes(_STATES[view.phase], request["states"]) and self._node.may_read(GROUP + view.name)
+        ]
+        return {"groups": groups if _passes(_TYPE, request["types"]) else []}
 
     async def delete(self, request: Message) -> Message:
         """Forget groups."""
@@ -337,6 +378,11 @@ class GroupRequests:
         views = await self._node.call(log, Topics.groups, [group])
         members = [member for view in views for member, _ in view.members]
         return next((member.id for member in members if instance and member.instance == instance), "")
+
+
+def _passes(word: str, wanted: Sequence[str]) -> bool:
+    """Whether a filter has the word; an empty one has all."""
+    return not wanted or word.lower() in map(str.lower, wanted)
 
 
 def _waits_for_others(standing: Standing) -> bool:

@@ -49,6 +49,8 @@ class TopicRequests:
     async def metadata(self, request: Message) -> Message:
         """Describe the brokers, and topics with the leaders of their partitions."""
         names = request["topics"]
+        if request.get("wanted") is not None:
+            names = [each["name"] for each in request["wanted"]]
         if not names and request["version"] == 0:  # it has no other way to ask for all
             names = None
         # A client that is refused here can read nothing for minutes, or asks this node for ever: so it gets the others.
@@ -299,6 +301,7 @@ def _described(
             "name": name,
             "value": given.get(name, default),
             "fixed": name in fixed,
+            "is_default": name not in given,
             "source": _BY_TOPIC if name in given else _BY_DEFAULT,
         }
         for name, default in {**defaults, **fixed}.items()
