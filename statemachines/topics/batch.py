@@ -23,6 +23,8 @@ _CRC_FROM = 21
 _NO_EPOCH = b"\xff" * 4
 _CODEC, _TRANSACTIONAL, _CONTROL, _HAS_HORIZON = 0x07, 0x10, 0x20, 0x40
 _MAGIC = 2
+_MARKER = Struct(">BbbbBhhBhib")
+"""A marker's record: length, attributes, time, number; key of version and kind; value of version and epoch; headers."""
 
 
 class Batch(NamedTuple):
@@ -57,6 +59,16 @@ class Batch(NamedTuple):
         return self.attributes & _CODEC
 
     @property
+    def is_transactional(self) -> bool:
+        """Whether it belongs to a transaction."""
+        return bool(self.attributes & _TRANSACTIONAL)
+
+    @property
+    def is_marker(self) -> bool:
+        """Whether it ends a transaction; clients do not show its record."""
+        return bool(self.attributes & _CONTROL)
+
+    @property
     def horizon(self) -> int | None:
         """When the deletions in it may be removed, in milliseconds; None: that is not known yet, or there are none."""
         return self.base_time if self.attributes & _HAS_HORIZON else None
@@ -68,8 +80,8 @@ class Batch(NamedTuple):
         return cls(offset, length + _LENGTH_FROM, *rest)
 
 
-def check_batch(data: bytes) -> Batch:
-    """The header of a batch that a client sent.
+def check_batch(data: bytes, *, transactions: bool = True) -> Batch:
+    """The header of a batch that a client sent; `transactions`: it may belong to one.
 
     Raises:
         TopicsError: it is damaged, or of a kind that is not stored; the message says which.
@@ -88,10 +100,21 @@ def check_batch(data: bytes) -> Batch:
     if records < 1 or last != records - 1:
         reason = f"the batch counts {records} records, the last being number {last}"
         raise TopicsError(Code.INVALID_RECORD, reason)
-    if attributes & (_TRANSACTIONAL | _CONTROL):
+    if attributes & (_TRANSACTIONAL | _CONTROL) and not transactions:
         reason = "transactions are not supported: produce without transactional.id"
         raise TopicsError(Code.INVALID_RECORD, reason)
+    if attributes & _CONTROL:
+        raise TopicsError(Code.INVALID_RECORD, "a producer sends no control batch: it ends its transaction")
     return Batch.read(data)
+
+
+def marker(producer: int, epoch: int, time: int, *, commit: bool) -> bytes:
+    """The control batch that ends a transaction in a partition; `time` is in milliseconds."""
+    record = _MARKER.pack(
+        2 * (_MARKER.size - 1), 0, 0, 0, 2 * 4, 0, commit, 2 * 6, 0, 0, 0
+    )  # lengths: zigzag
+    head = Batch(0, 0, _TRANSACTIONAL | _CONTROL, 0, time, time, producer, epoch, -1, 1)
+    return with_records(head, record, horizon=False)
 
 
 def with_records(batch: Batch, content: bytes, *, horizon: bool) -> bytes:

@@ -3,9 +3,11 @@
 A pure function from batches to batches. Offsets, and the producers' numbers, stay as they are. When a deletion is first
 met, the records that it deletes are removed; only from then on its time runs, so that readers who have seen those
 can still learn of it. As in Kafka, that time is kept in the batch itself.
+
+All transactions in the batches have ended. Records of aborted ones replace nothing, and go together with the markers.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from hashlib import blake2b
 from typing import NamedTuple
@@ -37,13 +39,16 @@ class Clock(NamedTuple):
     kept: int
 
 
-def find_newest(pieces: Iterable[bytes], start: int, most: int = MOST_KEYS) -> Newest:
+def find_newest(
+    pieces: Iterable[bytes], start: int, most: int = MOST_KEYS, aborted: Container[Batch] = ()
+) -> Newest:
     """Look through the batches that are not compacted yet: from `start` on, up to so many keys."""
     found: dict[bytes, int] = {}
     end = start
     for data, batch in whole_batches(pieces):
         with suppress(Unreadable, Malformed):
-            for record in records(_content(data, batch), batch.records):
+            has_none = batch.is_marker or batch in aborted
+            for record in () if has_none else records(_content(data, batch), batch.records):
                 if (offset := batch.offset + record.number) < start or record.key is None:
                     continue
                 if len(found) >= most:
@@ -59,11 +64,12 @@ class Compactor:
     The batches of a partition come in their order, from the first on.
     """
 
-    def __init__(self, known: Newest, clock: Clock) -> None:
+    def __init__(self, known: Newest, clock: Clock, aborted: Container[Batch] = ()) -> None:
         self.horizon = 0
         """When the last deletion that has to wait may go, in milliseconds; 0: none waits."""
         self._known = known
         self._clock = clock
+        self._aborted = aborted
         self._seen_all = True
         """No batch so far was unreadable. A deletion after such a one must stay: it may delete what is in there."""
 
@@ -79,6 +85,8 @@ class Compactor:
 
     def _compact_batch(self, data: bytes, batch: Batch) -> bytes:
         """What is left of one batch."""
+        if batch.is_marker or batch in self._aborted:
+            return b""
         try:
             content = _content(data, batch)
             kept = [each for each in records(content, batch.records) if self._keeps(each, batch)]
@@ -103,8 +111,8 @@ class Compactor:
         return with_records(smaller, compress(batch.codec, left), horizon=horizon is not None)
 
     def _keeps(self, record: Record, batch: Batch) -> bool:
-        if record.key is None:
-            return False
+        if record.key is None:  # written before the topic was to be compacted
+            return True
         if (
             record.deletes
             and batch.horizon is not None

@@ -15,6 +15,7 @@ from pathlib import Path
 from raftlog import LocalFailure, ParentProcess, Worker, WorkerEnded
 from statemachines.topics.codecs import NoCodec
 from statemachines.topics.compaction import Clock, Compactor, find_newest
+from statemachines.topics.isolation import AbortedBatches, aborted_within
 from statemachines.topics.partition import Compacted, Partition
 from statemachines.topics.segments import Segment
 
@@ -32,6 +33,7 @@ class CompactionProcess:
         """Start it; neighbouring segments with less than `largest` bytes together become one."""
         self._partition = partition
         self._old = partition.complete()
+        self._aborted = aborted_within(partition.aborted, 0, partition.offset_after(len(self._old)))
         self._groups = list(_grouped(self._old, largest))
         self._clock = clock
         self._result: tuple[list[Segment], Compacted] | str = "it was broken off"
@@ -79,7 +81,7 @@ class CompactionProcess:
 
     def _send(self, worker: Worker, start: int) -> None:
         """First what is not compacted yet, to find the newest record of each key, then everything."""
-        worker.send((start, len(self._groups), self._clock))
+        worker.send((start, len(self._groups), self._clock, self._aborted))
         ends = [*(segment.base for segment in self._old[1:]), sys.maxsize]
         new = [segment for segment, end in zip(self._old, ends, strict=True) if end > start]
         try:
@@ -97,15 +99,15 @@ def work() -> None:
     with suppress(OSError):  # if memory runs out, this process is the one to end
         Path("/proc/self/oom_score_adj").write_text("1000")
     parent = ParentProcess()
-    if (task := parent.receive(tuple[int, int, Clock])) is None:
+    if (task := parent.receive(tuple[int, int, Clock, list[tuple[int, int, int]]])) is None:
         return
-    start, groups, clock = task
+    start, groups, clock, aborted = *task[:3], AbortedBatches(task[3])
     try:
         pieces = _received(parent.receive)
-        known = find_newest(pieces, start)
+        known = find_newest(pieces, start, aborted=aborted)
         deque(pieces, maxlen=0)  # it may have had enough keys before the end
         parent.send(known.end)
-        compactor = Compactor(known, clock)
+        compactor = Compactor(known, clock, aborted)
         for _ in range(groups):
             _send(parent.send, compactor.run(_received(parent.receive)))
         parent.send(compactor.horizon)

@@ -56,6 +56,15 @@ class Committed(msgspec.Struct, frozen=True, array_like=True):
     metadata: str
 
 
+class Reader(msgspec.Struct, frozen=True, array_like=True):
+    """The consumer whose offsets a producer commits. Earlier clients name only the group."""
+
+    group: str
+    member: str = ""
+    generation: int = -1
+    instance: str | None = None
+
+
 class Standing(msgspec.Struct, frozen=True, array_like=True):
     """What a group looks like to one of its members."""
 
@@ -150,6 +159,13 @@ class Group(msgspec.Struct, array_like=True):
         if code is Code.REBALANCE_IN_PROGRESS:
             return Code.NONE  # what it has read before it joins again
         return Code.REBALANCE_IN_PROGRESS if code is Code.NONE and self.phase is Phase.SYNCING else code
+
+    def may_commit_in_transaction(self, reader: Reader) -> Code:
+        """Whether a producer may commit the reader's offsets: not if its partitions may have gone to another."""
+        if not reader.member and reader.generation < 0:
+            return Code.NONE
+        code = self.check(reader.member, reader.generation, reader.instance)
+        return Code.NONE if code is Code.REBALANCE_IN_PROGRESS else code
 
     def standing(self, member: str) -> Standing | None:
         """See `Standing`; None for one that is no member."""

@@ -1,31 +1,28 @@
 """`Topics`: a state machine that holds topics, their records, and consumer groups with their offsets."""
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from itertools import chain
 from operator import itemgetter
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
-import msgspec
-
-from raftlog import AnswerBeside, Context, Kind, Machine, Result, SharedFile, command, query
+from raftlog import Context, Machine, SharedFile, command, query
 from statemachines.topics import snapshot
 from statemachines.topics.batch import check_batch
 from statemachines.topics.compaction_process import CompactionProcess
 from statemachines.topics.content import Folder
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.groups import Group, Joining, Phase, Standing
+from statemachines.topics.groups import Group, Joining, Phase, Reader, Standing
 from statemachines.topics.partition import Partition
-from statemachines.topics.segments import Segment
+from statemachines.topics.reading import Source, read_sources
 from statemachines.topics.settings import refuse_later, refuse_setting
 from statemachines.topics.topic import Topic
-from statemachines.topics.views import Broker, Commit, GroupView, Part, Read, TopicView, Waits
+from statemachines.topics.transactions import Claim, Ended, Place, Transaction, Transactions, check_count
+from statemachines.topics.views import Broker, Commit, GroupView, Part, ProducerView, Read, TopicView, Waits
 
 MOST_PARTITIONS = 10_000
 """Of all topics together."""
-MOST_ANSWERED = 8 << 20
-"""Bytes of records in one answer; a single batch may be more."""
 _LONGEST_METADATA = 4096
 _NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 _GROUP_KEPT = 7 * 24 * 3600 * 1_000_000
@@ -47,6 +44,9 @@ class Topics(Machine):
         self._brokers: dict[int, Broker] = {}
         self._topics: dict[str, Topic] = {}
         self._groups: dict[str, Group] = {}
+        self._transactions = Transactions(self._topics, self._groups)
+        self._deleted = 0
+        """The highest id of a producer that may have written to a topic that was deleted."""
         self._compacting: CompactionProcess | None = None
         self._active_version = self.version
         """The version of this class that all nodes know, at this place in the log."""
@@ -94,10 +94,13 @@ class Topics(Machine):
     @command(errors=[TopicsError])
     def delete(self, name: str) -> None:
         """Remove a topic with its records, and what groups have read of it."""
-        self._topic(name)
+        writers = [part.newest_producer for part in self._topic(name).partitions]
         del self._topics[name]
         for group in self._groups.values():
             group.offsets.pop(name, None)
+        self._transactions.drop_topic(name)
+        if self._active_version >= 3:
+            self._deleted = max(self._deleted, *writers)
 
     @query(errors=[TopicsError])
     def may_create(self, name: str, partitions: int, settings: dict[str, str]) -> None:
@@ -152,7 +155,14 @@ class Topics(Machine):
             raise TopicsError(Code.MESSAGE_TOO_LARGE, reason)
         segment_ms = found.setting("segment.ms") if self._active_version >= 2 else None
         segment_bytes = found.setting("segment.bytes")
-        return into.append(batch, check_batch(batch), context.log_time, segment_bytes, segment_ms)
+        head, end = check_batch(batch, transactions=self._active_version >= 3), into.end
+        transaction = self._transactions.of_batch(head, topic, partition)
+        offset = into.append(batch, head, context.log_time, segment_bytes, segment_ms)
+        if (
+            transaction is not None and into.end > end
+        ):  # one that comes again may be of an earlier transaction
+            self._transactions.add(context, transaction, [(topic, partition)])
+        return offset
 
     @command(errors=[TopicsError])
     def delete_records(self, topic: str, partition: int, before: int) -> int:
@@ -167,12 +177,12 @@ class Topics(Machine):
     @query
     def read(self, parts: list[Part], most: int) -> list[Read]:
         """Read from several partitions, about `most` bytes in all; the first batch is given whatever its size."""
-        found = [self._find_records(part) for part in parts]
-        try:
-            return _read_records(found, most, at_once=True)
-        except BlockingIOError:
-            encode = msgspec.msgpack.encode
-            raise AnswerBeside(lambda: Result(Kind.OK, encode(_read_records(found, most)))) from None
+        return read_sources([self._source(part, committed=False) for part in parts], most)
+
+    @query
+    def read_committed(self, parts: list[Part], most: int) -> list[Read]:
+        """The same up to the first open transaction; `isolation.committed_batches` tells the aborted batches."""
+        return read_sources([self._source(part, committed=True) for part in parts], most)
 
     @query(errors=[TopicsError])
     def offset_since(self, topic: str, partition: int, time: int) -> tuple[int, int] | None:
@@ -192,7 +202,9 @@ class Topics(Machine):
     @query
     def has_expired(self, now: int) -> bool:
         """Whether `expire` would remove anything at that log time."""
-        return any(self._expired_segments(now)) or any(self._unused_groups(now))
+        return any(
+            chain(self._expired_segments(now), self._unused_groups(now), self._transactions.unused(now))
+        )
 
     @query
     def surplus(self, now: int) -> list[tuple[str, int, int]]:
@@ -221,11 +233,110 @@ class Topics(Machine):
 
     @command
     def expire(self, context: Context) -> None:
-        """Remove records that are older than their topic keeps them or over its size, and groups long unused."""
+        """Remove records that are older than their topic keeps them or over its size; and unused groups and ids."""
         for part, count in list(self._expired_segments(context.log_time)):
             part.drop(count)
         for name in list(self._unused_groups(context.log_time)):
             del self._groups[name]
+        for unused in list(self._transactions.unused(context.log_time)):
+            self._transactions.forget(unused)
+
+    # -- transactions
+
+    @command(errors=[TopicsError])
+    def init_transactions(self, context: Context, claim: Claim, timeout_ms: int) -> Ended:
+        """Give a producer a transactional id in a new epoch, and abort what was open.
+
+        A new producer claims to be -1, and fences the one before. Another must still have the id.
+        """
+        return self._transactions.take_id(context, claim, timeout_ms)
+
+    @command(errors=[TopicsError])
+    def add_to_transaction(
+        self, context: Context, claim: Claim, places: list[Place], group: str | None
+    ) -> None:
+        """Say that the transaction will write to partitions, or commit a group's offsets: see `needs_adding`."""
+        found = self._transactions.claimed(claim)
+        for place in places:
+            self._partition(*place)
+        self._transactions.add(context, found, places)
+        if group is not None:
+            self._transactions.hold_offsets(context, found, group, {})
+
+    @command(errors=[TopicsError])
+    def commit_in_transaction(
+        self, context: Context, claim: Claim, count: int, reader: Reader, offsets: list[Commit]
+    ) -> list[int]:
+        """As `commit`, but the offsets count only if the transaction is committed; `count` as in `end_transaction`."""
+        found = self._transactions.claimed(claim)
+        check_count(found, count)
+        if found.needs_adding and reader.group not in found.offsets:
+            raise TopicsError(Code.INVALID_TXN_STATE, "the group was not added since the last abort")
+        if code := (self._groups.get(reader.group) or Group()).may_commit_in_transaction(reader):
+            return [code] * len(offsets)
+        codes = [self._commit_code(each) for each in offsets]
+        taken = (each for each, code in zip(offsets, codes, strict=True) if not code)
+        held = {(each.topic, each.partition): each.committed for each in taken}
+        self._transactions.hold_offsets(context, found, reader.group, held)
+        return list(codes)
+
+    @command(errors=[TopicsError])
+    def end_transaction(
+        self,
+        context: Context,
+        claim: Claim,
+        count: int,
+        *,
+        commit: bool,
+        begun: bool = False,
+        renew: bool = False,
+    ) -> Ended:
+        """Commit or abort the producer's transaction; after one that has just ended so, it does nothing more.
+
+        `count` is `Transaction.count` as it was when the producer asked. `begun`: the producer is known to have begun
+        another since, although nothing of it has arrived. `renew`: it goes on in a new epoch.
+        """
+        return self._transactions.end(context, claim, count, commit=commit, begun=begun, renew=renew)
+
+    @command(errors=[TopicsError])
+    def abort_transaction(self, context: Context, id: str, count: int) -> Ended:
+        """Abort an open transaction, which has this `Transaction.count`; its producer cannot commit it any more."""
+        return self._transactions.abort(context, id, count)
+
+    @query(errors=[TopicsError])
+    def check_producer(self, claim: Claim, places: list[Place]) -> tuple[int, bool, list[Place]]:
+        """`count` and `needs_adding` of a producer that still has its id, and those partitions that do not exist."""
+        found = self._transactions.claimed(claim)
+        return found.count, found.needs_adding, [place for place in places if not self._has_partition(*place)]
+
+    @query
+    def transactions(self, ids: list[str] | None = None, *, only_open: bool = False) -> list[Transaction]:
+        """The transactional ids among these that there are; None: all, in the order in which they last changed."""
+        known = self._transactions.open if only_open else self._transactions.by_id
+        return list(known.values()) if ids is None else [known[id] for id in ids if id in known]
+
+    @query
+    def overdue(self, now: int) -> list[Transaction]:
+        """The transactions that are open for longer than their timeout at that log time."""
+        return [
+            each for each in self._transactions.open.values() if now > each.changed + each.timeout_ms * 1000
+        ]
+
+    @query
+    def unstable(self, group: str) -> list[Place]:
+        """The partitions for which an open transaction has offsets of the group."""
+        return [
+            place for each in self._transactions.open.values() for place, _ in each.offsets.get(group, ())
+        ]
+
+    @query(errors=[TopicsError])
+    def producers(self, topic: str, partition: int) -> list[ProducerView]:
+        """The idempotent producers that a partition remembers."""
+        found = self._partition(topic, partition)
+        return [
+            ProducerView(id, each.epoch, each.sent[-1].last, found.open_since(id))
+            for id, each in found.producers().items()
+        ]
 
     # -- consumer groups
 
@@ -268,8 +379,12 @@ class Topics(Machine):
         code = found.may_commit(member, generation, instance)
         if code is not Code.NONE:
             return [code] * len(offsets)
-        found = self._use_group(group, context)
-        return [self._commit(found, each) for each in offsets]
+        found, codes = self._use_group(group, context), [self._commit_code(each) for each in offsets]
+        taken = [each for each, code in zip(offsets, codes, strict=True) if not code]
+        for each in taken:
+            found.offsets.setdefault(each.topic, {})[each.partition] = each.committed
+        self._transactions.drop_offsets(group, ((each.topic, each.partition) for each in taken))
+        return list(codes)
 
     @command
     def delete_group(self, group: str) -> int:
@@ -323,7 +438,10 @@ class Topics(Machine):
 
     def capture(self) -> snapshot.View:
         """See `StateMachine.capture`."""
-        return snapshot.capture(self._brokers.values(), self._topics, self._groups)
+        brokers, transactions = list(self._brokers.values()), list(self._transactions.by_id.values())
+        return snapshot.capture(
+            snapshot.Head(brokers, [], self._groups, transactions, self._deleted), self._topics
+        )
 
     def state_parts(self, view: snapshot.View, detail: str) -> Iterable[tuple[str, Iterable[bytes]]]:
         """See `ComparedInParts`."""
@@ -349,7 +467,8 @@ class Topics(Machine):
 
     def _restore(self, head: snapshot.Head, fill: snapshot.Fill) -> None:
         self._brokers = {broker.node: broker for broker in head.brokers}
-        self._groups = head.groups
+        self._groups, self._deleted = head.groups, head.deleted
+        self._transactions = Transactions(self._topics, self._groups, head.transactions)
         for name, settings, partitions in head.topics:
             topic = self._topics[name] = Topic(settings)
             for state in partitions:
@@ -378,6 +497,7 @@ class Topics(Machine):
                 part.shift_times(gap)
         for group in self._groups.values():
             group.used += gap
+        self._transactions.shift_times(gap)
 
     def reach_version(self, version: int) -> None:
         """See `FollowsVersion`."""
@@ -409,26 +529,25 @@ class Topics(Machine):
             raise TopicsError(Code.INVALID_PARTITIONS, reason)
 
     def _add_partitions(self, topic: Topic, count: int, context: Context) -> None:
-        topic.partitions += [Partition(self._folder, context.identity) for _ in range(count)]
+        # Producers often have their ids before a topic is made. Their first batches must not overtake each other.
+        known_after = self._deleted if self._active_version >= 3 else context.identity
+        topic.partitions += [Partition(self._folder, known_after) for _ in range(count)]
         topic.prepare()
 
-    def _find_records(self, part: Part) -> "_Place":
-        try:
-            found = self._partition(part.topic, part.partition)
-        except TopicsError as error:
-            return _Place(Read(error.code), (), part)
-        if not found.start <= part.offset <= found.end:
-            return _Place(Read(Code.OFFSET_OUT_OF_RANGE, found.start, found.end), (), part)
-        return _Place(Read(Code.NONE, found.start, found.end), found.segments_from(part.offset), part)
+    def _has_partition(self, topic: str, partition: int) -> bool:
+        return topic in self._topics and 0 <= partition < len(self._topics[topic].partitions)
 
-    def _commit(self, group: Group, each: Commit) -> Code:
-        topic = self._topics.get(each.topic)
-        if topic is None or not 0 <= each.partition < len(topic.partitions):
+    def _source(self, part: Part, *, committed: bool) -> Source:
+        if not self._has_partition(part.topic, part.partition):
+            return Source(Read(Code.UNKNOWN_TOPIC_OR_PARTITION), part)
+        return Source.of(self._partition(part.topic, part.partition), part, committed=committed)
+
+    def _commit_code(self, each: Commit) -> Code:
+        if not self._has_partition(each.topic, each.partition):
             return Code.UNKNOWN_TOPIC_OR_PARTITION
-        if len(each.committed.metadata) > _LONGEST_METADATA:
-            return Code.OFFSET_METADATA_TOO_LARGE
-        group.offsets.setdefault(each.topic, {})[each.partition] = each.committed
-        return Code.NONE
+        return (
+            Code.OFFSET_METADATA_TOO_LARGE if len(each.committed.metadata) > _LONGEST_METADATA else Code.NONE
+        )
 
     def _use_group(self, name: str, context: Context) -> Group:
         group = self._groups.setdefault(name, Group())
@@ -442,28 +561,6 @@ class Topics(Machine):
         for name, group in self._groups.items():
             if not group.members and group.used < now - _GROUP_KEPT:
                 yield name
-
-
-class _Place(NamedTuple):
-    """Where to read, and the answer without the records."""
-
-    answer: Read
-    segments: Sequence[Segment]
-    part: Part
-
-
-def _read_records(found: Sequence[_Place], most: int, *, at_once: bool = False) -> list[Read]:
-    """The answers with their records; may run in another thread."""
-    answers, left = list[Read](), min(most, MOST_ANSWERED)
-    for answer, segments, part in found:
-        if segments and left > 0:
-            most = min(part.most, left)
-            reads = (segment.read(part.offset, most, at_once=at_once) for segment in segments)
-            records = next(filter(None, reads), b"")
-            left -= len(records)
-            answer = msgspec.structs.replace(answer, records=records)
-        answers.append(answer)
-    return answers
 
 
 def _view(name: str, group: Group) -> GroupView:

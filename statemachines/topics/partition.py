@@ -3,7 +3,7 @@
 Each `Topic` has a list of them.
 """
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
 
@@ -12,6 +12,7 @@ import msgspec
 from statemachines.topics.batch import Batch, with_offset
 from statemachines.topics.content import Folder
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.isolation import Aborted
 from statemachines.topics.records import offset_at
 from statemachines.topics.segments import Extent, Segment
 
@@ -65,40 +66,66 @@ class PartitionState(msgspec.Struct, frozen=True, array_like=True):
     producers: dict[int, Producer]
     segments: list[SegmentState]
     compacted: Compacted | None = None
+    open: dict[int, int] = {}
+    aborted: list[Aborted] = []
 
     def common(self) -> "PartitionState":
         """What all replicas have alike."""
         if self.compacted is None:
             return self
-        return msgspec.structs.replace(self, segments=self.segments[-1:], compacted=Compacted())
+        last = self.segments[-1:]
+        aborted = _ended_from(self.aborted, last[0].base if last else self.end)
+        return msgspec.structs.replace(self, segments=last, compacted=Compacted(), aborted=aborted)
 
 
 class Partition:
     """Invariants: segments follow each other without a gap from `start` to `end`; only the last one is appended to.
 
     Once a partition may be compacted, each replica does that in its own time. From then on only the last segment is the
-    same on all of them, and no command may depend on the others.
+    same on all of them, and no command may depend on the others, nor on `aborted`.
     """
 
-    def __init__(self, folder: Folder | None, born: int) -> None:
-        """`born` is the identity of the command that made the partition."""
+    def __init__(self, folder: Folder | None, known_after: int) -> None:
+        """A producer with an id up to `known_after` may have written to an earlier topic of this name."""
         self.start = 0
         """The first offset that is kept."""
         self.end = 0
         """The offset of the next record."""
         self.compacted: Compacted | None = None
         """None: its topic was never to be compacted."""
+        self.aborted: list[Aborted] = []
+        """Each has its marker among the records, in this order. Readers keep the list: nothing is taken out of it."""
+        self._open: dict[int, int] = {}
+        """The first offset of each producer's open transaction, the lowest first."""
         self._folder = folder
         self._segments: list[Segment] = []
         self._producers: dict[int, Producer] = {}
         """Those silent for longest come first."""
-        self._known_after = born
+        self._known_after = known_after
         """A producer with a later id would be known here if it had sent anything."""
 
     @property
     def size(self) -> int:
         """Bytes of the batches that are kept."""
         return sum(segment.size for segment in self._segments)
+
+    @property
+    def stable(self) -> int:
+        """The last stable offset: before it, every transaction has ended."""
+        return max(next(iter(self._open.values()), self.end), self.start)
+
+    @property
+    def newest_producer(self) -> int:
+        """No producer with a later id has written here."""
+        return max(self._known_after, *self._producers, 0)
+
+    def open_since(self, producer: int) -> int | None:
+        """The first offset of the producer's open transaction; None: it has no record here."""
+        return self._open.get(producer)
+
+    def producers(self) -> dict[int, Producer]:
+        """The idempotent producers that it remembers."""
+        return dict(self._producers)
 
     def append(
         self, data: bytes, batch: Batch, log_time: int, segment_bytes: int, segment_ms: int | None = None
@@ -110,10 +137,12 @@ class Partition:
         Raises:
             TopicsError: a batch of its producer is missing before it, or the producer was replaced.
         """
-        if batch.producer >= 0:
+        if batch.producer >= 0 and not batch.is_marker:
             known = self._find_duplicate(batch)
             if known is not None:
                 return known
+            if batch.is_transactional:
+                self._open.setdefault(batch.producer, self.end)
         offset = self.end
         segment = self._segments[-1] if self._segments else None
         if (
@@ -128,6 +157,11 @@ class Partition:
         segment.written = log_time
         self.end = offset + batch.records
         return offset
+
+    def end_transaction(self, producer: int, *, commit: bool) -> None:
+        """Note that the last batch is the marker of the producer's transaction."""
+        if (first := self._open.pop(producer, None)) is not None and not commit:
+            self.aborted.append(Aborted(producer, first, self.end - 1, self.stable))
 
     def segments_from(self, offset: int) -> list[Segment]:
         """The segments from that with this offset on; none at the end. The first may have no such record any more."""
@@ -151,10 +185,10 @@ class Partition:
     def expired(self, before: int, most_bytes: int) -> int:
         """How many of the oldest segments were last written before this log time, or are over the size.
 
-        Of those that are only over the size, one is always kept.
+        Of those that are only over the size, one is always kept; and all from the first open transaction on.
         """
         size, count = self.size, 0
-        for segment in self._segments:
+        for segment in self._settled():
             size -= segment.size
             too_large = 0 <= most_bytes <= size and segment is not self._segments[-1]
             if segment.written >= before and not too_large:
@@ -176,6 +210,7 @@ class Partition:
         """Remove the oldest segments of a partition that is not compacted."""
         del self._segments[:count]
         self.start = max(self.start, self.offset_after(0))
+        self.aborted = _ended_from(self.aborted, self.start)
 
     def trim(self, before: int) -> None:
         """Give up the records before this offset. Segments are removed whole: the rest of one is only not read."""
@@ -183,6 +218,7 @@ class Partition:
         self.start = max(self.start, before)
         ends = [segment.base for segment in self._segments[1:]] + [self.end]
         del self._segments[: bisect_right(ends, self.start)]
+        self.aborted = _ended_from(self.aborted, self.start)
 
     def dirty_ratio(self, now: int) -> float:
         """Which part of the bytes that could be compacted is not; 1 if there are deletions whose time is over."""
@@ -197,8 +233,11 @@ class Partition:
         return sum(segment.size for segment in complete[max(at - 1, 0) :]) / total
 
     def complete(self) -> list[Segment]:
-        """The segments to which nothing is appended any more."""
-        return self._segments[:-1]
+        """The segments to which nothing is appended any more, and whose transactions have ended.
+
+        One is left before an open transaction: a reader that waits to reach the stable offset needs the last batch.
+        """
+        return self._settled()[:-1]
 
     def merged(self, old: Sequence[Segment], pieces: Iterable[bytes]) -> Segment:
         """A segment for `replace` with this content instead of some neighbouring ones; may run in another thread."""
@@ -212,24 +251,31 @@ class Partition:
         if self._segments[: len(old)] == old:
             self._segments[: len(old)] = new
             self.compacted = compacted
+            self.aborted = _ended_from(self.aborted, compacted.end)
 
     def capture(self) -> tuple[PartitionState, list[tuple[Segment, Extent]]]:
         """The present state, and its segments as far as they belong to it."""
         extents = [(each, each.extent(complete=each is not self._segments[-1])) for each in self._segments]
         states = [SegmentState(each.base, each.size, each.written, each.begun) for each in self._segments]
-        producers = dict(self._producers)
-        state = PartitionState(self.start, self.end, self._known_after, producers, states, self.compacted)
-        return state, extents
+        known = self.start, self.end, self._known_after, self.producers()
+        return PartitionState(*known, states, self.compacted, dict(self._open), list(self.aborted)), extents
 
     def restore(self, state: PartitionState, fill: Callable[[Segment, int], None]) -> None:
         """Take over a captured state; `fill` gives a segment its content, of so many bytes."""
         self.start, self.end, self._known_after = state.start, state.end, state.known_after
         self._producers, self.compacted = state.producers, state.compacted
+        self._open, self.aborted = state.open, state.aborted
         for each in state.segments:
             segment = Segment(each.base, self._folder)
             fill(segment, each.size)
             segment.written, segment.begun = each.written, each.begun
             self._segments.append(segment)
+
+    def _settled(self) -> list[Segment]:
+        """The segments before that in which the first open transaction begins."""
+        if self.stable == self.end:
+            return self._segments
+        return self._segments[: max(bisect_right(self._segments, self.stable, key=attrgetter("base")) - 1, 0)]
 
     def _find_duplicate(self, batch: Batch) -> int | None:
         """The offset of a batch that was appended already; None: it is the next one, and is noted as that."""
@@ -248,7 +294,8 @@ class Partition:
             for each in sent:
                 if (each.first, each.last) == (first, last):
                     return each.offset
-            if sent and (due - first) % _SEQUENCE_RANGE < _SEQUENCE_RANGE // 2:
+            # Clients take this for success. With fewer batches known, it is one that a later one has overtaken.
+            if len(sent) == _KNOWN_BATCHES and (due - first) % _SEQUENCE_RANGE < _SEQUENCE_RANGE // 2:
                 raise TopicsError(Code.DUPLICATE_SEQUENCE_NUMBER, "the batch was appended long ago")
             reason = f"the batch has the sequence {first}, and {due} is due"
             raise TopicsError(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, reason)
@@ -261,3 +308,8 @@ class Partition:
             del self._producers[forgotten]
             self._known_after = max(self._known_after, forgotten)
         return None
+
+
+def _ended_from(aborted: list[Aborted], offset: int) -> list[Aborted]:
+    """Those whose marker is not before the offset."""
+    return aborted[bisect_left(aborted, offset, key=attrgetter("marker")) :]

@@ -7,17 +7,19 @@ from statemachines.topics.machine import Topics
 
 GROUP = "group:"
 """Before the name of a consumer group, as in `write:topics/group:billing`. No topic has a colon in its name."""
+TRANSACTION = "transaction:"
+"""Before a transactional id."""
 
 _TOPIC_ARGUMENTS: Mapping[object, tuple[str, str]] = {
     **dict.fromkeys((Topics.create, Topics.extend, Topics.configure, Topics.delete), ("write", "name")),
     **dict.fromkeys((Topics.may_create, Topics.may_extend, Topics.may_configure), ("read", "name")),
     **dict.fromkeys((Topics.append, Topics.delete_records), ("write", "topic")),
-    **dict.fromkeys((Topics.offset_since, Topics.latest), ("read", "topic")),
+    **dict.fromkeys((Topics.offset_since, Topics.latest, Topics.producers), ("read", "topic")),
 }
 """The role that a method needs, and its argument that names the topic."""
 _GROUP_ROLES: Mapping[object, str] = {
     **dict.fromkeys((Topics.join, Topics.sync, Topics.leave, Topics.delete_group), "write"),
-    **dict.fromkeys((Topics.committed, Topics.standing, Topics.check_member), "read"),
+    **dict.fromkeys((Topics.committed, Topics.unstable, Topics.standing, Topics.check_member), "read"),
 }
 
 
@@ -30,7 +32,7 @@ def part_roles(method: object, arguments: Mapping[str, Any]) -> list[tuple[str, 
     if method in _TOPIC_ARGUMENTS:
         role, argument = _TOPIC_ARGUMENTS[method]
         return [(role, topic_part(arguments[argument]))]
-    if method is Topics.read:
+    if method in (Topics.read, Topics.read_committed):
         return [("read", topic_part(part.topic)) for part in arguments["parts"]]
     if method is Topics.commit:
         topics = [("read", topic_part(each.topic)) for each in arguments["offsets"]]
@@ -39,9 +41,26 @@ def part_roles(method: object, arguments: Mapping[str, Any]) -> list[tuple[str, 
         return [("read", topic_part(name)) for name in arguments["names"]]
     if method is Topics.groups and arguments["names"] is not None:
         return [("read", GROUP + name) for name in arguments["names"]]
-    return None
+    return _transaction_roles(method, arguments)
+
+
+def _transaction_roles(method: object, arguments: Mapping[str, Any]) -> list[tuple[str, str]] | None:
+    if method is Topics.abort_transaction:
+        return [("write", TRANSACTION + arguments["id"])]
+    if method is Topics.transactions and arguments["ids"] is not None:
+        return [("read", TRANSACTION + id) for id in arguments["ids"]]
+    if method in (Topics.init_transactions, Topics.end_transaction):
+        others = []
+    elif method in (Topics.add_to_transaction, Topics.check_producer):
+        others = [("write", topic_part(topic)) for topic, _ in arguments["places"]]
+    elif method is Topics.commit_in_transaction:
+        others = [("read", topic_part(each.topic)) for each in arguments["offsets"]]
+        others.append(("write", GROUP + arguments["reader"].group))
+    else:
+        return None
+    return [("write", TRANSACTION + arguments["claim"].id), *others]
 
 
 def topic_part(name: str) -> str:
-    """The part that a topic is. One that is named like a group stands for the whole machine."""
-    return "" if name.startswith(GROUP) else name
+    """The part that a topic is. One that is named like a group or an id stands for the whole machine."""
+    return "" if name.startswith((GROUP, TRANSACTION)) else name

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import msgspec
 
 from raftlog import SharedFile
-from statemachines.topics.batch import HEADER_BYTES, Batch, batches
+from statemachines.topics.batch import Batch, batches
 from statemachines.topics.content import Content, Folder
 
 _INDEX_STEP = 32 << 10
@@ -76,34 +76,29 @@ class Segment:
         for place, batch in self._batches(0):
             self._add_to_index(batch, place)
 
-    def read(self, offset: int, most: int, *, at_once: bool) -> bytes:
-        """Whole batches from that with `offset` on, or from the next: about `most` bytes, but one if there is any.
+    def read(self, offset: int, most: int, before: int, *, at_once: bool) -> tuple[bytes, int]:
+        """Whole batches from that with `offset` on, or from the next, and the offset after them.
+
+        They begin `before` that offset, and have about `most` bytes; but one is given if there is any.
 
         Raises:
             BlockingIOError: `at_once` is set, and the file is not in the system's cache.
         """
-        found = (
-            place
-            for place, batch in self._batches(self._place_before(offset), at_once=at_once)
-            if batch.end > offset
-        )
-        if (place := next(found, None)) is None:
-            return b""
-        data = self._content.read(place, most, at_once=at_once)
-        whole = 0
+        stored = self._batches(self._place_before(offset), at_once=at_once)
+        place, last = next((each for each in stored if each[1].end > offset), (0, None))
+        if last is None or last.offset >= before:
+            return b"", offset
+        data, whole = self._content.read(place, max(most, last.size), at_once=at_once), 0
         for at, batch in batches(data):
-            if at + batch.size > len(data):
+            if at + batch.size > len(data) or batch.offset >= before:
                 break
-            whole = at + batch.size
-        if whole:
-            return data[:whole]
-        first = Batch.read(self._content.read(place, HEADER_BYTES))
-        return self._content.read(place, first.size, at_once=at_once)
+            whole, last = at + batch.size, batch
+        return data[:whole], last.end
 
     def since(self, time: int) -> Iterator[tuple[bytes, Batch]]:
         """The batches with a record that is not earlier than `time`."""
         for place, batch in self._batches(self._places[bisect_left(self._times, time)]):
-            if batch.latest >= time:
+            if batch.latest >= time and not batch.is_marker:
                 yield self._content.read(place, batch.size), batch
 
     def extent(self, *, complete: bool) -> Extent:
@@ -137,7 +132,8 @@ class Segment:
             self._offsets.append(batch.offset)
             self._places.append(place)
             self._times.append(self.latest)
-        self.latest = max(self.latest, batch.latest)
+        if not batch.is_marker:
+            self.latest = max(self.latest, batch.latest)
 
     def _place_before(self, offset: int) -> int:
         """The last known place that is not beyond the batch with this offset."""

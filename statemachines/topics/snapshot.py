@@ -11,6 +11,7 @@ from statemachines.topics.groups import Group
 from statemachines.topics.partition import PartitionState
 from statemachines.topics.segments import Extent, Segment
 from statemachines.topics.topic import Topic
+from statemachines.topics.transactions import Transaction
 from statemachines.topics.views import Broker
 
 _PIECE = 1 << 20
@@ -23,6 +24,9 @@ class Head(msgspec.Struct, array_like=True):
     topics: list[tuple[str, dict[str, str], list[PartitionState]]]
     """Name, settings and partitions of each."""
     groups: dict[str, Group]
+    transactions: list[Transaction] = []
+    deleted: int = 0
+    """The highest id of a producer that may have written to a topic that was deleted."""
 
 
 View: TypeAlias = tuple[bytes, list[tuple[Segment, Extent]]]
@@ -31,14 +35,14 @@ Fill: TypeAlias = Callable[[Segment, int], None]
 """Gives an empty segment its content, of so many bytes."""
 
 
-def capture(brokers: Iterable[Broker], topics: Mapping[str, Topic], groups: dict[str, Group]) -> View:
-    """Note how far the segments go now."""
-    states, segments = [], list[tuple[Segment, Extent]]()
+def capture(head: Head, topics: Mapping[str, Topic]) -> View:
+    """Add the topics to a head that has everything else, and note how far their segments go now."""
+    segments = list[tuple[Segment, Extent]]()
     for name, topic in topics.items():
         captured = [part.capture() for part in topic.partitions]
-        states.append((name, topic.settings, [state for state, _ in captured]))
+        head.topics.append((name, topic.settings, [state for state, _ in captured]))
         segments += chain.from_iterable(extents for _, extents in captured)
-    return msgspec.msgpack.encode(Head(list(brokers), states, groups)), segments
+    return msgspec.msgpack.encode(head), segments
 
 
 def write(view: View) -> Iterator[bytes]:
@@ -83,10 +87,11 @@ def common_head(view: View) -> bytes:
 
 
 def common_parts(view: View) -> Iterator[tuple[str, Iterable[bytes]]]:
-    """What all replicas have alike, by name: the groups, the brokers, and each topic with its records."""
+    """What all replicas have alike, by name: groups, brokers, transactions, and each topic with its records."""
     head, segments = _decode(view[0]), iter(view[1])
     yield "groups", [msgspec.msgpack.encode(head.groups)]
     yield "brokers", [msgspec.msgpack.encode(head.brokers)]
+    yield "transactions", [msgspec.msgpack.encode(head.transactions)]
     for name, settings, partitions in head.topics:
         content = chain([msgspec.msgpack.encode(settings)], _common_records(partitions, segments))
         yield f"topic {name}", content

@@ -45,6 +45,21 @@ class Read(msgspec.Struct, frozen=True, array_like=True):
     end: int = -1
     """The offset of the next record."""
     records: bytes = b""
+    stable: int = -1
+    """Where the first open transaction begins; `end` if there is none."""
+    aborted: list[tuple[int, int, int]] = []
+    """For a reader of committed records, the aborted transactions among them: producer, first offset and marker."""
+
+
+class ProducerView(msgspec.Struct, frozen=True, array_like=True):
+    """An idempotent producer in one partition."""
+
+    producer: int
+    epoch: int
+    sequence: int
+    """Of its last record."""
+    open_since: int | None
+    """The first offset of its open transaction."""
 
 
 class Commit(msgspec.Struct, frozen=True, array_like=True):

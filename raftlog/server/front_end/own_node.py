@@ -96,6 +96,11 @@ class OwnNode:
         permit = CALLER.get()
         return permit is None or permit.refusal(AccessRole.READ, Scope(self.machine_name, part)) is None
 
+    def may_write(self, part: str) -> bool:
+        """The same for writing it."""
+        permit = CALLER.get()
+        return permit is None or permit.refusal(AccessRole.WRITE, Scope(self.machine_name, part)) is None
+
     @contextmanager
     def unchecked(self) -> Iterator[None]:
         """Calls in this block need no role: the front end itself leaves out what its client may not read."""

@@ -42,6 +42,14 @@ async def by_partition(
     return {"topics": answers}
 
 
+def with_codes(places: Iterable[tuple[str, int]], codes: Iterable[int]) -> Message:
+    """An answer that has nothing but a code for each of these partitions."""
+    topics: dict[str, list[Message]] = {}
+    for (topic, partition), code in zip(places, codes, strict=True):
+        topics.setdefault(topic, []).append({"partition": partition, "error": code})
+    return {"topics": [{"name": name, "partitions": partitions} for name, partitions in topics.items()]}
+
+
 def code_of(error: BaseException) -> Code:
     """Whether a client should try again, and whether the call may have happened."""
     match error:

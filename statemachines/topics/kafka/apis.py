@@ -47,27 +47,31 @@ _OFFSETS = (
 
 APIS = {
     0: Api(
-        "Produce", 3, 8,
+        "Produce", 3, 12,
         "transactional_id:string? acks:int16 timeout_ms:int32 "
         "topics:[name:string partitions:[partition:int32 records:bytes?]]",
         "topics:[name:string partitions:[partition:int32 error:int16 offset:int64=-1 log_append_time:int64=-1 "
         "start:int64=-1@5+ record_errors:[index:int32 message:string?]@8+ message:string?@8+]] throttle_ms:int32",
+        flexible=9,
     ),
     1: Api(
-        "Fetch", 4, 11,
+        "Fetch", 4, 12,
         "replica:int32 max_wait_ms:int32 min_bytes:int32 max_bytes:int32 isolation:int8 session:int32@7+ "
         "session_epoch:int32=-1@7+ topics:[name:string partitions:[partition:int32 leader_epoch:int32@9+ offset:int64 "
-        "start:int64@5+ max_bytes:int32]] forgotten:[name:string partitions:[int32]]@7+ rack:string@11+",
+        "last_epoch:int32=-1@12+ start:int64@5+ max_bytes:int32]] forgotten:[name:string partitions:[int32]]@7+ "
+        "rack:string@11+",
         "throttle_ms:int32 error:int16@7+ session:int32@7+ topics:[name:string partitions:[partition:int32 "
         "error:int16 end:int64 stable:int64 start:int64@5+ aborted:[producer:int64 first:int64]? "
         "replica:int32=-1@11+ records:bytes?]]",
+        flexible=12,
     ),
     2: Api(
-        "ListOffsets", 1, 5,
+        "ListOffsets", 1, 8,
         "replica:int32 isolation:int8@2+ topics:[name:string partitions:[partition:int32 leader_epoch:int32@4+ "
         "time:int64]]",
         "throttle_ms:int32@2+ topics:[name:string partitions:[partition:int32 error:int16 time:int64=-1 "
         "offset:int64=-1 leader_epoch:int32=-1@4+]]",
+        flexible=6,
     ),
     3: Api(
         "Metadata", 0, 9,
@@ -170,9 +174,43 @@ APIS = {
         flexible=2,
     ),
     22: Api(
-        "InitProducerId", 0, 1,
-        "transactional_id:string? timeout_ms:int32",
-        "throttle_ms:int32 error:int16 producer:int64=-1 epoch:int16",
+        "InitProducerId", 0, 5,
+        "transactional_id:string? timeout_ms:int32 producer:int64=-1@3+ epoch:int16=-1@3+",
+        "throttle_ms:int32 error:int16 producer:int64=-1 epoch:int16=-1",
+        flexible=2,
+    ),
+    24: Api(
+        "AddPartitionsToTxn", 0, 3,
+        "transactional_id:string producer:int64 epoch:int16 topics:[name:string partitions:[int32]]",
+        "throttle_ms:int32 topics:[name:string partitions:[partition:int32 error:int16]]",
+        flexible=3,
+    ),
+    25: Api(
+        "AddOffsetsToTxn", 0, 4,
+        "transactional_id:string producer:int64 epoch:int16 group:string",
+        "throttle_ms:int32 error:int16",
+        flexible=3,
+    ),
+    26: Api(
+        "EndTxn", 0, 5,
+        "transactional_id:string producer:int64 epoch:int16 commit:bool",
+        "throttle_ms:int32 error:int16 producer:int64=-1@5+ epoch:int16=-1@5+",
+        flexible=3,
+    ),
+    27: Api(
+        "WriteTxnMarkers", 1, 1,
+        "markers:[producer:int64 epoch:int16 commit:bool topics:[name:string partitions:[int32]] "
+        "coordinator_epoch:int32]",
+        "markers:[producer:int64 topics:[name:string partitions:[partition:int32 error:int16]]]",
+        flexible=1,
+    ),
+    28: Api(
+        "TxnOffsetCommit", 0, 5,
+        "transactional_id:string group:string producer:int64 epoch:int16 generation:int32=-1@3+ member:string@3+ "
+        "instance:string?@3+ topics:[name:string partitions:[partition:int32 offset:int64 epoch:int32=-1@2+ "
+        "metadata:string?]]",
+        "throttle_ms:int32 topics:[name:string partitions:[partition:int32 error:int16]]",
+        flexible=3,
     ),
     32: Api(
         "DescribeConfigs", 0, 4,
@@ -212,6 +250,28 @@ APIS = {
         "resources:[kind:int8 name:string settings:[name:string operation:int8 value:string?]] only_check:bool",
         "throttle_ms:int32 resources:[error:int16 message:string? kind:int8 name:string]",
         flexible=1,
+    ),
+    61: Api(
+        "DescribeProducers", 0, 0,
+        "topics:[name:string partitions:[int32]]",
+        "throttle_ms:int32 topics:[name:string partitions:[partition:int32 error:int16 message:string? "
+        "producers:[producer:int64 epoch:int32 sequence:int32=-1 time:int64=-1 coordinator_epoch:int32 "
+        "open_since:int64=-1]]]",
+        flexible=0,
+    ),
+    65: Api(
+        "DescribeTransactions", 0, 0,
+        "ids:[string]",
+        "throttle_ms:int32 transactions:[error:int16 transactional_id:string state:string timeout_ms:int32 "
+        "began:int64 producer:int64 epoch:int16 topics:[name:string partitions:[int32]]]",
+        flexible=0,
+    ),
+    66: Api(
+        "ListTransactions", 0, 1,
+        "states:[string] producers:[int64] longer_ms:int64=-1@1+",
+        "throttle_ms:int32 error:int16 unknown_states:[string] transactions:[transactional_id:string producer:int64 "
+        "state:string]",
+        flexible=0,
     ),
 }  # fmt: skip
 """By the number that a request begins with."""

@@ -3,13 +3,13 @@
 import secrets
 from collections import OrderedDict
 
+import msgspec
+
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.schema import Message
+from statemachines.topics.transactions import Place
 from statemachines.topics.views import Part, Read
-
-Place = tuple[str, int]
-"""A topic and the number of a partition."""
 
 MOST_PARTITIONS = 100_000
 """Of all sessions of a node together; those that were used longest ago are forgotten."""
@@ -30,11 +30,13 @@ class FetchSession:
         self.id = id
         self.epoch = 0
         """That of the next request."""
+        self.committed = False
+        """It reads only what is committed."""
         self.parts: dict[Place, Part] = {}
         """Those that have had records come last, so that each has its turn."""
         self.found: dict[Place, Read] = {}
-        self.answered: dict[Place, tuple[int, int]] = {}
-        """First and next offset of each, as the consumer knows them."""
+        self.answered: dict[Place, tuple[int, int, int]] = {}
+        """First, stable and next offset of each, as the consumer knows them."""
         self.seen = 0
         """`ChangeNotifier.count` when they were read."""
         self.read_at = float("-inf")
@@ -47,6 +49,7 @@ class FetchSession:
 
     def update(self, request: Message) -> None:
         """Add and remove the partitions that a request names."""
+        self.committed = bool(request["isolation"])
         for topic in request["topics"]:
             for part in topic["partitions"]:
                 place = topic["name"], part["partition"]
@@ -58,7 +61,7 @@ class FetchSession:
         self.found = {
             place: found
             for place, found in self.found.items()
-            if not found.code and found.end == self.parts[place].offset
+            if not found.code and (found.stable if self.committed else found.end) == self.parts[place].offset
         }
 
     def unread(self, notifier: ChangeNotifier) -> list[Part]:
@@ -74,11 +77,16 @@ class FetchSession:
         topics: dict[str, list[Message]] = {}
         for place in list(self.parts):
             found = self.found[place]
-            if found.records or found.code or self.answered.get(place) != (found.start, found.end):
-                offsets = {"start": found.start, "end": found.end, "stable": found.end}
-                answer = {"partition": place[1], "error": found.code, "records": found.records, **offsets}
-                topics.setdefault(place[0], []).append(answer)
-                self.answered[place] = found.start, found.end
+            offsets = found.start, found.stable, found.end
+            if found.records or found.code or self.answered.get(place) != offsets:
+                aborted = [{"producer": producer, "first": first} for producer, first, _ in found.aborted]
+                answer = {
+                    "partition": place[1],
+                    "error": found.code,
+                    "aborted": aborted if self.committed else None,
+                }
+                topics.setdefault(place[0], []).append(msgspec.structs.asdict(found) | answer)
+                self.answered[place] = offsets
             if found.records:
                 del self.found[place]
                 self.parts[place] = self.parts.pop(place)

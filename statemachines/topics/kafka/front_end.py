@@ -3,15 +3,16 @@
 import asyncio
 import time
 
-from raftlog import CallError, CallForbidden, OwnNode
-from statemachines.topics.errors import Code, TopicsError
+from raftlog import CallError, OwnNode
+from statemachines.topics.errors import TopicsError
 from statemachines.topics.kafka.connection import Connection, Unanswerable
 from statemachines.topics.kafka.group_requests import GroupRequests
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.record_requests import RecordRequests
 from statemachines.topics.kafka.routing import Routing
-from statemachines.topics.kafka.schema import Message
 from statemachines.topics.kafka.topic_requests import TopicRequests
+from statemachines.topics.kafka.transaction_admin import TransactionAdmin
+from statemachines.topics.kafka.transaction_requests import TransactionRequests
 from statemachines.topics.machine import Topics
 
 _ROUND_SECONDS, _ANNOUNCE_SECONDS = 0.5, 0.05
@@ -30,12 +31,19 @@ class FrontEnd:
         notifier = ChangeNotifier()
         records, topics = RecordRequests(self._routing, notifier), TopicRequests(self._routing)
         groups = self._groups = GroupRequests(self._routing, notifier)
+        self._transactions, admin = (
+            TransactionRequests(self._routing, notifier),
+            TransactionAdmin(self._routing),
+        )
         self._handlers = {
             "Produce": records.produce,
             "Fetch": records.fetch,
             "ListOffsets": records.list_offsets,
             "DeleteRecords": records.delete,
-            "InitProducerId": self._new_producer,
+            "ListTransactions": admin.list,
+            "DescribeTransactions": admin.describe,
+            "DescribeProducers": admin.describe_producers,
+            "WriteTxnMarkers": admin.abort,
             "Metadata": topics.metadata,
             "CreateTopics": topics.create,
             "DeleteTopics": topics.delete,
@@ -65,6 +73,7 @@ class FrontEnd:
             try:
                 is_announced = await self._announce()
                 await self._groups.expire_members()
+                await self._transactions.abort_overdue()
                 await self._compact()
                 if time.monotonic() >= expire_at:
                     expire_at = time.monotonic() + _EXPIRE_SECONDS
@@ -76,7 +85,7 @@ class FrontEnd:
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer one client's requests in their order."""
         host = str((writer.get_extra_info("peername") or ("",))[0])
-        connection = Connection(reader, writer, self._handlers, host)
+        connection = Connection(reader, writer, self._handlers | self._transactions.handlers(), host)
         try:
             await connection.serve()
         except Unanswerable as error:
@@ -110,14 +119,3 @@ class FrontEnd:
             if failure := await self._node.call(log, Topics.compact, time.time_ns() // 1_000_000):
                 self._node.log("could not compact a partition", reason=failure)
                 self._compact_at = time.monotonic() + _COMPACT_AGAIN_SECONDS
-
-    async def _new_producer(self, request: Message) -> Message:
-        if request["transactional_id"] is not None:
-            return {"error": Code.INVALID_REQUEST}
-        try:
-            return {"producer": await self._node.call(self._routing.topic_list, Topics.new_producer)}
-        except CallForbidden:
-            return {"error": Code.CLUSTER_AUTHORIZATION_FAILED}
-        except CallError:
-            # Not that there is no coordinator: clients would look for one, although they have no transactions.
-            return {"error": Code.COORDINATOR_LOAD_IN_PROGRESS}

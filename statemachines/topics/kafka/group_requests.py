@@ -41,8 +41,8 @@ _STATES = {
     Phase.SYNCING: "CompletingRebalance",
     Phase.STABLE: "Stable",
 }
-_GROUP_COORDINATOR = 0
-"""The kind of coordinator that there is."""
+_COORDINATORS = (0, 1)
+"""The kinds that there are: of groups, and of transactions."""
 _NOT_COMMITTED = Committed(-1, -1, "")
 
 
@@ -77,7 +77,7 @@ class GroupRequests:
     # -- requests
 
     async def find_coordinator(self, request: Message) -> Message:
-        """Say which broker coordinates each group."""
+        """Say which broker coordinates each group, or each transactional id."""
         if request["version"] < _SEVERAL_KEYS_VERSION:
             return await self._find_coordinator(request["kind"], request["key"])
         found = [
@@ -86,10 +86,11 @@ class GroupRequests:
         return {"coordinators": found}
 
     async def _find_coordinator(self, kind: int, key: str) -> Message:
-        if kind != _GROUP_COORDINATOR:
-            # Clients take most other errors for temporary ones, and would ask for ever.
-            refused = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-            return {"error": refused, "message": "transactions are not supported"}
+        if kind not in _COORDINATORS:
+            return {
+                "error": Code.INVALID_REQUEST,
+                "message": "only groups and transactions have a coordinator",
+            }
         return msgspec.structs.asdict(await self._routing.leader(self._routing.log_of_group(key)))
 
     async def join(self, request: Message) -> Message:
@@ -222,11 +223,14 @@ class GroupRequests:
         }
 
     async def _committed(self, request: Message) -> Message:
-        known = dict[tuple[str, int], Committed]()
+        known, unstable = dict[tuple[str, int], Committed](), set[tuple[str, int]]()
 
         async def read() -> None:
             log = await self._log_led_here(request["group"])
             await self._node.catch_up(log)
+            if request["stable"]:  # first: a transaction that ends between the two calls must not be missed
+                unstable.update(await self._node.call(log, Topics.unstable, request["group"]))
+                known.update(dict.fromkeys(sorted(unstable), _NOT_COMMITTED))
             for each in await self._node.call(log, Topics.committed, request["group"]):
                 known[each.topic, each.partition] = each.committed
 
@@ -235,6 +239,8 @@ class GroupRequests:
         answers: dict[str, list[Message]] = {}
         for topic, partition in known if request["topics"] is None else wanted:
             committed = msgspec.structs.asdict(known.get((topic, partition), _NOT_COMMITTED))
+            if (topic, partition) in unstable:  # the client asks again
+                committed = {**msgspec.structs.asdict(_NOT_COMMITTED), "error": Code.UNSTABLE_OFFSET_COMMIT}
             answers.setdefault(topic, []).append({**outcome, **committed, "partition": partition})
         topics = [{"name": name, "partitions": partitions} for name, partitions in answers.items()]
         return {**outcome, "topics": topics}

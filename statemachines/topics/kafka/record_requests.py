@@ -1,12 +1,15 @@
 """Answers Kafka's requests that write and read records."""
 
+import asyncio
 import time
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable
+from functools import partial
 
 from raftlog import CallError
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.answers import by_partition
 from statemachines.topics.kafka.fetch_sessions import FetchSession, FetchSessions
+from statemachines.topics.kafka.key_check import KeyCheck
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.routing import Log, Routing
 from statemachines.topics.kafka.schema import Message
@@ -14,7 +17,7 @@ from statemachines.topics.machine import Topics
 from statemachines.topics.settings import LARGEST_BATCH
 from statemachines.topics.views import Part, Read
 
-_END, _START, _LATEST = -1, -2, -3
+_END, _START, _LATEST, _LOCAL_START = -1, -2, -3, -4
 """What ListOffsets asks for instead of a time."""
 _POLL_SECONDS = 0.5
 """How often a waiting fetch reads all of its partitions without being woken."""
@@ -29,23 +32,30 @@ class RecordRequests:
         self._node = routing.node
         self._notifier = notifier
         self._sessions = FetchSessions()
+        self._keys = KeyCheck(routing)
+        self._in_order = asyncio.Lock()
 
-    def produce(self, request: Message) -> Coroutine[object, object, Message]:
+    async def produce(self, request: Message) -> Message:
         """Append each batch; the answer comes once a majority of the nodes has them all on disk.
 
-        The batches are on their way when this returns, so that requests of a connection keep their order.
+        Batches enter the log in the order in which their requests begin to run.
         """
-        topics = [
-            {
-                "name": topic["name"],
-                "partitions": [
-                    {**part, "offset": self._append(topic["name"], part["partition"], part["records"] or b"")}
-                    for part in topic["partitions"]
-                ],
-            }
-            for topic in request["topics"]
-        ]
-        return by_partition(topics, self._appended)
+        async with self._in_order:
+            await self._keys.look_up(topic["name"] for topic in request["topics"])
+            topics = [
+                {
+                    "name": topic["name"],
+                    "partitions": [
+                        {
+                            **part,
+                            "offset": self._append(topic["name"], part["partition"], part["records"] or b""),
+                        }
+                        for part in topic["partitions"]
+                    ],
+                }
+                for topic in request["topics"]
+            ]
+        return await by_partition(topics, self._appended)
 
     def _append(self, topic: str, partition: int, batch: bytes) -> Awaitable[int]:
         log = self._routing.log_of_partition(topic, partition)
@@ -54,6 +64,8 @@ class RecordRequests:
         if len(batch) > LARGEST_BATCH:
             reason = f"the batch has {len(batch):,} bytes, and {LARGEST_BATCH:,} is the most for any topic"
             return _refuse(Code.MESSAGE_TOO_LARGE, reason)
+        if self._keys.misses_key(topic, batch):
+            return _refuse(Code.INVALID_RECORD, f"{topic!r} is compacted, so each record needs a key")
         return self._node.call(log, Topics.append, topic, partition, batch)
 
     async def _appended(self, topic: str, part: Message) -> Message:
@@ -89,11 +101,11 @@ class RecordRequests:
         session.seen = self._notifier.count
         for part in parts:
             session.found.pop((part.topic, part.partition), None)
-        reads = await self._read(parts, max(most - session.size, 0))
+        reads = await self._read(parts, max(most - session.size, 0), committed=session.committed)
         for part, read in zip(parts, reads, strict=True):
             session.found[part.topic, part.partition] = read
 
-    async def _read(self, parts: list[Part], most: int) -> list[Read]:
+    async def _read(self, parts: list[Part], most: int, *, committed: bool) -> list[Read]:
         """What the partitions have, each from its log."""
         logs: dict[Log, list[int]] = {}
         found = [Read(Code.NOT_LEADER_OR_FOLLOWER)] * len(parts)
@@ -105,7 +117,7 @@ class RecordRequests:
                 found[at] = Read(Code.TOPIC_AUTHORIZATION_FAILED)
         for log, places in logs.items():
             try:
-                reads = await self._read_log(log, [parts[at] for at in places], most)
+                reads = await self._read_log(log, [parts[at] for at in places], most, committed=committed)
             except CallError:  # clients look for the leader then
                 continue
             for at, read in zip(places, reads, strict=True):
@@ -113,36 +125,40 @@ class RecordRequests:
                 most -= len(read.records)
         return found
 
-    async def _read_log(self, log: Log, parts: list[Part], most: int) -> list[Read]:
+    async def _read_log(self, log: Log, parts: list[Part], most: int, *, committed: bool) -> list[Read]:
         if not await self._routing.leads(log):
             return [Read(Code.NOT_LEADER_OR_FOLLOWER)] * len(parts)
-        reads = await self._node.call(log, Topics.read, parts, most)
+        method = Topics.read_committed if committed else Topics.read
+        reads = await self._node.call(log, method, parts, most)
         if any(read.code == Code.OFFSET_OUT_OF_RANGE for read in reads):
             # Another node may lead by now and have more: a consumer that hears this gives up its place.
             await self._node.catch_up(log)
-            reads = await self._node.call(log, Topics.read, parts, most)
+            reads = await self._node.call(log, method, parts, most)
         return reads
 
     async def list_offsets(self, request: Message) -> Message:
         """Find the first or next offset of each partition, or the first since a time."""
-        return await by_partition(request["topics"], self._find_offset)
+        return await by_partition(
+            request["topics"], partial(self._find_offset, committed=request["isolation"])
+        )
 
-    async def _find_offset(self, topic: str, part: Message) -> Message:
+    async def _find_offset(self, topic: str, part: Message, *, committed: bool) -> Message:
         partition, moment = part["partition"], part["time"]
         log = await self._log_led_here(topic, partition)
         await self._node.catch_up(log)
-        if moment >= 0 or moment == _LATEST:
-            if moment == _LATEST:
-                found = await self._node.call(log, Topics.latest, topic, partition)
-            else:
-                found = await self._node.call(log, Topics.offset_since, topic, partition, moment)
-            return {} if found is None else {"offset": found[0], "time": found[1]}
-        if moment not in (_END, _START):
-            raise TopicsError(Code.UNSUPPORTED_VERSION, f"no records are kept for {moment}")
         (read,) = await self._node.call(log, Topics.read, [Part(topic, partition, 0, 0)], 0)
         if read.code == Code.UNKNOWN_TOPIC_OR_PARTITION:
             raise TopicsError(read.code, "there is no such partition")
-        return {"offset": read.start if moment == _START else read.end}
+        end = read.stable if committed else read.end
+        if moment in (_END, _START, _LOCAL_START):
+            return {"offset": end if moment == _END else read.start}
+        if moment == _LATEST:
+            found = await self._node.call(log, Topics.latest, topic, partition)
+        elif moment >= 0:
+            found = await self._node.call(log, Topics.offset_since, topic, partition, moment)
+        else:
+            raise TopicsError(Code.UNSUPPORTED_VERSION, f"no records are kept for {moment}")
+        return {} if found is None or found[0] >= end else {"offset": found[0], "time": found[1]}
 
     async def delete(self, request: Message) -> Message:
         """Remove the records of partitions before an offset."""

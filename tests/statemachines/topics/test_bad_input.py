@@ -10,8 +10,10 @@ from raftlog import CallFailed
 from raftlog.machine.result import Refusal
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka.connection import MOST_BYTES
-from statemachines.topics.kafka.front_end import FrontEnd
+from statemachines.topics.kafka.notifier import ChangeNotifier
+from statemachines.topics.kafka.routing import Routing
 from statemachines.topics.kafka.topic_requests import TopicRequests
+from statemachines.topics.kafka.transaction_requests import TransactionRequests
 from tests.statemachines.topics.record_batches import batch
 from tests.statemachines.topics.wire import Connection
 
@@ -63,7 +65,7 @@ def test_a_newer_client_learns_the_supported_versions(address):
         connection.socket.sendall(pack(">ihhih", 10, VERSIONS, 99, 0, -1))
         answer = connection.answer(VERSIONS, 0)
         assert answer["error"] == Code.UNSUPPORTED_VERSION
-        assert {"key": FETCH, "first": 4, "last": 11} in answer["apis"]
+        assert {"key": FETCH, "first": 4, "last": 12} in answer["apis"]
 
 
 def test_oversized_batches_do_not_enter_the_log(address):
@@ -86,19 +88,13 @@ def test_validate_only_creates_no_topic(address):
         assert "no setting 'colour'" in connection.ask(CREATE, 4, request)["topics"][0]["message"]
 
 
-def test_transactions_are_refused_with_a_final_error(address):
-    with Connection(address) as connection:
-        answer = connection.ask(COORDINATOR, 2, {"key": "mine", "kind": 1})
-        assert answer["error"] == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-        assert answer["message"] == "transactions are not supported"
-
-
 def test_init_producer_id_is_retried_without_a_leader():
     async def call(*_):
         raise CallFailed("new_producer", Refusal("there is no leader"))
 
-    front = FrontEnd(SimpleNamespace(call=call))
-    answer = asyncio.run(front._new_producer({"transactional_id": None}))
+    node = SimpleNamespace(call=call, term=lambda _: 1)
+    init = TransactionRequests(Routing(node), ChangeNotifier()).handlers()["InitProducerId"]
+    answer = asyncio.run(init({"transactional_id": None}))
     assert answer["error"] == Code.COORDINATOR_LOAD_IN_PROGRESS
 
 

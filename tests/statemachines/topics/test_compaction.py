@@ -90,11 +90,11 @@ def test_compacted_batches_keep_sequences_and_offsets():
     assert (first.offset, first.end) == (0, 4), "a reader goes on after what was removed"
 
 
-def test_unreadable_batches_and_later_deletions_are_kept():
+def test_unreadable_batches_later_deletions_and_records_without_a_key_are_kept():
     data = stored([unreadable(), keyed((b"a", None)), batch(b"no key")])
     for now in (0, 2 * DAY, 4 * DAY):
         data, _ = compact(data, now=now)
-        assert [each.offset for _, each in batches(data)] == [0, 1]
+        assert [each.offset for _, each in batches(data)] == [0, 1, 2]
 
 
 @pytest.mark.parametrize("length", [1, 30, 61, 62, 70])

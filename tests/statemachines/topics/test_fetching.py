@@ -1,5 +1,6 @@
 """Kafka's fetch sessions: a consumer names its partitions once, and is answered for those with new records."""
 
+from contextlib import nullcontext
 from random import Random
 from types import SimpleNamespace
 
@@ -36,6 +37,9 @@ class Node:
 
     def may_read(self, part):
         return True
+
+    def unchecked(self):
+        return nullcontext()
 
     async def catch_up(self, group):
         pass

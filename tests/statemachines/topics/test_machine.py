@@ -81,7 +81,23 @@ def test_a_batch_that_comes_again_is_appended_once(topics):
     assert refused(send, 10) == Code.INVALID_PRODUCER_EPOCH
 
 
+def test_a_batch_that_was_overtaken_is_never_acknowledged(topics):
+    """The producer has its id before the topic is made, and its first batch meets a node that does not lead yet."""
+
+    def send(sequence):
+        return topics.append(Context(), "u", 0, batch(b"x", producer=7, sequence=sequence))
+
+    topics.create(Context(index=9), "u", 1, {})
+    assert refused(send, 1) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert [send(0), send(1)] == [0, 1]
+    topics.delete("u")
+    topics.create(Context(index=10), "u", 1, {})
+    assert send(3) == 0, "it goes on from where it was in the topic before"
+    assert refused(send, 2) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
 def test_sequence_numbers_wrap_around(topics):
+    topics._topics["t"].partitions[0]._known_after = 1
     topics.append(Context(), "t", 0, batch(b"a", b"b", producer=1, sequence=(1 << 31) - 2))
     assert topics.append(Context(), "t", 0, batch(b"c", producer=1, sequence=0)) == 2
 
@@ -91,7 +107,7 @@ def test_invalid_batches_are_refused(topics):
     assert refused(topics.append, Context(), "t", 0, good[:40]) == Code.CORRUPT_MESSAGE
     assert refused(topics.append, Context(), "t", 0, good[:-1] + b"!") == Code.CORRUPT_MESSAGE
     assert refused(topics.append, Context(), "t", 0, good + good) == Code.INVALID_RECORD
-    assert refused(topics.append, Context(), "t", 0, batch(b"a", attributes=0x10)) == Code.INVALID_RECORD
+    assert refused(topics.append, Context(), "t", 0, batch(b"a", attributes=0x30)) == Code.INVALID_RECORD
     assert refused(topics.append, Context(), "t", 1, good) == Code.UNKNOWN_TOPIC_OR_PARTITION
     assert refused(topics.append, Context(), "u", 0, good) == Code.UNKNOWN_TOPIC_OR_PARTITION
     topics.configure("t", {"max.message.bytes": "50"})

@@ -1,0 +1,175 @@
+"""Answers the requests of Kafka's transactional producers, and aborts transactions whose time is over."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.groups import Committed, Reader
+from statemachines.topics.kafka.answers import answer_of, with_codes
+from statemachines.topics.kafka.notifier import ChangeNotifier
+from statemachines.topics.kafka.producer_notes import Opened, ProducerNotes
+from statemachines.topics.kafka.routing import Routing
+from statemachines.topics.kafka.schema import Message
+from statemachines.topics.machine import Topics
+from statemachines.topics.roles import GROUP, topic_part
+from statemachines.topics.transactions import Claim, Ended, Place
+from statemachines.topics.views import Commit
+
+_FENCED_VERSION, _INIT_FENCED_VERSION = 2, 4
+"""From these versions on, a client knows the code PRODUCER_FENCED."""
+_RENEWING_VERSION = 5
+"""From this version of EndTxn on, each end begins a new epoch (KIP-890)."""
+
+
+class TransactionRequests:
+    """The coordinator of transactions, which is the leader."""
+
+    def __init__(self, routing: Routing, notifier: ChangeNotifier) -> None:
+        self._routing = routing
+        self._node = routing.node
+        self._log = routing.topic_list
+        self._notifier = notifier
+        self._notes = ProducerNotes(lambda: self._node.term(self._log))
+
+    def handlers(self) -> dict[str, Callable[[Message], Awaitable[Message]]]:
+        """For a connection that was opened just now, by the names of their requests."""
+        opened = self._notes.open()
+        return {
+            "InitProducerId": self._init,
+            "AddPartitionsToTxn": partial(self._add_partitions, opened),
+            "AddOffsetsToTxn": partial(self._add_group, opened),
+            "TxnOffsetCommit": partial(self._commit_offsets, opened),
+            "EndTxn": partial(self._end, opened),
+        }
+
+    async def abort_overdue(self) -> None:
+        """Abort transactions that are open for longer than their producers said: they hold up readers."""
+        if await self._routing.leads(self._log) and (now := self._node.log_time(self._log)) is not None:
+            for each in await self._node.call(self._log, Topics.overdue, now):
+                self._node.log("a transaction timed out", id=each.id, timeout_ms=each.timeout_ms)
+                self._wake(await self._node.call(self._log, Topics.abort_transaction, each.id, each.count))
+
+    async def _init(self, request: Message) -> Message:
+        async def init() -> Message:
+            await self._check_leader()
+            call = self._node.call(
+                self._log, Topics.init_transactions, _claim(request), request["timeout_ms"]
+            )
+            return self._wake(await call)
+
+        async def new_producer() -> Message:
+            return {"producer": await self._node.call(self._log, Topics.new_producer), "epoch": 0}
+
+        if request["transactional_id"] is not None:
+            return await _answer_of(init(), knows_fenced=request["version"] >= _INIT_FENCED_VERSION)
+        # Not that there is no coordinator: clients would look for one, although they have no transactions.
+        loading, forbidden = Code.COORDINATOR_LOAD_IN_PROGRESS, Code.CLUSTER_AUTHORIZATION_FAILED
+        return await answer_of(new_producer(), no_answer=loading, forbidden=forbidden)
+
+    async def _add_partitions(self, opened: Opened, request: Message) -> Message:
+        places = [(topic["name"], at) for topic in request["topics"] for at in topic["partitions"]]
+        codes = {
+            place: Code.TOPIC_AUTHORIZATION_FAILED
+            for place in places
+            if not self._node.may_write(topic_part(place[0]))
+        }
+        answer: Message = {}
+        if not codes:
+            knows_fenced = request["version"] >= _FENCED_VERSION
+            answer = await _answer_of(self._add(opened, request, places), knows_fenced=knows_fenced)
+            codes = dict.fromkeys(answer.get("unknown", ()), Code.UNKNOWN_TOPIC_OR_PARTITION)
+        others = Code.OPERATION_NOT_ATTEMPTED if codes else answer.get("error", Code.NONE)
+        return with_codes(places, (codes.get(place, others) for place in places))
+
+    async def _add_group(self, opened: Opened, request: Message) -> Message:
+        if not self._node.may_write(GROUP + request["group"]):
+            return {"error": Code.GROUP_AUTHORIZATION_FAILED}
+        adding = self._add(opened, request, [], request["group"])
+        return await _answer_of(adding, knows_fenced=request["version"] >= _FENCED_VERSION)
+
+    async def _add(
+        self, opened: Opened, request: Message, places: list[Place], group: str | None = None
+    ) -> Message:
+        """Mostly this need not wait for the log: the first batch or offset that arrives begins the transaction."""
+        await self._check_leader()
+        claim = _claim(request)
+        count, needs_adding, unknown = await self._node.call(self._log, Topics.check_producer, claim, places)
+        if needs_adding and not unknown:
+            await self._node.call(self._log, Topics.add_to_transaction, claim, places, group)
+        self._notes.note_added(claim, opened, count)
+        return {"unknown": unknown}
+
+    async def _commit_offsets(self, opened: Opened, request: Message) -> Message:
+        reader = Reader(request["group"], request["member"], request["generation"], request["instance"])
+        offsets = [
+            Commit(
+                topic["name"],
+                part["partition"],
+                Committed(part["offset"], part["epoch"], part["metadata"] or ""),
+            )
+            for topic in request["topics"]
+            for part in topic["partitions"]
+        ]
+
+        async def commit() -> Message:
+            if not self._node.may_write(GROUP + reader.group):
+                return {"error": Code.GROUP_AUTHORIZATION_FAILED}
+            if not all(self._routing.may_read(each.topic) for each in offsets):
+                return {"error": Code.TOPIC_AUTHORIZATION_FAILED}
+            claim, count = await self._check_producer(request)
+            self._notes.check_connection(claim, opened, "offsets")
+            call = self._node.call(self._log, Topics.commit_in_transaction, claim, count, reader, offsets)
+            return {"codes": await call}
+
+        answer = await _answer_of(commit(), knows_fenced=False)
+        codes = answer["codes"] if "codes" in answer else [answer["error"]] * len(offsets)
+        return with_codes([(each.topic, each.partition) for each in offsets], codes)
+
+    async def _end(self, opened: Opened, request: Message) -> Message:
+        async def end() -> Message:
+            await self._check_leader()
+            claim, renew = _claim(request), request["version"] >= _RENEWING_VERSION
+            count = await self._count(claim.id)
+            if not renew:
+                self._notes.check_connection(claim, opened, "coordinator")
+            how = {"commit": request["commit"], "begun": self._notes.has_added(claim, count), "renew": renew}
+            return self._wake(await self._node.call(self._log, Topics.end_transaction, claim, count, **how))
+
+        return await _answer_of(end(), knows_fenced=request["version"] >= _FENCED_VERSION)
+
+    async def _check_leader(self) -> None:
+        if not await self._routing.leads(self._log):
+            raise TopicsError(Code.NOT_COORDINATOR, "another node coordinates transactions")
+
+    async def _check_producer(self, request: Message) -> tuple[Claim, int]:
+        await self._check_leader()
+        claim = _claim(request)
+        count, _, _ = await self._node.call(self._log, Topics.check_producer, claim, [])
+        return claim, count
+
+    async def _count(self, id: str) -> int:
+        found = await self._node.call(self._log, Topics.transactions, [id])
+        return found[0].count if found else 0
+
+    def _wake(self, ended: Ended) -> Message:
+        """Have waiting readers look at what has become stable; returns the answer for the producer."""
+        for place in ended.partitions:
+            self._notifier.notify(place)
+        return {"producer": ended.producer, "epoch": ended.epoch}
+
+
+def _claim(request: Message) -> Claim:
+    return Claim(request["transactional_id"], request["producer"], request["epoch"])
+
+
+async def _answer_of(call: Awaitable[Message], *, knows_fenced: bool) -> Message:
+    """A call that failed or got lost makes a producer look for the coordinator again; no call does harm twice."""
+    forbidden = Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    answer = await answer_of(call, no_answer=Code.NOT_COORDINATOR, forbidden=forbidden)
+    if answer.get("error") == Code.PRODUCER_FENCED and not knows_fenced:
+        return {"error": Code.INVALID_PRODUCER_EPOCH}
+    if (
+        answer.get("error") == Code.CONCURRENT_TRANSACTIONS
+    ):  # not every client tries every request again after it
+        return {"error": Code.COORDINATOR_LOAD_IN_PROGRESS}
+    return answer
