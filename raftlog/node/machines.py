@@ -219,8 +219,12 @@ class NodeMachines:
 
     def note_applied(self) -> None:
         """Group 0 has had a turn, in which its list may have changed."""
-        if (applied := self._first.applier.group_list).changes > self.listed.changes:
-            self.listed, self._directory = applied, None
+        self.learn(self._first.applier.group_list)
+
+    def learn(self, committed: GroupList) -> None:
+        """Go by this list from now on, if it is the latest."""
+        if committed.changes > self.listed.changes:
+            self.listed, self._directory = committed, None
             self._changed.set()
 
     async def follow(self) -> None:

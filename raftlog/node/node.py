@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Self, TypeVar
 
 from raftlog.clock import Clock
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, Boot, GroupId, Index, Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.core.settings import Settings
@@ -211,6 +212,7 @@ class Node(NodeEntrance):
             limit=self.limits.inbox,
             new_addresses=lambda: self.new_addresses,
             draining=lambda: self._draining,
+            on_group_list=self._on_group_list,
             on_event=on_event,
         )
         self.disk = DiskMonitor(self, self._replicas, on_event)
@@ -295,6 +297,10 @@ class Node(NodeEntrance):
 
     def _on_event_of(self, group: GroupId, text: str, fields: Mapping[str, object]) -> None:
         self._on_event(text, {"group": group, **fields})
+
+    def _on_group_list(self, listed: GroupList) -> None:
+        if not self.membership_watch.joining:  # one that joins is no group's voter, and will get the log
+            self.machines.learn(listed)
 
     def report_long_calls(self) -> AbstractContextManager[object]:
         """Have a thread name commands and queries that take long."""
@@ -464,9 +470,8 @@ class Node(NodeEntrance):
         self._report_health()
 
     def _still_votes(self) -> bool:
-        """Whether this node is a voter of a further group that has a leader."""
-        rafts = (self._replicas[group].raft for group in self._followers)
-        return any(each.leader is not None and each.state.membership.may_vote(self._id) for each in rafts)
+        """Whether this node is a voter of a further group. One without a leader needs its vote most."""
+        return any(self._replicas[group].raft.state.is_voter for group in self._followers)
 
     def _report_health(self) -> None:
         up = not self._draining and not self.disk.hangs and self._has_started()

@@ -5,9 +5,10 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from raftlog.core.entry import Command
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
 from raftlog.core.membership import Member
-from raftlog.core.message import AppendRequest, Heartbeat
+from raftlog.core.message import AppendRequest, Envelope, Heartbeat
 from raftlog.core.settings import Settings
 from raftlog.failpoints import FailpointCrash
 from raftlog.node.context import NodeContext
@@ -43,9 +44,13 @@ class Peers:
         limit: int,
         new_addresses: Callable[[], NewAddresses],
         draining: Callable[[], bool],
+        on_group_list: Callable[[GroupList], None],
         on_event: OnEvent,
     ) -> None:
-        """`new_addresses` are those not committed yet; `draining` says whether the node takes no more commands."""
+        """`new_addresses` are those not committed yet; `draining` says whether the node takes no more commands.
+
+        `on_group_list` is called with the list of a node that takes this one for no member.
+        """
         self._context = context
         self._transport = transport
         self._replicas = replicas
@@ -53,6 +58,9 @@ class Peers:
         self._limit = limit
         self._new_addresses = new_addresses
         self._draining = draining
+        self._on_group_list = on_group_list
+        self._list_interval = settings.election_timeout
+        self._list_due: Micros = 0
         self._on_event = on_event
         self._waiting_bytes = {Lane.URGENT: 0, Lane.BULK: 0}
         self._joining_nodes = JoiningNodes(settings.election_timeout)
@@ -102,23 +110,24 @@ class Peers:
         frame = decode_frame(encoded)
         if isinstance(frame, Pulses):
             self._pulses.receive(peer, frame)
-            return None
-        replica = self._replicas.get(frame.group)
-        if replica is None:
-            return None  # nodes hear at different times that a group is born, or has ended
-        match frame:
-            case Forward():
-                refused = replica.closing() if self._draining() else None
-                replica.proposals.submit_forwarded(peer, frame, _decode_commands(frame), refused)
-            case ForwardReply():
-                replica.proposals.deliver_reply(peer, frame)
-            case _ if frame.sender != peer:
-                raise BadFrame(f"it claims to come from {frame.sender:016x}")
-            case _:
-                if isinstance(frame, AppendRequest | Heartbeat) and frame.group == META_GROUP:
-                    self._leader_address.leader_message_received(peer)
-                return replica if replica.receive(frame) else None
-        return replica
+        elif isinstance(frame, GroupList):
+            self._on_group_list(frame)
+        # Nodes hear at different times that a group is born, or has ended.
+        elif (replica := self._replicas.get(frame.group)) is not None:
+            match frame:
+                case Envelope():
+                    if frame.sender != peer:
+                        raise BadFrame(f"it claims to come from {frame.sender:016x}")
+                    if isinstance(frame, (AppendRequest, Heartbeat)) and frame.group == META_GROUP:
+                        self._leader_address.leader_message_received(peer)
+                    return replica if replica.receive(frame) else None
+                case Forward():
+                    refused = replica.closing() if self._draining() else None
+                    replica.proposals.submit_forwarded(peer, frame, _decode_commands(frame), refused)
+                case ForwardReply():
+                    replica.proposals.deliver_reply(peer, frame)
+            return replica
+        return None
 
     def frames_processed(self) -> None:
         """The replicas are about to process the received frames: there is room for more."""
@@ -126,16 +135,17 @@ class Peers:
 
     def connect(self, now: Micros) -> None:
         """Stay connected to the members of group 0, to those that other groups still have, and to joining nodes."""
-        raft = self._replicas[META_GROUP].raft
-        contacts = raft.contacts if len(self._replicas) == 1 else self._all_contacts()
+        members = self._replicas[META_GROUP].raft.contacts
+        contacts = members if len(self._replicas) == 1 else self._all_contacts(members)
+        former = [each.id for each in contacts if each not in members] if len(contacts) > len(members) else ()
         joining = (
             self._joining_nodes.present([member.id for member in contacts], now)
             if self._joining_nodes
             else {}
         )
         moved = self._leader_address.choose(self._transport.announced_address, now)
-        if len(contacts) > len(raft.contacts):
-            moved = {**self._addresses_of_former_members(contacts), **moved}
+        if former:
+            moved = {**self._addresses_of_former_members(former), **moved}
         if (contacts, joining, moved) != self._connected:
             self._connected = contacts, joining, moved
             new = self._new_addresses()
@@ -144,25 +154,35 @@ class Peers:
             self._transport.connect(addresses, joining)
             self._context.bulk.connect(addresses)
         for node in self._joining_nodes.due_notices(now):
-            raft.non_member_connected(node, now)
-            self._context.turns.schedule_full(META_GROUP)
+            for replica in self._replicas.values():
+                replica.raft.non_member_connected(node, now)
+            self._context.schedule_full_turn()
+        if (former or joining) and now >= self._list_due:
+            self._list_due = now + self._list_interval
+            self._send_group_list([*former, *joining])
 
-    def _addresses_of_former_members(self, contacts: Sequence[Member]) -> dict[NodeId, str]:
+    def _send_group_list(self, non_members: Sequence[NodeId]) -> None:
+        """A removed node applies nothing more of group 0, and has no other way to hear that groups begin or end.
+
+        A group that was born with it as a voter may need its vote to elect the leader that takes it out.
+        """
+        if (listed := self._context.wal.listed).changes:
+            for node in non_members:
+                self._context.send(listed, node)
+
+    def _addresses_of_former_members(self, former: Sequence[NodeId]) -> dict[NodeId, str]:
         """Where those that only further groups still have say they are: no command can change their addresses."""
-        members = {each.id for each in self._replicas[META_GROUP].raft.contacts}
         self._former_members = {
-            each.id: address
-            for each in contacts
-            if each.id not in members
-            and (address := self._transport.announced_address(each.id) or self._former_members.get(each.id))
+            node: address
+            for node in former
+            if (address := self._transport.announced_address(node) or self._former_members.get(node))
         }
         return self._former_members
 
-    def _all_contacts(self) -> tuple[Member, ...]:
+    def _all_contacts(self, members: Sequence[Member]) -> tuple[Member, ...]:
         """Addresses are those of group 0. A group that does not name this node yet may know an earlier cluster's."""
-        first = self._replicas[META_GROUP].raft
-        found = {member.id: member for member in first.contacts}
-        known = {first.state.node, *found}
+        found = {member.id: member for member in members}
+        known = {self._replicas[META_GROUP].raft.state.node, *found}
         for replica in self._replicas.values():
             state = replica.raft.state
             settled = state.memberships[-1].index <= state.committed

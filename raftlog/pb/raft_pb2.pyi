@@ -241,6 +241,9 @@ class Frame(_message.Message):
     FORWARD_FIELD_NUMBER: _builtins.int
     FORWARD_REPLY_FIELD_NUMBER: _builtins.int
     PULSES_FIELD_NUMBER: _builtins.int
+    GROUP_LIST_FIELD_NUMBER: _builtins.int
+    group_list: _builtins.bytes
+    """MessagePack: the cluster's further groups, for a node that is no member of group 0"""
     @_builtins.property
     def message(self) -> Global___Message: ...
     @_builtins.property
@@ -258,12 +261,13 @@ class Frame(_message.Message):
         forward: Global___Forward | None = ...,
         forward_reply: Global___ForwardReply | None = ...,
         pulses: Global___Pulses | None = ...,
+        group_list: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "kind", b"kind", "message", b"message", "pulses", b"pulses"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "pulses", b"pulses"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "kind", b"kind", "message", b"message", "pulses", b"pulses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "pulses", b"pulses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["message", "forward", "forward_reply", "pulses"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["message", "forward", "forward_reply", "pulses", "group_list"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 

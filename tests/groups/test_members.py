@@ -5,10 +5,12 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from raftlog.core.change import AddLearner, Demote, Describe, Remove
+from raftlog.core.change import AddLearner, Demote, Describe, Promote, Remove
 from raftlog.core.ready import Proposed
-from tests.groups.machines import Notes, add_machine, leaders
-from tests.simulation.cluster import client_of, cluster_test, leader_of, node_of, until
+from raftlog.core.versions import LEVEL
+from raftlog.node.membership.removal import STOPS_AFTER
+from tests.groups.machines import Notes, add_machine, leaders, remove_machine
+from tests.simulation.cluster import client_of, cluster_test, leader_of, node_of, until, wait_for_equal_states
 from tests.simulation.world import Host, World, as_member
 
 
@@ -88,3 +90,73 @@ async def test_learners_priorities_and_removals_reach_all_groups(world: World) -
     await until_all_have(world, [one, two], (three.id,))
     await four.stop()
     await assert_kept(world, [one, two])
+
+
+async def with_two_learners(world: World) -> tuple[Host, list[Host], list[Host]]:
+    """Returns the leader, its two followers and the learners."""
+    status = node_of(leader_of(world)).status
+    await until(lambda: status().membership.versions.level == LEVEL and status().committed == status().last)
+    for host in world.hosts[3:]:
+        await join(world, host, promote_when_ready=False)
+        await until(lambda host=host: host.node.serving)
+    await wait_for_equal_states(world)
+    leader = leader_of(world)
+    return leader, [host for host in world.founders if host is not leader], world.hosts[3:]
+
+
+async def replace_at_once(world: World, old: list[Host], new: list[Host]) -> None:
+    await change(world, *(Promote(host.id) for host in new), *(Remove(host.id) for host in old))
+
+
+async def until_all_stop(removed: list[Host]) -> None:
+    await until(lambda: all(host.ended for host in removed), 60)
+    for host in removed:
+        assert "was removed" in repr(await host.death())
+
+
+@cluster_test(non_members=2)
+async def test_removed_voters_hear_of_a_group_that_was_born_with_them(world: World) -> None:
+    leader, old, new = await with_two_learners(world)
+    node, last = node_of(leader), node_of(leader).status().last
+    for host in old:
+        world.network.slow(host.name, leader.name, 200_000)
+    adding = asyncio.create_task(node.machines.add("notes", f"{Notes.__module__}:Notes", Notes))
+    await until(lambda: node.status().last > last)
+    await replace_at_once(world, old, new)
+    await until(lambda: all(host.node.status().membership.joint for host in old))
+    for host in old:  # they have acknowledged both entries, and never hear that these are committed
+        world.network.cut(leader.name, host.name)
+    group = await adding
+    await until(lambda: not any(host.node.status().membership.joint for host in new))
+    await leader.crash()
+    await leader.start()
+    assert not any(host.node.serves(group) for host in old)
+    world.network.heal()
+    await until_all_stop(old)
+    async with client_of(world, "c", new) as client:
+        assert await client.call(Notes.note, "led") == 1
+
+
+@pytest.mark.parametrize("group_ends", [False, True])
+@cluster_test(non_members=2)
+async def test_removed_voters_stay_while_their_group_has_no_leader(world: World, group_ends: bool) -> None:
+    _, old, new = await with_two_learners(world)
+    group = await add_machine(world, "notes", Notes)
+
+    async def allow_leading(allowed: bool) -> None:
+        for host in world.founders:
+            await host.node.request(group, lambda raft, now: raft.allow_leading(allowed, "a test", now))
+
+    await until(lambda: all(host.node.serves(group) for host in world.hosts))
+    await allow_leading(False)
+    await replace_at_once(world, old, new)
+    await asyncio.sleep(3 * STOPS_AFTER * world.settings.election_timeout / 1e6)
+    assert not any(host.ended for host in old)
+    if group_ends:
+        await remove_machine(world, "notes")
+        await until_all_stop(old)
+    else:
+        await allow_leading(True)
+        await until_all_stop(old)
+        async with client_of(world, "c", new) as client:
+            assert await client.call(Notes.note, "led") == 1

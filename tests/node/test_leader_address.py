@@ -55,6 +55,7 @@ def test_a_member_that_moves_back_is_dialed_there_once_its_new_address_was_commi
         pulses=context,
         new_addresses=lambda: node.new,
         draining=lambda: False,
+        on_group_list=lambda listed: None,
         on_event=lambda text, fields: None,
     )
     peers.connect(0)

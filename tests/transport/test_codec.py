@@ -142,7 +142,8 @@ def an_append(*entries: pb.Entry) -> bytes:
     [
         (b"", r"unknown kind \(empty\)"),
         (b"\xff", "1 bytes are no Frame"),
-        (bytes.fromhex("2a 00"), r"unknown kind \(field 5\)"),
+        (bytes.fromhex("7a 00"), r"unknown kind \(field 15\)"),
+        (pb.Frame(group_list=b"\x91").SerializeToString(), "a list of groups that cannot be read"),
         (of_node_1(), r"unknown kind \(empty\) from node 0+1"),
         # A message kind of a later release: field 29, on top of sender and to.
         (

@@ -164,6 +164,11 @@ class State:
         return not self.removed and any(at.membership.member(self.node) for at in self.possible_memberships)
 
     @property
+    def is_voter(self) -> bool:
+        """The same for a membership in which it votes."""
+        return not self.removed and any(at.membership.may_vote(self.node) for at in self.possible_memberships)
+
+    @property
     def peers(self) -> tuple[NodeId, ...]:
         """Every other node of the group, sorted."""
         return tuple(node for node in self.membership.ids if node != self.node)
@@ -180,8 +185,7 @@ class State:
         A voter of the newest committed membership remains one until a later one is committed. If no other node has the
         entry of that one, this node must lead to commit it (thesis 4.2.2).
         """
-        voter = any(at.membership.may_vote(self.node) for at in self.possible_memberships)
-        return self._can_lead and not self.removed and voter
+        return self._can_lead and self.is_voter
 
     @property
     def _can_lead(self) -> bool:

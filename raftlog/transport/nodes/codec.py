@@ -4,12 +4,14 @@ import re
 from collections.abc import Sequence
 from typing import Any, get_args
 
+import msgspec
 from google.protobuf.message import Message as Protobuf
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from raftlog.core.entry import Entry, EntryKind
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import EntryId, GroupId, NodeId
-from raftlog.core.message import AppendRequest, Message
+from raftlog.core.message import AppendRequest, Envelope, Message
 from raftlog.pb import raft_pb2 as pb
 from raftlog.transport.nodes.bulk import MAX_PIECE, ManifestWanted, PieceWanted, SnapshotRequest
 from raftlog.transport.nodes.frames import Forward, ForwardReply, Frame, Pulses
@@ -48,6 +50,8 @@ _MESSAGES: dict[type[Message], tuple[str, StructCodec[Any]]] = {
 """For each message of the core, the field of pb.Message that holds it, such as `append_request`, and its codec."""
 _CODECS = dict(_MESSAGES.values())
 
+_BULK_FRAMES = AppendRequest, Forward, ForwardReply, GroupList
+
 _FRAMES_TAG = bytes([pb.Packet.FRAMES_FIELD_NUMBER << 3 | 2])
 """The tag before each of `Packet.frames` on the wire: its field number, and wire type 2 (length-delimited)."""
 
@@ -59,20 +63,14 @@ def lane_of(frame: Frame) -> Lane:
     Every `AppendRequest` is bulk, also one without entries: it asks whether what was sent before it has arrived, and
     would be answered wrongly if it overtook that.
     """
-    return Lane.BULK if isinstance(frame, AppendRequest | Forward | ForwardReply) else Lane.URGENT
+    return Lane.BULK if isinstance(frame, _BULK_FRAMES) else Lane.URGENT
 
 
 def encode_frame(frame: Frame) -> bytes:
     """A frame that carries one message of the core, commands to the leader, or its answers."""
     encoded = pb.Frame()
     match frame:
-        case Forward():
-            _FORWARD.fill(encoded.forward, frame)
-        case ForwardReply():
-            _FORWARD_REPLY.fill(encoded.forward_reply, frame)
-        case Pulses():
-            _PULSES.fill(encoded.pulses, frame)
-        case _:
+        case Envelope():
             if isinstance(frame, AppendRequest):
                 for entry in frame.entries:
                     assert entry.group == frame.group, (
@@ -82,6 +80,14 @@ def encode_frame(frame: Frame) -> bytes:
             outer.group, outer.sender, outer.to, outer.term = frame.group, frame.sender, frame.to, frame.term
             name, codec = _MESSAGES[type(frame)]
             codec.fill(getattr(outer, name), frame)
+        case Forward():
+            _FORWARD.fill(encoded.forward, frame)
+        case ForwardReply():
+            _FORWARD_REPLY.fill(encoded.forward_reply, frame)
+        case Pulses():
+            _PULSES.fill(encoded.pulses, frame)
+        case GroupList():
+            encoded.group_list = msgspec.msgpack.encode(frame)
     return encoded.SerializeToString()
 
 
@@ -107,8 +113,17 @@ def decode_frame(frame: bytes) -> Frame:
             if len(pulses.beats) % 3 or len(pulses.answers) % 3:
                 raise BadFrame("pulses that are not made of group, term and round")
             return pulses
+        case "group_list":
+            return _read_group_list(parsed.group_list)
         case None:
             raise BadFrame(f"a frame of an unknown kind{_unknown(parsed)}")
+
+
+def _read_group_list(encoded: bytes) -> GroupList:
+    try:
+        return msgspec.msgpack.decode(encoded, type=GroupList)
+    except (ValueError, RecursionError) as error:
+        raise BadFrame(f"a list of groups that cannot be read: {error}") from None
 
 
 def _read_message(outer: pb.Message) -> Message:

@@ -1,9 +1,10 @@
-"""Frames between nodes besides Raft messages: commands forwarded to the leader, their answers, and pulses."""
+"""Frames between nodes besides Raft messages: commands forwarded to the leader, their answers, pulses, group lists."""
 
 from typing import TypeAlias
 
 import msgspec
 
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import GroupId, Index, Micros, RequestId
 from raftlog.core.message import Message
 
@@ -43,4 +44,4 @@ class Pulses(msgspec.Struct, frozen=True):
     """The same. Round 0 asks for a whole `Heartbeat`."""
 
 
-Frame: TypeAlias = Message | Forward | ForwardReply | Pulses
+Frame: TypeAlias = Message | Forward | ForwardReply | Pulses | GroupList

@@ -10,7 +10,7 @@ from jepsen_like.sim.node.hosts.group_observer import GroupObserver
 from jepsen_like.sim.notation import KIND_NAMES
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.change import Change
-from raftlog.core.group_list import NO_GROUPS
+from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.core.ready import ChangeProposal, Ready, TransferAnswer
@@ -118,7 +118,7 @@ class ObservedNode(Node):
 
     def send(self, frame: Frame, to: NodeId) -> bool:
         """See `Node.send`."""
-        if not self._silent and not isinstance(frame, Pulses):
+        if not self._silent and not isinstance(frame, Pulses | GroupList):
             if isinstance(frame, Forward | ForwardReply):
                 self._context.trace.sending(_FORWARDS[type(frame)], frame)
             else:
