@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from random import Random
-from typing import cast
+from typing import Protocol, cast
 
 from jepsen_like.sim.faults import Failpoint, MachineName
 from jepsen_like.sim.nemesis import quorums
@@ -24,10 +24,15 @@ from raftlog.core.membership import Member, Membership
 from raftlog.core.versions import FIRST_RELEASE, LEVEL, Versions
 from raftlog.machine.contract import StateMachine
 from raftlog.operations.backup.taking import BackupSource
+from raftlog.server.moving import MemberCalls
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.network import SimNetwork
 
 CLUSTER = ClusterId(77)
+
+
+class _OperatorCalls(BackupSource, MemberCalls, Protocol):
+    """See `OperatorCalls`, which imports the hosts."""
 
 
 class NodeTierContext:
@@ -68,7 +73,7 @@ class NodeTierContext:
         self.outcomes: Counter[str] = Counter()
         """Calls by how they ended: acknowledged, failed, unknown."""
         self.problem: BaseException | None = None
-        self.operator_calls: BackupSource
+        self.operator_calls: _OperatorCalls
         """Asks the nodes, as operators do."""
         self.files: Path | None = None
         """The folder of this run for machines that keep their state in files; None: they keep it in memory."""

@@ -9,6 +9,8 @@ from typing import TypeVar, cast
 
 from jepsen_like.sim.node.hosts.host import Host
 from raftlog.admin import Absent, GroupStatus, Refused, SnapshotProgress, StatusReply, Unreachable
+from raftlog.admin.values import MembershipAnswer
+from raftlog.core.change import Change
 from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.node import Node
 from raftlog.node.replicas import NoSuchGroup
@@ -41,6 +43,20 @@ class OperatorCalls:
     async def statuses(self, addresses: Iterable[str]) -> dict[str, StatusReply | Unreachable | Refused]:
         """See `Operator.statuses`."""
         return {address: self._status(address) for address in addresses}
+
+    async def change_membership(
+        self,
+        address: str,
+        group: GroupId,
+        changes: Sequence[Change],
+        *,
+        expected: Index | None = None,
+        force: bool = False,
+    ) -> MembershipAnswer:
+        """See `Operator.change_membership`."""
+        return await self._call(
+            address, lambda service: service.change_membership(group, changes, expected=expected, force=force)
+        )
 
     async def snapshot(
         self, address: str, group: GroupId, *, covers: Index = 0, linearizable: bool = False

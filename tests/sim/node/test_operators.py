@@ -9,10 +9,13 @@ from jepsen_like.sim.faults import (
     AnyFault,
     Crash,
     Damage,
+    Kill,
     MemberChange,
     NewCluster,
+    Partition,
     Poison,
     Readdress,
+    Transfer,
     Upgrade,
 )
 from jepsen_like.sim.plan import MachineName, Snapshotting
@@ -42,6 +45,20 @@ def test_a_node_that_lost_the_new_addresses_answers_the_leader() -> None:
     damage = Damage(at=START + 4 * SECOND, node="n1", how="zero", place=0.2, down=200_000)
     seen = run_recorded(plan(move, damage, span=9 * SECOND))
     assert seen.run.coverage["event/addresses-agreed"] == 3
+
+
+def test_a_leader_is_told_the_new_address_of_a_member_that_its_directory_did_not_know() -> None:
+    made = plan(
+        Transfer(at=2 * SECOND, node="n1"),
+        Kill(at=START - 100_000, nodes=("n4",), down=3 * SECOND),
+        Partition(at=START - 50_000, sides=(("n2",), ("n1", "n3")), span=200_000),
+        MemberChange(at=START, how="learn", nodes=("n4",)),
+        Readdress(at=START + 50_000, down=200_000),
+        Transfer(at=START + 2 * SECOND + SECOND // 2, node="n2"),
+        span=12 * SECOND,
+    )
+    world = run_recorded(msgspec.structs.replace(made, non_members=1)).simulation.world
+    assert [each.peer_address for each in world.first.membership.members] == ["n1:3", "n2:3", "n3:3", "n4:3"]
 
 
 def test_the_level_rises_when_the_last_node_has_left_the_last_release() -> None:
