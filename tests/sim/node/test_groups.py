@@ -5,7 +5,16 @@ from typing import Literal
 import msgspec
 import pytest
 
-from jepsen_like.sim.faults import AddGroup, Crash, Damage, MemberChange, NewCluster, Readdress, RemoveGroup
+from jepsen_like.sim.faults import (
+    AddGroup,
+    Crash,
+    Damage,
+    MemberChange,
+    NewCluster,
+    Poison,
+    Readdress,
+    RemoveGroup,
+)
 from jepsen_like.sim.node import run
 from jepsen_like.sim.plan import Snapshotting
 from jepsen_like.sim.swarm import FIRST_GROUPS_SEED, FIRST_LATER_SEED, draw
@@ -74,3 +83,13 @@ def test_only_the_latest_seeds_have_further_groups_and_slots() -> None:
         kinds = {type(fault) for seed in seeds for fault in draw(seed, "node").faults}
         assert (AddGroup in kinds, RemoveGroup in kinds) == (has, has)
         assert any(draw(seed, "core").slot is not None for seed in seeds) == has
+
+
+@pytest.mark.slow
+def test_a_group_may_end_with_a_command_that_no_node_could_apply() -> None:
+    made = plan(
+        AddGroup(at=SECOND, name="a"), Poison(at=START), RemoveGroup(at=START + SECOND // 2, name="a")
+    )
+    ended = run_recorded(made).simulation.world.groups[1]
+    assert not ended.skipped
+    assert any(b"stumble" in entry.payload for entry in ended.committed_log())

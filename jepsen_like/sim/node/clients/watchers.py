@@ -10,6 +10,7 @@ from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.workloads.subscriptions import Received, check_subscriptions
 from raftlog.client import Compacted, SubscriptionRefused
+from raftlog.machine.contract import ApplyStopped
 from raftlog.machine.event import BEGINNING, Position
 from statemachines.kv import Changed, KeyValue
 
@@ -86,6 +87,11 @@ def _changes(group: SimGroup) -> Iterator[tuple[Position, Changed]]:
     """The events that a replay of the committed log emits."""
     applier = group.replay()
     for entry in group.committed_log():
-        applier.apply(entry)
+        try:
+            applier.apply(entry)
+        except ApplyStopped:
+            if group.ended_at is None:
+                raise
+            return  # the group was removed before an operator took the command out: no replica came further
         for row in applier.emitted:
             yield row.position, msgspec.msgpack.decode(row.body, type=Changed)
