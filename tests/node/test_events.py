@@ -247,6 +247,24 @@ async def test_event_wakes_matching_subscribers_only() -> None:
     await node.end()
 
 
+async def test_subscribers_wake_in_an_order_that_no_hash_decides() -> None:
+    """Simulated runs would not repeat in another process."""
+    node, key, woken = StreamProcess(7), "abcdefghijklmnop", []
+    node.events.reset_to(0)
+
+    async def wait(length: int) -> None:
+        await node.events.wait_for_events(Position(1), EventFilter(key[:length]))
+        woken.append(length)
+
+    async with asyncio.TaskGroup() as tasks:
+        for length in range(len(key)):
+            tasks.create_task(wait(length))
+        await asyncio.sleep(0)
+        node.events.add_events(1, [Emitted(1, 0, 0, "Changed", key, b"")], 10)
+    assert woken == list(range(len(key)))
+    await node.end()
+
+
 def test_subscribers_wait_for_events_in_doubt() -> None:
     async def follow(events: EventStream, wanted: EventFilter, random: Random, found: list[Emitted]) -> None:
         at = Position(1)

@@ -245,7 +245,7 @@ class EventStream:
         for row in rows:
             if not self._readers:
                 return
-            for prefix in {row.key[:length] for length in self._lengths}:
+            for prefix in dict.fromkeys(row.key[:length] for length in self._lengths):
                 for reader, wanted in list(self._readers.get(prefix, {}).items()):
                     if not wanted.kinds or row.kind in wanted.kinds:
                         self._remove_reader(reader, prefix)
