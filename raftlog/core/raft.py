@@ -408,9 +408,9 @@ class Raft:
     def has_ready(self) -> bool:
         """Whether `ready` would return any effects."""
         state = self.state
-        return (
-            bool(state.outbox) or state.has_write or self.role.has_effects or state.appliable > state.applying
-        )
+        if state.outbox or state.has_write or self.role.has_effects:
+            return True
+        return state.committed > state.applying and state.appliable > state.applying
 
     def ready(self) -> Ready:
         """All effects since the last call. The caller must perform them in order."""
@@ -477,7 +477,8 @@ class Raft:
     # -- terms and roles
 
     def _at(self, now: Micros) -> None:
-        self.state.now = max(now, self.state.now)
+        if now > self.state.now:
+            self.state.now = now
 
     def _adopt(self, message: Message) -> bool:
         """Enter the higher term of a message; False if the message is to be ignored.

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Coroutine
+from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
@@ -78,6 +79,8 @@ class GroupContext:
         self.copies = node.copies
         self.failpoints = node.failpoints
         self.send = node.send
+        self.schedule_turn = partial(node.turns.schedule, group)
+        """Have the group take a turn soon, for messages, callers and finished writes."""
         self.scratch = node.scratch / f"group-{group}" if node.scratch and group else node.scratch
         """See `NodeContext.scratch`. A further group has a folder of its own there."""
 
@@ -85,10 +88,6 @@ class GroupContext:
     def writer(self) -> LogWriter:
         """That of the node's log."""
         return self._node.writer
-
-    def schedule_turn(self) -> None:
-        """Have the group take a turn soon, for messages, callers and finished writes."""
-        self._turns.schedule(self._group)
 
     def schedule_full_turn(self) -> None:
         """Have the group take a full turn soon."""

@@ -219,7 +219,8 @@ class NodeMachines:
 
     def note_applied(self) -> None:
         """Group 0 has had a turn, in which its list may have changed."""
-        self.learn(self._first.applier.group_list)
+        if (applied := self._first.applier.group_list) is not self.listed:
+            self.learn(applied)
 
     def learn(self, committed: GroupList) -> None:
         """Go by this list from now on, if it is the latest."""

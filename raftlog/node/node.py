@@ -409,29 +409,29 @@ class Node(NodeEntrance):
     async def _run(self) -> None:
         if self.failpoints.armed:
             await self.failpoints.hit("node.before_first_pump", FailpointError)
-        wanted, waited = self.turns.wanted, 0
+        wanted, queue = self.turns.wanted, self.turns.queue
         while True:
             await wanted.wait()
-            # Groups get as much time as all else together. With less, the elections of many outlast their timeouts.
-            self._take_turn(max(_LONGEST_ROUND, min(waited, self.settings.heartbeat)))
-            if not self.turns:
-                wanted.clear()
-                waited = 0
-            else:
+            self._take_turn(_LONGEST_ROUND)
+            while queue:
                 paused = self.clock.monotonic()
-                await asyncio.sleep(0)  # waiting for an event that is set lets no other task run
+                await asyncio.sleep(0)
                 waited = self.clock.monotonic() - paused
+                # Groups get as much time as all else together. With less, the elections of many outlast their timeouts.
+                self._take_turn(max(_LONGEST_ROUND, min(waited, self.settings.heartbeat)))
+            wanted.clear()
 
     def _take_turn(self, longest: Micros) -> None:
         """Give each group that wants a turn one, with a slice of its own, until `longest` has passed."""
         begun = now = self.clock.monotonic()
+        turns = self.turns
         self.peers.frames_processed()
         always_full, any_full = self._draining or self.wal.full, False
-        while self.turns.due:
-            if not self._pulses.beat(group := self.turns.due.popleft(), now):
-                self.turns.schedule_full(group)
-        for left in range(len(self.turns), 0, -1):
-            group, full = self.turns.pop(now)
+        while turns.due:
+            if not self._pulses.beat(group := turns.due.popleft(), now):
+                turns.schedule_full(group)
+        for left in range(len(turns.queue), 0, -1):
+            group, full = turns.pop(now)
             if (replica := self._replicas.get(group)) is not None:
                 full = full or always_full
                 if full and not any_full:
@@ -440,7 +440,7 @@ class Node(NodeEntrance):
                     any_full = True
                     self._end_full_turn(replica, now)
                 elif self._followers:  # a leader that was idle beats sooner now
-                    self.turns.schedule_full_at(group, replica.raft.deadline, now)
+                    turns.schedule_full_at(group, replica.raft.deadline, now)
             if left > 1 and (now := self.clock.monotonic()) - begun >= longest:
                 break
         self.machines.note_applied()

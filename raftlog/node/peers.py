@@ -62,7 +62,7 @@ class Peers:
         self._list_interval = settings.election_timeout
         self._list_due: Micros = 0
         self._on_event = on_event
-        self._waiting_bytes = {Lane.URGENT: 0, Lane.BULK: 0}
+        self._waiting_bytes: dict[Lane, int] = {}
         self._joining_nodes = JoiningNodes(settings.election_timeout)
         self._copies = DirectoryCopies(settings.election_timeout)
         self._leader_address = LeaderAddress(settings.election_timeout)
@@ -72,7 +72,8 @@ class Peers:
 
     def receive(self, peer: NodeId, lane: Lane, frame: bytes) -> None:
         """Hand a frame to its replica; it is dropped if too many bytes have not been processed yet."""
-        if self._waiting_bytes[lane] + len(frame) > self._limit and self._waiting_bytes[lane]:
+        waiting = self._waiting_bytes.get(lane, 0)
+        if waiting and waiting + len(frame) > self._limit:
             return
         try:
             if self._context.failpoints.armed and self._context.failpoints.fails("node.before_receive"):
@@ -87,7 +88,7 @@ class Peers:
         if self._joining_nodes:
             self._joining_nodes.frame_received(peer, self._context.clock.monotonic())
         if changed is not None:
-            self._waiting_bytes[lane] += len(frame)
+            self._waiting_bytes[lane] = waiting + len(frame)
             changed.context.schedule_turn()
 
     def non_member_refused(self, node: NodeId, address: str) -> None:
@@ -131,7 +132,7 @@ class Peers:
 
     def frames_processed(self) -> None:
         """The replicas are about to process the received frames: there is room for more."""
-        self._waiting_bytes[Lane.URGENT] = self._waiting_bytes[Lane.BULK] = 0
+        self._waiting_bytes.clear()
 
     def connect(self, now: Micros) -> None:
         """Stay connected to the members of group 0, to those that other groups still have, and to joining nodes."""

@@ -265,10 +265,12 @@ class Replica(ReplicaView):
         self.proposals.propose(now)
         if self._reads:
             self._ask_for_reads(now)
-        self._perform_ready(now)
+        while raft.has_ready:
+            self._perform(raft.ready(), now)
         if self._apply(now) | self._timers.propose_due(now):
             self.proposals.propose(now)
-            self._perform_ready(now)
+            while self.raft.has_ready:
+                self._perform(raft.ready(), now)
         if self.in_doubt:
             self.in_doubt.resolve_doubts(now)
             if self.apply_queue.events is not None:
@@ -325,7 +327,7 @@ class Replica(ReplicaView):
                 self._failpoints.hit_now("replica.before_storage_done")
             last = ready.entries[-1].id if ready.entries else None
             self.raft.storage_done(ready.hard_state, last, self.context.clock.monotonic())
-        if self.raft.has_ready or self.proposals.has_queued or not self.raft.leads:
+        if not self.raft.leads or self.raft.has_ready or self.proposals.has_queued:
             self.context.schedule_turn()  # a follower has left applying until now
 
     def on_hard_state_durable(self, ready: Ready) -> None:
@@ -345,10 +347,6 @@ class Replica(ReplicaView):
         self._reads.abandon(self._errors.refused(f"{reason}; ask another"))
 
     # -- performing
-
-    def _perform_ready(self, now: Micros) -> None:
-        while self.raft.has_ready:
-            self._perform(self.raft.ready(), now)
 
     def _perform(self, ready: Ready, now: Micros) -> None:
         """Perform a Ready in the order that `raftlog.core.ready` gives."""

@@ -21,7 +21,8 @@ class Turns:
     def __init__(self, clock: Callable[[], Micros], full_every: Micros) -> None:
         self._clock = clock
         self._full_every = full_every
-        self._queue: dict[GroupId, None] = {}
+        self.queue: dict[GroupId, None] = {}
+        """The groups that wait for a turn, in their order; only to be read."""
         self._full_from: dict[GroupId, Micros] = {}
         """From when on the next turn of a group is a full one; missing: from now on."""
         self._deadlines: dict[GroupId, Micros] = {}
@@ -29,18 +30,15 @@ class Turns:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: Micros = 0
         self.wanted = asyncio.Event()
-        """Set when a group enters the queue, or `due`."""
+        """Set while a group is in the queue, or `due`."""
         self.due: deque[GroupId] = deque()
         """Groups whose deadline has come. The node gives each a full turn, unless a pulse will do."""
 
-    def __len__(self) -> int:
-        """How many groups wait for a turn."""
-        return len(self._queue)
-
     def schedule(self, group: GroupId) -> None:
         """Schedule a turn, after everything else that is ready now."""
-        self._queue[group] = None
-        self.wanted.set()
+        if not self.queue:
+            self.wanted.set()
+        self.queue[group] = None
 
     def schedule_full(self, group: GroupId) -> None:
         """The same for a full turn."""
@@ -63,8 +61,8 @@ class Turns:
 
     def pop(self, now: Micros) -> tuple[GroupId, bool]:
         """The group that has waited for longest, and whether its turn is a full one."""
-        group = next(iter(self._queue))
-        del self._queue[group]
+        group = next(iter(self.queue))
+        del self.queue[group]
         if now < self._full_from.get(group, now):
             return group, False
         self._full_from[group] = now + self._full_every

@@ -224,7 +224,7 @@ class LogWriter:
             )
             if job.ahead:
                 write = self._wal.without_past_base(write)
-            if write != GroupWrite(group):
+            if write.entries or write != GroupWrite(group):
                 writes.append(write)
         return writes
 
@@ -272,11 +272,13 @@ class LogWriter:
         """Those of one write. Beyond its size each further group still gets one in, so that a busy one delays none."""
         queue = self._queue
         taken = [queue.popleft()]
+        if not queue:
+            return taken
         size = taken[0].disk_bytes
         while queue and size < self._max_bytes:
             taken.append(queue.popleft())
             size += taken[-1].disk_bytes
-        groups = {job.replica.group for job in taken} if queue else set()
+        groups = {job.replica.group for job in taken}
         for job in tuple(queue):
             if job.replica.group not in groups and size < 2 * self._max_bytes:
                 groups.add(job.replica.group)

@@ -32,12 +32,17 @@ class Replication:
     @property
     def can_send(self) -> bool:
         """Whether a follower can be sent entries."""
-        return any(map(self._can_send, self._progress.values()))
+        last = self._state.log.last.index  # a write asks ten times, and mostly all have been sent everything
+        for progress in self._progress.values():  # noqa: SIM110 - a generator costs more than this whole loop
+            if progress.next_index <= last and self._can_send(progress):
+                return True
+        return False
 
     def send(self) -> None:
         """Send every follower what it lacks and its window allows."""
+        last = self._state.log.last.index
         for peer, progress in self._progress.items():
-            while self._can_send(progress):
+            while progress.next_index <= last and self._can_send(progress):
                 self._send_entries(peer, progress)
 
     def _can_send(self, progress: Progress) -> bool:

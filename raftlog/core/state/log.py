@@ -69,6 +69,8 @@ class Log:
         """The term of the entry at `index`, or None below the base and beyond the end."""
         if not self.base.last.index <= index <= self.last.index:
             return None
+        if index >= self._runs[-1].first:
+            return self.last.term
         return self._runs[bisect_right(self._runs, index, key=_first) - 1].term
 
     def matches(self, position: EntryId) -> bool:
@@ -100,8 +102,8 @@ class Log:
             if entry.term != self._runs[-1].term:
                 assert entry.term > self._runs[-1].term, f"term falls from {self._runs[-1]} to {entry.id}"
                 self._runs.append(TermRun(entry.index, entry.term))
-            self._bytes += entry.size
-            self._undurable_bytes += entry.size
+            self._bytes += (size := entry.size)
+            self._undurable_bytes += size
         self._window.extend(entries)
         self.last = entries[-1].id
 
@@ -135,7 +137,8 @@ class Log:
         for entry in self._window[self.durable + 1 - start : end + 1 - start]:
             self._undurable_bytes -= entry.size
         self.durable = end
-        self._evict()
+        if self._bytes > self._max_bytes:
+            self._evict()
         return True
 
     def compact(self, base: SnapshotMeta) -> None:

@@ -238,11 +238,11 @@ class State:
         drawn, most = self.random.randrange(timeout), timeout
         if leader is not None:
             drawn, most = drawn // 2, timeout // 2
-        ranks = self.ranks
-        own = ranks.get(self.node, 0)
-        others = [ranks[voter] for voter in self.membership.voters if voter not in (self.node, leader)]
-        if any(other != own for other in others):
-            drawn = (drawn + most * (max(others) > own)) // 2
+        if any((ranks := self.ranks).values()):
+            own = ranks.get(self.node, 0)
+            others = [ranks[voter] for voter in self.membership.voters if voter not in (self.node, leader)]
+            if any(other != own for other in others):
+                drawn = (drawn + most * (max(others) > own)) // 2
         return max(self.now + timeout, self.votes_refused_until) + drawn
 
     @property
@@ -428,6 +428,8 @@ class State:
 
         The commit hint accompanies other writes and never causes one.
         """
+        if not self.has_write:
+            return None, ()
         entries = tuple(self.unwritten)
         self.unwritten.clear()
         current = HardState(self.term, self.vote, min(self.committed, self.log.durable))
@@ -446,7 +448,7 @@ class State:
         """Whether `take_write` would give anything."""
         if self.unwritten or self._unwritten_base is not None:
             return True
-        return (self.term, self.vote) != (self._written.term, self._written.vote)
+        return self.term != self._written.term or self.vote != self._written.vote
 
     @property
     def appliable(self) -> Index:

@@ -140,7 +140,7 @@ class ApplyQueue:
     @property
     def applied(self) -> Index:
         """The last entry whose results the loop knows."""
-        return self.position.index - 1
+        return self.applier.applied.index if self._slice is None else self._slice.before.index - 1
 
     @property
     def position(self) -> Position:

@@ -195,6 +195,8 @@ class GroupLog:
         """
         first = entries[0]
         self.record_entry(first, RecordPlace(segment, offsets[0], record_length(first)))
+        if len(entries) == 1:
+            return
         for entry in entries[1:]:
             if entry.term != self._run_terms[-1]:
                 self._run_firsts.append(entry.index)

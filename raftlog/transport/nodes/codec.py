@@ -71,15 +71,13 @@ def encode_frame(frame: Frame) -> bytes:
     encoded = pb.Frame()
     match frame:
         case Envelope():
-            if isinstance(frame, AppendRequest):
-                for entry in frame.entries:
-                    assert entry.group == frame.group, (
-                        f"{entry.id} of group {entry.group} sent in group {frame.group}"
-                    )
             outer = encoded.message
             outer.group, outer.sender, outer.to, outer.term = frame.group, frame.sender, frame.to, frame.term
-            name, codec = _MESSAGES[type(frame)]
-            codec.fill(getattr(outer, name), frame)
+            if isinstance(frame, AppendRequest):
+                _fill_append(outer.append_request, frame)
+            else:
+                name, codec = _MESSAGES[type(frame)]
+                codec.fill(getattr(outer, name), frame)
         case Forward():
             _FORWARD.fill(encoded.forward, frame)
         case ForwardReply():
@@ -89,6 +87,17 @@ def encode_frame(frame: Frame) -> bytes:
         case GroupList():
             encoded.group_list = msgspec.msgpack.encode(frame)
     return encoded.SerializeToString()
+
+
+def _fill_append(wire: pb.AppendRequest, append: AppendRequest) -> None:
+    """By hand, as it is read: a `StructCodec` would take a fiftieth of all the steps of a lone write."""
+    prev = wire.prev
+    prev.term, prev.index, wire.commit = append.prev.term, append.prev.index, append.commit
+    for entry in append.entries:
+        assert entry.group == append.group, f"{entry.id} of group {entry.group} sent in group {append.group}"
+        row = wire.entries.add()
+        row.index, row.term, row.kind = entry.index, entry.term, entry.kind
+        row.log_time, row.checksum, row.payload = entry.log_time, entry.checksum, entry.payload
 
 
 def decode_frame(frame: bytes) -> Frame:
