@@ -198,13 +198,7 @@ class Calls:
             if isinstance(engine := await self._engine_for(method, ends), Result):
                 return engine
             version = self._version if method is None else method.version
-            call, answer = engine.queue_call(body, level, ends - _now(), self._machine, version)
-            call.method = method
-            try:
-                result = await answer
-            except asyncio.CancelledError:
-                engine.abandon(call)
-                raise
+            result = await engine.run_call(body, level, ends - _now(), self._machine, version, method)
         return result
 
     async def _run_bulk(

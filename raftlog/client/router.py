@@ -117,13 +117,7 @@ class Router:
 
     async def refresh(self, level: Level, timeout: float) -> Result | None:
         """Ask for the directory; returns why that has failed."""
-        engine = self.first
-        call, answer = engine.queue_call(b"", level, max(timeout, 0.0), GROUPS, 1)
-        try:
-            result = await answer
-        except asyncio.CancelledError:
-            engine.abandon(call)
-            raise
+        result = await self.first.run_call(b"", level, max(timeout, 0.0), GROUPS, 1)
         if result.kind is Kind.OK:
             self.learn(result.body)
         elif result != MISROUTED:  # the directory has come with that

@@ -65,3 +65,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     def lease(self) -> Micros:
         """How long a lease lasts after a heartbeat has left: less than the time for which receivers refuse votes."""
         return self.vote_span - self.vote_span // DRIFT_SHARE
+
+
+def next_common_beat(now: Micros, interval: Micros) -> Micros:
+    """The groups of a node beat at the same moments, so that one packet to each peer takes all their heartbeats."""
+    return now + interval - now % interval

@@ -55,6 +55,15 @@ class Versions(msgspec.Struct, frozen=True, array_like=True):
         """The higher of both, field by field. Versions never fall."""
         return Versions(max(self.level, other.level), max(self.command_version, other.command_version))
 
+    def groups_objection(self) -> str:
+        """Why a cluster with these versions can have one machine only, and the remedy; empty: it can have several."""
+        if self.level >= MANY_GROUPS:
+            return ""
+        return (
+            f"the cluster is at feature level {self.level}, and several machines need {MANY_GROUPS}: upgrade every "
+            "node first (docs/upgrading.md)"
+        )
+
     def lack(self, needs: "Versions") -> str:
         """What a node with these versions lacks for a group that `needs` others, and the remedy; empty: nothing."""
         if self.level < needs.level:

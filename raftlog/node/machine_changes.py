@@ -7,7 +7,7 @@ from typing import NamedTuple
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
-from raftlog.core.versions import MANY_GROUPS, Versions
+from raftlog.core.versions import Versions
 from raftlog.machine.calls import CallFailed, call_error, decode_result, encode_call
 from raftlog.machine.contract import GROUPS, StateMachine
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine
@@ -44,11 +44,8 @@ async def add_machines(first: Replica, first_name: str, machines: Sequence[NewMa
     await catch_up(first)
     state = first.raft.state
     cluster = state.membership
-    if cluster.versions.level < MANY_GROUPS:
-        raise MachineNotChanged(
-            f"the cluster is at feature level {cluster.versions.level}, and several machines need {MANY_GROUPS}: "
-            "upgrade every node first (docs/upgrading.md)"
-        )
+    if objection := cluster.versions.groups_objection():
+        raise MachineNotChanged(objection)
     if cluster.joint or state.memberships[-1].index > state.committed:
         raise CallFailed("add", Refusal("the members of the cluster are just being changed: try again"))
     described = FirstMachine(first_name, first.applier.generations.name)

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
 from raftlog.core.ids import GroupId, Micros, NodeId
-from raftlog.core.settings import Settings
+from raftlog.core.settings import Settings, next_common_beat
 from raftlog.node.context import NodeContext
 from raftlog.node.replica import Replica
 from raftlog.transport.nodes.frames import Pulses
@@ -64,7 +64,7 @@ class PulseExchange:
         if self._answers_due is None and self._answers:
             interval = self._settings.idle_heartbeat
             has_own_beats = any(each.raft.leads for each in self._replicas.values())
-            self._answers_due = now + interval - now % interval if has_own_beats else now
+            self._answers_due = next_common_beat(now, interval) if has_own_beats else now
         self.send(now)
 
     def _rows(self, numbers: Sequence[int]) -> Iterator[tuple[Replica, int, int]]:

@@ -10,7 +10,6 @@ from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
 from raftlog.admin.values import AddedMachine
 from raftlog.core.ids import GroupId
 from raftlog.core.membership import Member
-from raftlog.core.versions import MANY_GROUPS
 from raftlog.machine.naming import MachineFlag, default_name
 from raftlog.operations.members import ChangeNotDone, ChangeUnknown, Members, Unled
 
@@ -72,11 +71,8 @@ async def add_machine(
         Unreachable, Unled, Forbidden: as `Members.view`.
     """
     view = await members.view()
-    if (level := view.membership.versions.level) < MANY_GROUPS:
-        raise ChangeNotDone(
-            f"the cluster is at feature level {level}, and several machines need {MANY_GROUPS}: upgrade every node "
-            "first (docs/upgrading.md)"
-        )
+    if objection := view.membership.versions.groups_objection():
+        raise ChangeNotDone(objection)
     await _check_on_all(members, view.membership.members, flag, on_remark)
     added = await _at_leader(
         members, lambda at: members.operator.add_machine(at, flag.name, flag.spec), timeout

@@ -20,6 +20,7 @@ from raftlog.client.engine.session import SessionKeeper
 from raftlog.core.ids import META_GROUP, ClusterId, Index
 from raftlog.machine.contract import SESSIONS
 from raftlog.machine.event import BEGINNING, Position
+from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.transport.clients.client_frames import MISROUTED, Routing, decode_node_frame, decode_runs
 from raftlog.transport.clients.levels import Level
@@ -114,6 +115,24 @@ class Engine:
         self._deadlines.add_deadline(call)
         self._enqueue(call)
         return call, answer
+
+    async def run_call(
+        self,
+        body: bytes,
+        level: Level | None,
+        timeout: float,
+        machine: int,
+        version: int,
+        method: Call | None = None,
+    ) -> Result:
+        """Queue one call and wait for its outcome; a caller that is cancelled abandons it."""
+        call, answer = self.queue_call(body, level, timeout, machine, version)
+        call.method = method
+        try:
+            return await answer
+        except asyncio.CancelledError:
+            self.abandon(call)
+            raise
 
     async def ask_with_position(
         self, body: bytes, level: Level | None, timeout: float, machine: int, version: int

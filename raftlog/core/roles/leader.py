@@ -45,6 +45,7 @@ from raftlog.core.ready import (
 )
 from raftlog.core.roles.role import Follow, Role, Transition
 from raftlog.core.roles.voting import answer_vote
+from raftlog.core.settings import next_common_beat
 from raftlog.core.state import State
 from raftlog.core.state.disk_health import DiskLag
 from raftlog.core.state.fencing import fence_state
@@ -207,9 +208,8 @@ class Leader(Role):
         self._read_index.release()
 
     def _next_beat(self, interval: Micros) -> Micros:
-        """The groups of a node beat at the same moments, so that one packet to each peer takes all their heartbeats."""
         now = self.state.now
-        return now + interval if self.state.slot is None else now + interval - now % interval
+        return now + interval if self.state.slot is None else next_common_beat(now, interval)
 
     def _is_idle(self) -> bool:
         """Whether it is one of several groups, and heartbeats have nothing to do but keep it leading."""
