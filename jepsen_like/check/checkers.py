@@ -20,9 +20,11 @@ from jepsen_like.check.models.model import Model
 from jepsen_like.check.specialized.bank import check_bank
 from jepsen_like.check.specialized.counter import check_counter
 from jepsen_like.check.specialized.fenced_lock import check_fenced_lock
+from jepsen_like.check.specialized.offset_log import check_offset_log
 from jepsen_like.check.specialized.per_key import UNKNOWN_OPERATION
 from jepsen_like.check.specialized.set_full import check_set_full
 from jepsen_like.check.specialized.total_queue import check_total_queue
+from jepsen_like.check.specialized.transactional_log import check_transactional_log
 from jepsen_like.check.specialized.unique_ids import check_unique_ids
 from jepsen_like.check.transactions.checker import check_list_append
 from jepsen_like.check.verdict import Finding, Verdict
@@ -195,5 +197,7 @@ CHECKERS: Mapping[str, Checker] = {
     "total-queue": _without_search(lambda history, initial: check_total_queue(history)),
     "fenced-lock": _without_search(lambda history, initial: check_fenced_lock(history)),
     "list-append": _without_search(lambda history, initial: check_list_append(history)),
+    "offset-log": _without_search(lambda history, initial: check_offset_log(history)),
+    "transactional-log": _without_search(lambda history, initial: check_transactional_log(history)),
 }
 """The checkers by the names that `--model` takes."""
