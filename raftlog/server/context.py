@@ -33,6 +33,8 @@ class ServerContext:
     """Makes what runs a state machine."""
     front_end_connections: int | None = None
     """Connections of the machine's front end; None: it has none."""
+    front_end_remarks: dict[str, str] = field(default_factory=dict)
+    """What the front end has to tell operators, by what it is about."""
     build: str = field(default_factory=build)
     """The code that this process runs."""
     connections: Connections = field(init=False)

@@ -137,6 +137,7 @@ def impairments(
             yield not_joined
         return
     yield from node.impairments
+    yield from filter(None, context.front_end_remarks.values())
     for group in node.groups():
         if why := node.wal.impairment(group):
             yield f"group {group} neither votes nor leads until other nodes have told it what it has lost: {why}"

@@ -323,6 +323,12 @@ class Topics(Machine):
         ]
 
     @query
+    def open_before(self, time: int) -> Transaction | None:
+        """The oldest open transaction, if it began before that log time."""
+        oldest = next(iter(self._transactions.open.values()), None)
+        return oldest if oldest is not None and oldest.changed < time else None
+
+    @query
     def unstable(self, group: str) -> list[Place]:
         """The partitions for which an open transaction has offsets of the group."""
         return [

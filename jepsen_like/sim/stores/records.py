@@ -1,9 +1,15 @@
-"""The topics of node-tier runs."""
+"""The topics of node-tier runs, and the batches that their clients write."""
+
+from collections.abc import Sequence
 
 from jepsen_like.sim.stores.first import meet_trouble
 from raftlog import Context, command
 from statemachines.topics import Topics
+from statemachines.topics.batch import HEADER_BYTES, Batch, batches, with_records
 from statemachines.topics.errors import TopicsError
+from statemachines.topics.records import encode_varint, records
+
+_TRANSACTIONAL = 0x10
 
 
 class Records(Topics):
@@ -21,3 +27,26 @@ class Records(Topics):
     def exhaust(self) -> None:
         """No node can apply it."""
         raise MemoryError("no node has so much")
+
+
+def encode_keys(
+    keys: Sequence[str], size: int, time: int, sender: tuple[int, int, int], *, transactional: bool = False
+) -> bytes:
+    """A record batch as Kafka's clients encode it, with values of `size`; `sender`: producer, epoch and sequence."""
+    content, padding = b"", bytes(size)
+    for at, text in enumerate(keys):
+        key = text.encode()
+        fields = (b"\0\0", encode_varint(at), encode_varint(len(key)), key, encode_varint(len(padding)))
+        record = b"".join((*fields, padding, b"\0"))
+        content += encode_varint(len(record)) + record
+    head = Batch(0, 0, _TRANSACTIONAL * transactional, len(keys) - 1, time, time, *sender, len(keys))
+    return with_records(head, content, horizon=False)
+
+
+def decode_keys(data: bytes) -> list[tuple[int, str]]:
+    """Offset and key of each record in these batches."""
+    return [
+        (each.offset + record.number, (record.key or b"").decode())
+        for at, each in batches(data)
+        for record in records(data, each.records, at + HEADER_BYTES)
+    ]

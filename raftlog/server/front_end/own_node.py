@@ -114,6 +114,10 @@ class OwnNode:
         """Pass an event to the program's log."""
         self._context.log(text, **fields)
 
+    def remark(self, about: str, sentence: str) -> None:
+        """Have `raftlog status` and the console show a problem, until the next remark about the same; empty: none."""
+        self._context.front_end_remarks[about] = sentence
+
     def call(
         self, group: int, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[object, object, R]:

@@ -73,7 +73,7 @@ class FrontEnd:
             try:
                 is_announced = await self._announce()
                 await self._groups.expire_members()
-                await self._transactions.abort_overdue()
+                await self._transactions.watch()
                 await self._compact()
                 if time.monotonic() >= expire_at:
                     expire_at = time.monotonic() + _EXPIRE_SECONDS

@@ -12,13 +12,15 @@ from statemachines.topics.kafka.routing import Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.roles import GROUP, topic_part
-from statemachines.topics.transactions import Claim, Ended, Place
+from statemachines.topics.transactions import Claim, Ended, Place, Transaction
 from statemachines.topics.views import Commit
 
 _FENCED_VERSION, _INIT_FENCED_VERSION = 2, 4
 """From these versions on, a client knows the code PRODUCER_FENCED."""
 _RENEWING_VERSION = 5
 """From this version of EndTxn on, each end begins a new epoch (KIP-890)."""
+_SHORT_SECONDS = 10
+"""`raftlog status` says nothing of a transaction that is open for less."""
 
 
 class TransactionRequests:
@@ -42,12 +44,17 @@ class TransactionRequests:
             "EndTxn": partial(self._end, opened),
         }
 
-    async def abort_overdue(self) -> None:
-        """Abort transactions that are open for longer than their producers said: they hold up readers."""
-        if await self._routing.leads(self._log) and (now := self._node.log_time(self._log)) is not None:
-            for each in await self._node.call(self._log, Topics.overdue, now):
-                self._node.log("a transaction timed out", id=each.id, timeout_ms=each.timeout_ms)
-                self._wake(await self._node.call(self._log, Topics.abort_transaction, each.id, each.count))
+    async def watch(self) -> None:
+        """Open transactions hold up readers: abort those whose timeout is over, and tell operators of the oldest."""
+        now = self._node.log_time(self._log) if await self._routing.leads(self._log) else None
+        if now is None:
+            self._node.remark("transactions", "")
+            return
+        found = await self._node.call(self._log, Topics.open_before, now - _SHORT_SECONDS * 1_000_000)
+        self._node.remark("transactions", _remark(found, now) if found else "")
+        for each in await self._node.call(self._log, Topics.overdue, now):
+            self._node.log("a transaction timed out", id=each.id, timeout_ms=each.timeout_ms)
+            self._wake(await self._node.call(self._log, Topics.abort_transaction, each.id, each.count))
 
     async def _init(self, request: Message) -> Message:
         async def init() -> Message:
@@ -156,6 +163,13 @@ class TransactionRequests:
         for place in ended.partitions:
             self._notifier.notify(place)
         return {"producer": ended.producer, "epoch": ended.epoch}
+
+
+def _remark(oldest: Transaction, now: int) -> str:
+    return (
+        f"the transaction of {oldest.id!r} is open for {(now - oldest.changed) / 1e6:.0f} s and holds up readers until "
+        f"it ends, after {oldest.timeout_ms / 1000:.0f} s at most: see `raftlog topics transactions`"
+    )
 
 
 def _claim(request: Message) -> Claim:

@@ -61,6 +61,12 @@ def test_a_batch_that_is_appended_twice_is_found(monkeypatch: pytest.MonkeyPatch
     assert (found.oracle, found.problem.split(":")[0]) == ("offset-log", "duplicate")
 
 
+def test_an_abort_that_a_partition_forgets_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("statemachines.topics.reading.aborted_within", lambda *_: [])
+    found = run(scene("topics"))
+    assert (found.oracle, found.problem.split(":")[0]) == ("transactional-log", "aborted-read")
+
+
 def test_only_later_seeds_have_another_machine() -> None:
     assert {draw(seed, "node").machine for seed in range(200)} == {"key-value"}
     drawn = Counter(draw(FIRST_LATER_SEED + seed, "node").machine for seed in range(200))

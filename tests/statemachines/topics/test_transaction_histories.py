@@ -1,235 +1,54 @@
-"""Three clients write in transactions and two read while nodes are hurt; the laboratory judges what they saw."""
+"""Unmodified clients write and read in transactions while nodes are hurt; the laboratory judges what they saw."""
 
-import asyncio
-import gc
-import threading
-import time
-from contextlib import contextmanager, suppress
-from functools import partial
-from itertools import count
-from random import Random
+import subprocess
+import sys
 
 import pytest
 
-from jepsen_like.check import History, Verdict
-from jepsen_like.check.specialized.transactional_log import check_transactional_log
 from statemachines.topics import Topics
+from tests.docs.pages import ROOT
 
-aiokafka = pytest.importorskip("aiokafka", reason="needs aiokafka")
-confluent = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
-kafka = pytest.importorskip("kafka", reason="needs kafka-python")
-
-# Clients that are given up in the middle of a request leave sockets and tasks behind.
-pytestmark = [
-    pytest.mark.real,
-    pytest.mark.slow,
-    pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning"),
-]
-
-PARTITIONS = range(3)
-SECONDS = 5
-
-
-@contextmanager
-def confluent_producer(brokers):
-    """Gives what begins a transaction, appends a value, commits and aborts."""
-    options = {"transactional.id": "confluent", "linger.ms": 0, "socket.timeout.ms": 3000, "log_level": 0}
-    producer = confluent.Producer({"bootstrap.servers": ",".join(brokers), **options})
-
-    def append(partition, value):
-        sent = []
-        producer.produce("t", value, partition=partition, on_delivery=lambda *answer: sent.append(answer))
-        producer.flush(SECONDS)
-        if not sent or sent[0][0] is not None:
-            raise TimeoutError
-        return sent[0][1].offset()
-
-    try:
-        producer.init_transactions(SECONDS)
-        ends = (lambda: producer.commit_transaction(SECONDS), lambda: producer.abort_transaction(SECONDS))
-        yield producer.begin_transaction, append, *ends
-    finally:
-        producer.purge()
-
-
-@contextmanager
-def python_producer(brokers):
-    options = {"request_timeout_ms": 3000, "max_block_ms": SECONDS * 1000}
-    producer = kafka.KafkaProducer(bootstrap_servers=brokers, transactional_id="python", **options)
-
-    def append(partition, value):
-        return producer.send("t", value, partition=partition).get(SECONDS).offset
-
-    try:
-        producer.init_transactions()
-        yield producer.begin_transaction, append, producer.commit_transaction, producer.abort_transaction
-    finally:
-        producer.close(0)
-
-
-@contextmanager
-def aio_producer(brokers):
-    async def make():
-        return aiokafka.AIOKafkaProducer(
-            bootstrap_servers=brokers, transactional_id="aio", request_timeout_ms=3000
-        )
-
-    async def within(call):
-        async with asyncio.timeout(SECONDS):
-            return await call
-
-    with asyncio.Runner() as runner:
-        producer = runner.run(make())
-
-        def blocking(method):
-            return lambda: runner.run(within(method()))
-
-        def append(partition, value):
-            return runner.run(within(producer.send_and_wait("t", value, partition=partition))).offset
-
-        try:
-            blocking(producer.start)()
-            ends = map(blocking, (producer.commit_transaction, producer.abort_transaction))
-            yield blocking(producer.begin_transaction), append, *ends
-        finally:
-            with suppress(Exception):
-                blocking(producer.stop)()
-
-
-def confluent_reader(brokers):
-    """Yields lists of partition, offset and value."""
-    options = {"group.id": "g", "socket.timeout.ms": 3000, "log_level": 0, "auto.offset.reset": "error"}
-    consumer = confluent.Consumer({"bootstrap.servers": ",".join(brokers), **options})
-    consumer.assign([confluent.TopicPartition("t", at, 0) for at in PARTITIONS])
-    try:
-        while True:
-            messages = (each for each in consumer.consume(1000, 0.1) if each.error() is None)
-            yield [(each.partition(), each.offset(), each.value()) for each in messages]
-    finally:
-        consumer.close()
-
-
-def python_reader(brokers):
-    options = {
-        "isolation_level": "read_committed",
-        "auto_offset_reset": "earliest",
-        "request_timeout_ms": 3000,
-    }
-    consumer = kafka.KafkaConsumer(bootstrap_servers=brokers, **options)
-    consumer.assign([kafka.TopicPartition("t", at) for at in PARTITIONS])
-    try:
-        while True:
-            messages = (each for some in consumer.poll(100).values() for each in some)
-            yield [(each.partition, each.offset, each.value) for each in messages]
-    finally:
-        consumer.close()
-
-
-class Run:
-    """The clients, each in a thread, and their history."""
-
-    def __init__(self, brokers):
-        self.history, self._brokers, self._lock, self._processes = (
-            History(),
-            brokers,
-            threading.Lock(),
-            count(),
-        )
-        self.commits = dict.fromkeys((confluent_producer, python_producer, aio_producer), 0)
-        self._committed, self._ending, self._ended = set(), False, False
-        self._errors = {}
-        self._writers = [_started(self._write, each) for each in self.commits]
-        self._readers = [_started(self._read, each) for each in (confluent_reader, python_reader)]
-
-    def wait_for_more(self):
-        """Until each producer has committed some more."""
-        wanted, ends = {kind: done + 5 for kind, done in self.commits.items()}, time.monotonic() + 90
-        while behind := [kind for kind, done in self.commits.items() if done < wanted[kind]]:
-            assert time.monotonic() < ends, f"{behind[0].__name__} stands: {self._errors.get(behind[0])!r}"
-            time.sleep(0.05)
-
-    def end(self):
-        self._ending = True
-        for thread in self._writers:
-            thread.join(20)
-        self._ended = True
-        for thread in self._readers:
-            thread.join(90)
-
-    def _write(self, kind):
-        random, numbers = Random(kind.__name__), count()
-        while not self._ended:
-            try:
-                with kind(self._brokers) as producer:
-                    while not self._ending:
-                        values = [f"{kind.__name__} {next(numbers)}" for _ in range(random.randint(1, 4))]
-                        self.commits[kind] += self._transact(values, random, *producer)
-                    return
-            except Exception as error:  # noqa: BLE001 - a new producer takes over, and aborts what is open
-                self._errors[kind] = error
-
-    def _transact(self, values, random, begin, append, commit, abort):
-        begin()
-        for value in values:
-            at = random.choice(PARTITIONS)
-            self._record("append", value, partial(append, at, value.encode()), at)
-        if random.random() < 0.3:
-            self._record("abort", values, abort)
-            return False
-        self._record("commit", values, commit)
-        self._committed.update(values)
-        return True
-
-    def _read(self, kind):
-        positions, seen = [0 for _ in PARTITIONS], set()
-        for messages in kind(self._brokers):
-            for at in {partition for partition, _, _ in messages}:
-                found = [[offset, value.decode()] for partition, offset, value in messages if partition == at]
-                answer = [found[-1][0] + 1, found]
-                positions[at], _ = self._record("read", positions[at], lambda answer=answer: answer, at)
-                seen.update(value for _, value in found)
-            if self._ended and not messages and self._committed <= seen:
-                return
-
-    def _record(self, name, argument, call, key=None):
-        with self._lock:
-            self.history.invoke(
-                process := next(self._processes), name, argument, time=time.monotonic_ns(), key=key
-            )
-        result = call()  # if it raises, the operation stays open
-        with self._lock:
-            self.history.ok(process, result, time=time.monotonic_ns())
-        return result
-
-
-def _started(target, *args):
-    thread = threading.Thread(target=target, args=args, daemon=True)
-    thread.start()
-    return thread
+pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 
 @pytest.mark.raft_cluster(machine=Topics, disk="volatile")
 @pytest.mark.parametrize("rounds", [1, pytest.param(5, marks=pytest.mark.accept)])
-def test_transactions_are_whole_and_last(raft_cluster, record_property, rounds):
+def test_transactions_are_whole_and_last(raft_cluster, tmp_path, rounds):
+    for name in ("aiokafka", "confluent_kafka", "kafka"):
+        pytest.importorskip(name, reason="needs Kafka's clients")
     from confluent_kafka.admin import AdminClient, NewTopic
 
     admin = AdminClient({"bootstrap.servers": ",".join(raft_cluster.front_ends), "log_level": 0})
-    admin.create_topics([NewTopic("t", len(PARTITIONS))])["t"].result(30)
-    run = Run(list(raft_cluster.front_ends))
+    admin.create_topics([NewTopic("t", 3)])["t"].result(30)
+    history = tmp_path / "history.jsonl"
+    program = [
+        sys.executable,
+        "-m",
+        "tests.statemachines.topics.recorded_clients",
+        history,
+        *raft_cluster.front_ends,
+    ]
+    clients = subprocess.Popen(program, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+
+    def wait_for_more():
+        clients.stdin.write(b"\n")
+        assert clients.stdout.readline() == b"more\n"
+
     try:
         for _ in range(rounds):
             for fault in (raft_cluster.kill, raft_cluster.pause, raft_cluster.partition):
-                run.wait_for_more()
+                wait_for_more()
                 fault("leader")
-                run.wait_for_more()
+                wait_for_more()
                 raft_cluster.heal()
             raft_cluster.kill()  # a power failure of all
             raft_cluster.heal()
-        run.wait_for_more()
+        wait_for_more()
+        clients.communicate()
     finally:
-        run.end()
-        gc.collect()
-    finding = check_transactional_log(run.history)
-    record_property("operations", len(run.history) // 2)
-    assert finding.verdict is Verdict.VALID, (finding.anomalies[:5], finding.remarks)
+        clients.kill()
+        clients.wait()
+    check = [sys.executable, "-m", "jepsen_like", "check", "--model", "transactional-log", history]
+    verdict = subprocess.run(check, capture_output=True, text=True, check=False)
+    assert verdict.returncode == 0, verdict.stdout + verdict.stderr
     raft_cluster.check()

@@ -1,23 +1,23 @@
 """The workload of node-tier runs with topics: producers, and consumers that store how far they have read."""
 
 import itertools
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
 from jepsen_like.check import History
 from jepsen_like.check.specialized.offset_log import check_offset_log
+from jepsen_like.sim.node.clients import transactional
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Workload
-from jepsen_like.sim.stores.records import Records
+from jepsen_like.sim.stores.records import Records, decode_keys, encode_keys
 from jepsen_like.sim.verdict import Violation
 from raftlog.machine.calls import CallError, CallFailed, CallUnknown
-from statemachines.topics.batch import HEADER_BYTES, Batch, batches, with_records
 from statemachines.topics.content import Folder
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.groups import Committed
-from statemachines.topics.records import encode_varint, records
 from statemachines.topics.views import Commit, Part
 
 _TOPIC = "log"
@@ -26,6 +26,8 @@ _SETTINGS = {"segment.ms": "700"}
 """So that there are many segments."""
 _SIZES = (1, 1_000, 100_000)
 """Bytes that a consumer asks for."""
+_TRANSACTIONAL = 0.4
+"""The part of the calls that concern transactions, in a topic of their own."""
 
 
 class Client:
@@ -56,6 +58,7 @@ class Producers:
         self._clients: dict[str, Client] = {}
         self._numbers = itertools.count(1)
         self._created = False
+        self._transactions = transactional.Transactions()
         self.history = History()
         self.prepare()
 
@@ -77,6 +80,8 @@ class Producers:
                 await caller.call(Records.exhaust)
             elif not self._created:
                 await self._create(caller)
+            elif client.pending is None and random.random() < _TRANSACTIONAL:
+                await self._transactions.step(caller)
             elif client.pending is None and random.random() < self._workload.reads:
                 await self._read(caller, client, random.randrange(_PARTITIONS), random.choice(_SIZES))
             elif client.pending is None and random.random() < self._workload.swaps / 2:
@@ -89,6 +94,8 @@ class Producers:
             raise Violation("client", f"{caller.name}: the topics broke: {error}") from error
 
     async def _create(self, caller: Caller) -> None:
+        with suppress(TopicsError):  # it is there already
+            await caller.call(Records.create, transactional.TOPIC, transactional.PARTITIONS, {})
         try:
             await caller.call(Records.create, _TOPIC, _PARTITIONS, _SETTINGS)
         except TopicsError as error:
@@ -107,7 +114,8 @@ class Producers:
             client.pending = caller.random.randrange(_PARTITIONS), values
         partition, values = client.pending
         sequence = client.sequences[partition] if client.idempotent else -1
-        batch = self._encode(caller, values, client.producer, sequence)
+        sender = client.producer, 0 if client.idempotent else -1, sequence
+        batch = encode_keys(values, self._workload.size, caller.world.loop.micros // 1_000, sender)
         self.history.invoke(caller.name, "append", values, time=caller.nanos, key=partition)
         try:
             offset = await caller.call(Records.append, _TOPIC, partition, batch)
@@ -121,19 +129,6 @@ class Producers:
         client.sequences[partition] += len(values)
         client.pending = None
 
-    def _encode(self, caller: Caller, values: list[str], producer: int, sequence: int) -> bytes:
-        """A record batch, as Kafka's clients encode it."""
-        content, padding = b"", bytes(self._workload.size)
-        for at, value in enumerate(values):
-            key = value.encode()
-            fields = (b"\0\0", encode_varint(at), encode_varint(len(key)), key, encode_varint(len(padding)))
-            record = b"".join((*fields, padding, b"\0"))
-            content += encode_varint(len(record)) + record
-        now, count = caller.world.loop.micros // 1_000, len(values)
-        epoch = 0 if producer >= 0 else -1
-        head = Batch(0, 0, 0, count - 1, now, now, producer, epoch, sequence, count)
-        return with_records(head, content, horizon=False)
-
     async def _read(self, caller: Caller, client: Client, partition: int, most: int) -> int:
         """Read on from the client's position. Returns the log's end."""
         first = client.positions[partition]
@@ -145,7 +140,7 @@ class Producers:
             raise
         if found.code:
             raise Violation("client", f"{caller.name} reads from {first} on: {Code(found.code).name}")
-        seen = [[offset, value] for offset, value in _decode(found.records) if offset >= first]
+        seen = [[offset, value] for offset, value in decode_keys(found.records) if offset >= first]
         self.history.ok(caller.name, [found.end, seen], time=caller.nanos)
         client.positions[partition] = first + len(seen)
         return found.end
@@ -188,17 +183,11 @@ class Producers:
         for partition in range(_PARTITIONS):
             while await self._read(caller, reader, partition, _SIZES[-1]) > reader.positions[partition]:
                 pass
+        if len(self._transactions.history):
+            await self._transactions.audit(caller)
 
     def check_group(self, world: World, group: SimGroup) -> None:
         """See `GroupWorkload.check_group`: no acknowledged record is lost, moved or there twice."""
         if anomalies := check_offset_log(self.history).anomalies:
             raise Violation("offset-log", str(anomalies[0]))
-
-
-def _decode(data: bytes) -> list[tuple[int, str]]:
-    """Offset and key of each record in these batches."""
-    return [
-        (each.offset + record.number, (record.key or b"").decode())
-        for at, each in batches(data)
-        for record in records(data, each.records, at + HEADER_BYTES)
-    ]
+        self._transactions.check()
