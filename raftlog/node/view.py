@@ -66,6 +66,10 @@ class NodeView:
         """The index up to which local state reflects the group's log."""
         return self._replicas[group].applied
 
+    def restored_at(self, group: GroupId) -> Index:
+        """See `Membership.restored_at`."""
+        return self._replicas[group].membership.restored_at
+
     def replays_to(self, group: GroupId) -> Index | None:
         """Up to where it applies its log before it serves; None once it has."""
         return self._replicas[group].replays_to

@@ -1,7 +1,7 @@
 """The objects that the parts of one server share: its options, data directory, clock, tasks and log."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Never
 
@@ -35,6 +35,8 @@ class ServerContext:
     """Connections of the machine's front end; None: it has none."""
     front_end_remarks: dict[str, str] = field(default_factory=dict)
     """What the front end has to tell operators, by what it is about."""
+    front_end_gauges: dict[str, tuple[str, str, Mapping[str, float]]] = field(default_factory=dict)
+    """See `OwnNode.set_gauge`."""
     build: str = field(default_factory=build)
     """The code that this process runs."""
     connections: Connections = field(init=False)

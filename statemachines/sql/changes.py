@@ -16,7 +16,7 @@ from raftlog import Client
 from statemachines.sql.errors import SqlError
 from statemachines.sql.following import ChangesPage
 from statemachines.sql.machine import Sql, Statement
-from statemachines.sql.recording import DELETE, INSERT
+from statemachines.sql.subscribers import DELETE, INSERT
 from statemachines.sql.values import Blob, Value
 
 Row = dict[str, Any]

@@ -161,14 +161,15 @@ class FollowedTables(SqlMachine):
             remove_unneeded(self.db)
 
 
-def read_page(db: Database, subscriber: Subscriber, after: int) -> ChangesPage:
-    """The changes after a position, as many as fit."""
+def read_page(db: Database, subscriber: Subscriber, after: int, kinds: tuple[int, ...] = ()) -> ChangesPage:
+    """The changes after a position, as many as fit; only those of some `kinds`, if two or more are given."""
     last = kept_changes(db)[1]
     end = min(last, after + AT_ONCE)
     tables = {at: ChangedTable(*each) for at, each in layouts_of(db, subscriber).items()}
     page = ChangesPage(end, tables, [])
     sql = (
         f"select {{}} from raftlog_changes where position > {after} and position <= {end} "
+        f"{f'and kind in {kinds} ' if kinds else ''}"
         f"and layout in ({', '.join(map(str, tables))}) order by position limit {_MOST_ROWS}"
     )
     left = MOST_BYTES

@@ -11,6 +11,7 @@ import msgspec
 from raftlog import Context, Machine, NotReplicable, Result, command, query
 from statemachines.sql.errors import Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.following import FollowedTables
+from statemachines.sql.linked import LinkedTables
 from statemachines.sql.open_transactions import OpenTransactions
 from statemachines.sql.parts import add_part, remove_parts, take_parts
 from statemachines.sql.steps import Step, StepAnswer, StepRunner, Transaction
@@ -60,7 +61,7 @@ class Rows(msgspec.Struct, array_like=True):
     """Of the columns, as they were declared; empty: not asked for."""
 
 
-class Sql(FollowedTables):
+class Sql(LinkedTables):
     """An SQLite database on all nodes."""
 
     http_front_end = "statemachines.rqlite:routes"

@@ -8,10 +8,17 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-import msgspec
-
 from raftlog import AnswerLater, Database
-from statemachines.sql.subscribers import OWN_TABLES, followed_tables
+from statemachines.sql.links.sources import add_source_triggers, recorded_sources
+from statemachines.sql.subscribers import (
+    DELETE,
+    INSERT,
+    OWN_TABLES,
+    UPDATE,
+    followed_tables,
+    halves,
+    number_of,
+)
 from statemachines.sql.values import quoted
 
 _START = r"(?:\s|--[^\n]*\n|/\*.*?\*/)*"
@@ -29,8 +36,6 @@ _MOST_COLUMNS = 990
 """Of a followed table: a change has all of them twice, and a table of SQLite 2,000 columns."""
 WAIT_SECONDS = 5.0
 """How long a subscriber waits for an answer if nothing changes; then it asks again."""
-INSERT, UPDATE, DELETE = 1, 2, 3
-"""Kinds of changes."""
 
 
 class ChangeRecorder:
@@ -119,9 +124,12 @@ def add_triggers(db: Database) -> None:
     SQLite runs the newest trigger first: a change is recorded before those that the user's triggers make because of it.
     """
     followed = followed_tables(db)
-    _refuse_hidden_replacements(db, followed)
+    sources = recorded_sources(db)
+    _refuse_hidden_replacements(db, followed | {each.name.lower() for each in sources})
+    for source in sources:
+        add_source_triggers(db, source)
     for table, layout, columns in _layouts(db, followed):
-        before, after = _halves(columns)
+        before, after = halves(columns)
         for kind, verb, names, values in (
             (INSERT, "insert", after, _values("new", columns)),
             (UPDATE, "update", f"{before}, {after}", f"{_values('old', columns)}, {_values('new', columns)}"),
@@ -137,7 +145,7 @@ def record_removal(db: Database) -> None:
     """Record that all rows of the followed tables are deleted, as dropping a table does not."""
     for table, layout, columns in _layouts(db, followed_tables(db)):
         db.execute(
-            f"insert into raftlog_changes (layout, kind, {_halves(columns)[0]}) "
+            f"insert into raftlog_changes (layout, kind, {halves(columns)[0]}) "
             f"select {layout}, {DELETE}, {', '.join(map(quoted, columns))} from {quoted(table)}"
         )
 
@@ -155,25 +163,7 @@ def _layouts(db: Database, followed: set[str]) -> Iterator[tuple[str, int, list[
                 raise sqlite3.OperationalError(
                     f"{table} has more than {_MOST_COLUMNS} columns: it cannot be followed"
                 )
-            yield table, _number_of(db, table, columns), columns
-
-
-def _number_of(db: Database, table: str, columns: list[str]) -> int:
-    """The number under which changes of a table with these columns are recorded."""
-    row = table, msgspec.json.encode(columns).decode()
-    known = db.execute("select id from raftlog_layouts where name = ? and columns = ?", row).fetchone()
-    if known is not None:
-        return int(known[0])
-    (width,) = db.execute("select count(*) - 3 from pragma_table_info('raftlog_changes')").fetchone()
-    for at in range(width, 2 * len(columns)):
-        db.execute(f"alter table raftlog_changes add column c{at}")
-    return int(db.execute("insert into raftlog_layouts (name, columns) values (?, ?)", row).lastrowid or 0)
-
-
-def _halves(columns: list[str]) -> tuple[str, str]:
-    """Where a change has the row before it, and after it."""
-    count = len(columns)
-    return tuple(", ".join(f"c{at + first}" for at in range(count)) for first in (0, count))  # type: ignore[return-value]
+            yield table, number_of(db, table, columns), columns
 
 
 def _values(row: str, columns: list[str]) -> str:

@@ -6,7 +6,12 @@ import msgspec
 
 from raftlog import Database
 
-OWN_TABLES = ("raftlog_subscribers", "raftlog_layouts", "raftlog_changes")
+OWN_TABLES = (
+    *("raftlog_subscribers", "raftlog_layouts", "raftlog_changes"),
+    *(f"raftlog_link_{name}" for name in ("sources", "copied", "touched", "commits", "sinks", "refused")),
+)
+INSERT, UPDATE, DELETE = 1, 2, 3
+"""Kinds of changes."""
 _CREATE = (
     "create table raftlog_subscribers (name text primary key, tables text, position integer, lost integer)",
     "create table raftlog_layouts (id integer primary key, name text, columns text)",
@@ -30,9 +35,14 @@ class Subscriber(NamedTuple):
     """Changes that it had not confirmed were removed."""
 
 
+def has_table(db: Database, name: str) -> bool:
+    """Whether one of `OWN_TABLES` was made."""
+    return db.execute("select 1 from sqlite_schema where name = ?", (name,)).fetchone() is not None
+
+
 def subscribers(db: Database) -> list[Subscriber]:
     """All of them."""
-    if not db.execute("select 1 from sqlite_schema where name = 'raftlog_subscribers'").fetchone():
+    if not has_table(db, "raftlog_subscribers"):
         return []
     rows = db.execute("select name, tables, position, lost from raftlog_subscribers order by name").fetchall()
     return [
@@ -68,6 +78,24 @@ def layouts_of(db: Database, subscriber: Subscriber) -> dict[int, tuple[str, lis
         for at, name, columns in rows
         if name.lower() in subscriber.tables
     }
+
+
+def number_of(db: Database, table: str, columns: list[str]) -> int:
+    """The number under which changes of a table with these columns are recorded."""
+    row = table, msgspec.json.encode(columns).decode()
+    known = db.execute("select id from raftlog_layouts where name = ? and columns = ?", row).fetchone()
+    if known is not None:
+        return int(known[0])
+    (width,) = db.execute("select count(*) - 3 from pragma_table_info('raftlog_changes')").fetchone()
+    for at in range(width, 2 * len(columns)):
+        db.execute(f"alter table raftlog_changes add column c{at}")
+    return int(db.execute("insert into raftlog_layouts (name, columns) values (?, ?)", row).lastrowid or 0)
+
+
+def halves(columns: list[str]) -> tuple[str, str]:
+    """Where a change has the row before it, and after it."""
+    count = len(columns)
+    return tuple(", ".join(f"c{at + first}" for at in range(count)) for first in (0, count))  # type: ignore[return-value]
 
 
 def remove_unneeded(db: Database) -> None:

@@ -14,6 +14,7 @@ from statemachines.topics.compaction_process import CompactionProcess
 from statemachines.topics.content import Folder
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.groups import Group, Joining, Phase, Reader, Standing
+from statemachines.topics.links.definitions import Advance, Link, Links, LinkState, LinkStatus
 from statemachines.topics.partition import Partition
 from statemachines.topics.reading import Source, read_sources
 from statemachines.topics.settings import refuse_later, refuse_setting
@@ -45,6 +46,7 @@ class Topics(Machine):
         self._topics: dict[str, Topic] = {}
         self._groups: dict[str, Group] = {}
         self._transactions = Transactions(self._topics, self._groups)
+        self._links = Links(self._topics)
         self._deleted = 0
         """The highest id of a producer that may have written to a topic that was deleted."""
         self._compacting: CompactionProcess | None = None
@@ -95,6 +97,7 @@ class Topics(Machine):
     def delete(self, name: str) -> None:
         """Remove a topic with its records, and what groups have read of it."""
         writers = [part.newest_producer for part in self._topic(name).partitions]
+        self._links.refuse_deletion(name)
         del self._topics[name]
         for group in self._groups.values():
             group.offsets.pop(name, None)
@@ -158,6 +161,7 @@ class Topics(Machine):
         head, end = check_batch(batch, transactions=self._active_version >= 3), into.end
         transaction = self._transactions.of_batch(head, topic, partition)
         offset = into.append(batch, head, context.log_time, segment_bytes, segment_ms)
+        self._links.note_append(context.index)
         if (
             transaction is not None and into.end > end
         ):  # one that comes again may be of an earlier transaction
@@ -344,6 +348,40 @@ class Topics(Machine):
             for id, each in found.producers().items()
         ]
 
+    # -- links to other machines (see `statemachines.topics.links`)
+
+    @command(errors=[TopicsError])
+    def add_link(self, context: Context, link: Link, partitions: int = 1) -> None:
+        """Define a link, unless it is there. The topic that it writes is made with so many partitions if missing."""
+        if self._active_version < 3:
+            raise TopicsError(Code.UNSUPPORTED_VERSION, "there are links once all nodes run this release")
+        if self._links.is_new(link):
+            if link.written not in self._topics:
+                self.create(context, link.written, partitions, link.settings)
+            self._links.add(link, context)
+
+    @command
+    def remove_link(self, name: str, written: str | None = None) -> bool:
+        """End a link, whose topics and table stay; returns whether there was one. See `Links.remove`."""
+        return self._links.remove(name, written)
+
+    @command(errors=[TopicsError])
+    def advance_link(self, context: Context, name: str, advance: Advance) -> None:
+        """Append a link's records and store its position after them, unless it has moved since they were made."""
+        topic = self._links.advance(name, advance)
+        for partition, batch in advance.batches:
+            self.append(context, topic, partition, batch)
+
+    @command
+    def note_link(self, name: str, id: str, status: LinkStatus) -> None:
+        """Store what a link's worker has to say."""
+        self._links.note(name, id, status)
+
+    @query
+    def links(self, topic: str | None = None) -> list[LinkState]:
+        """The links of a topic; None: all."""
+        return [each for each in self._links.by_name.values() if topic in (None, each.link.topic)]
+
     # -- consumer groups
 
     @command
@@ -445,9 +483,8 @@ class Topics(Machine):
     def capture(self) -> snapshot.View:
         """See `StateMachine.capture`."""
         brokers, transactions = list(self._brokers.values()), list(self._transactions.by_id.values())
-        return snapshot.capture(
-            snapshot.Head(brokers, [], self._groups, transactions, self._deleted), self._topics
-        )
+        head = snapshot.Head(brokers, [], self._groups, transactions, self._deleted, self._links.saved())
+        return snapshot.capture(head, self._topics)
 
     def state_parts(self, view: snapshot.View, detail: str) -> Iterable[tuple[str, Iterable[bytes]]]:
         """See `ComparedInParts`."""
@@ -475,6 +512,7 @@ class Topics(Machine):
         self._brokers = {broker.node: broker for broker in head.brokers}
         self._groups, self._deleted = head.groups, head.deleted
         self._transactions = Transactions(self._topics, self._groups, head.transactions)
+        self._links = Links(self._topics, head.links)
         for name, settings, partitions in head.topics:
             topic = self._topics[name] = Topic(settings)
             for state in partitions:
@@ -504,6 +542,7 @@ class Topics(Machine):
         for group in self._groups.values():
             group.used += gap
         self._transactions.shift_times(gap)
+        self._links.note_new_leader()
 
     def reach_version(self, version: int) -> None:
         """See `FollowsVersion`."""

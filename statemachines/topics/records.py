@@ -41,12 +41,12 @@ def records(data: bytes, count: int, at: int = 0) -> Iterator[Record]:
     """
     try:
         for _ in range(count):
-            length, body = _read_varint(data, at)
-            time, after_time = _read_varint(data, body + 1)  # after the record's attributes
-            number, after = _read_varint(data, after_time)
-            size, start = _read_varint(data, after)
+            length, body = read_varint(data, at)
+            time, after_time = read_varint(data, body + 1)  # after the record's attributes
+            number, after = read_varint(data, after_time)
+            size, start = read_varint(data, after)
             key = None if size < 0 else data[start : start + size]
-            value, headers = _read_varint(data, start + max(size, 0))
+            value, headers = read_varint(data, start + max(size, 0))
             end = body + length
             if not headers <= end <= len(data):
                 raise Malformed(f"a record cannot have {length} bytes there")
@@ -61,7 +61,7 @@ def all_have_keys(data: bytes) -> bool:
     at, size = 0, len(data)
     with suppress(IndexError, Malformed):
         while at < size:
-            length, at = (data[at] >> 1, at + 1) if data[at] < 0x80 else _read_varint(data, at)
+            length, at = (data[at] >> 1, at + 1) if data[at] < 0x80 else read_varint(data, at)
             if length < _SHORTEST:
                 break
             key = at + 1
@@ -78,7 +78,7 @@ def all_have_keys(data: bytes) -> bool:
 
 def with_time(data: bytes, record: Record, time: int) -> bytes:
     """The record as it is in a batch by whose `base_time` it has this time."""
-    body = _read_varint(data, record.start)[1]
+    body = read_varint(data, record.start)[1]
     content = data[body : body + 1] + encode_varint(time) + data[record.after_time : record.end]
     return encode_varint(len(content)) + content
 
@@ -102,7 +102,7 @@ def offset_at(data: bytes, batch: Batch, time: int, start: int) -> tuple[int, in
     return max(batch.offset, start), min(batch.base_time, batch.latest)
 
 
-def _read_varint(data: bytes, at: int) -> tuple[int, int]:
+def read_varint(data: bytes, at: int) -> tuple[int, int]:
     """A signed number of variable length, and where it ends."""
     value = data[at]
     at += 1
@@ -122,7 +122,7 @@ def _read_varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 def encode_varint(number: int) -> bytes:
-    """The reverse of `_read_varint`, for numbers of up to 64 bits."""
+    """The reverse of `read_varint`, for numbers of up to 64 bits."""
     value = (number << 1) ^ (number >> 63)
     out = bytearray()
     while value > 0x7F:

@@ -1,8 +1,9 @@
 """Which topics and consumer groups a call of `Topics` touches: for roles such as `write:topics/orders`."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
+from statemachines.topics.links.definitions import EventsLink, Link
 from statemachines.topics.machine import Topics
 
 GROUP = "group:"
@@ -23,7 +24,7 @@ _GROUP_ROLES: Mapping[object, str] = {
 }
 
 
-def part_roles(method: object, arguments: Mapping[str, Any]) -> list[tuple[str, str]] | None:
+def part_roles(method: object, arguments: Mapping[str, Any]) -> Sequence[tuple[str, ...]] | None:
     """See `Machine.part_roles`. Methods that a subclass adds or overrides need a role for the whole machine."""
     if method in (Topics.brokers, Topics.new_producer):
         return []
@@ -41,7 +42,19 @@ def part_roles(method: object, arguments: Mapping[str, Any]) -> list[tuple[str, 
         return [("read", topic_part(name)) for name in arguments["names"]]
     if method is Topics.groups and arguments["names"] is not None:
         return [("read", GROUP + name) for name in arguments["names"]]
+    if method is Topics.add_link:
+        return _link_roles(arguments["link"])
+    if method is Topics.remove_link and arguments["written"] is not None:
+        return [("write", topic_part(arguments["written"]))]
+    if method is Topics.links and arguments["topic"] is not None:
+        return [("read", topic_part(arguments["topic"]))]
     return _transaction_roles(method, arguments)
+
+
+def _link_roles(link: Link) -> list[tuple[str, ...]]:
+    """Those for both ends: the nodes do its work without asking again."""
+    other = ("read" if isinstance(link, EventsLink) else "write", "", link.machine)
+    return [("read", topic_part(link.topic)), ("write", topic_part(link.written)), other]
 
 
 def _transaction_roles(method: object, arguments: Mapping[str, Any]) -> list[tuple[str, str]] | None:

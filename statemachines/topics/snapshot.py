@@ -8,6 +8,7 @@ import msgspec
 
 from raftlog import SharedFile
 from statemachines.topics.groups import Group
+from statemachines.topics.links.definitions import SavedLinks
 from statemachines.topics.partition import PartitionState
 from statemachines.topics.segments import Extent, Segment
 from statemachines.topics.topic import Topic
@@ -27,6 +28,7 @@ class Head(msgspec.Struct, array_like=True):
     transactions: list[Transaction] = []
     deleted: int = 0
     """The highest id of a producer that may have written to a topic that was deleted."""
+    links: SavedLinks | None = None
 
 
 View: TypeAlias = tuple[bytes, list[tuple[Segment, Extent]]]
@@ -92,6 +94,7 @@ def common_parts(view: View) -> Iterator[tuple[str, Iterable[bytes]]]:
     yield "groups", [msgspec.msgpack.encode(head.groups)]
     yield "brokers", [msgspec.msgpack.encode(head.brokers)]
     yield "transactions", [msgspec.msgpack.encode(head.transactions)]
+    yield "links", [msgspec.msgpack.encode(head.links)]
     for name, settings, partitions in head.topics:
         content = chain([msgspec.msgpack.encode(settings)], _common_records(partitions, segments))
         yield f"topic {name}", content

@@ -20,9 +20,10 @@ from raftlog.server.access.caller import Caller
 from raftlog.server.access.rights import CLUSTER, Scope
 from raftlog.server.access.role import AccessRole
 
-PartRoles: TypeAlias = Callable[[Method[..., ..., Any], Mapping[str, Any]], Iterable[tuple[str, str]] | None]
+PartRoles: TypeAlias = Callable[[Method[..., ..., Any], Mapping[str, Any]], Iterable[tuple[str, ...]] | None]
 """What a machine's `part_roles` names. For a method and its arguments by name, it gives each role (`read` or `write`)
-that the call needs, with the part that it needs it for. None: it needs a role for the whole machine."""
+that the call needs, with the part that it needs it for. None: it needs a role for the whole machine. A command that has
+the nodes work on another machine names that one third, as in `("read", "", "sql")`."""
 
 _OWN_SESSION = (Sessions.open, Sessions.renew, Sessions.close)
 """The commands of the session table that clients send."""
@@ -62,13 +63,14 @@ class Permit:
             return self.refusal_within(role, name)
         if number != MACHINE and not (number == TIMERS and is_query):
             return self.refusal(role)
-        if (whole := self.refusal(role, Scope(name))) is None:
+        whole = self.refusal(role, Scope(name))
+        if whole is None and (is_query or self.refusal(role) is None):
             return None
         if number != MACHINE or self.refusal_within(role, name) is not None:
             return whole
-        if (needs := _needs(kind, body, is_query=is_query)) is None:
+        if (needs := _needs(name, kind, body, is_query=is_query)) is None:
             return whole
-        return next(filter(None, (self.refusal(needed, Scope(name, part)) for needed, part in needs)), None)
+        return next(filter(None, (self.refusal(needed, scope) for needed, scope in needs)), None)
 
 
 def _is_about_own_session(body: bytes) -> bool:
@@ -77,8 +79,8 @@ def _is_about_own_session(body: bytes) -> bool:
 
 
 def _needs(
-    kind: type[StateMachine] | None, body: bytes, *, is_query: bool
-) -> list[tuple[AccessRole, str]] | None:
+    name: str, kind: type[StateMachine] | None, body: bytes, *, is_query: bool
+) -> list[tuple[AccessRole, Scope]] | None:
     """The role that a call needs for each part; None: they cannot be told."""
     if kind is None or not issubclass(kind, Machine) or not kind.part_roles:
         return None
@@ -86,7 +88,12 @@ def _needs(
         return None
     try:
         needs = _load(kind.part_roles)(*call)
-        return None if needs is None else [(AccessRole[role.upper()], part) for role, part in needs]
+        if needs is None:
+            return None
+        return [
+            (AccessRole[role.upper()], Scope(other[0] if other else name, part))
+            for role, part, *other in needs
+        ]
     except Exception:  # noqa: BLE001 - the machine's own code: the same call would end one node after the other
         return None
 

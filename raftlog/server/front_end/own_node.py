@@ -1,7 +1,7 @@
 """`OwnNode`: calls of a front end to the node in its own process."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
@@ -9,18 +9,21 @@ from typing import ParamSpec, TypeVar
 
 import msgspec
 
+from raftlog.client import Compacted
 from raftlog.core.entry import Command
-from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros, NodeId, Term
+from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.machine.calls import CallFailed, CallForbidden, decode_result, encode_call, is_query, version_of
-from raftlog.machine.contract import MACHINE
+from raftlog.machine.contract import MACHINE, StateMachine
+from raftlog.machine.event import Emitted, Position
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.node import Node
 from raftlog.node.answer import future_of_callback
+from raftlog.node.applying.events import EventsGone
 from raftlog.server.access import AccessRole, Permit, Scope
 from raftlog.server.address import Address
 from raftlog.server.context import ServerContext
-from raftlog.server.services.finding import name_of
+from raftlog.server.services.finding import name_of, running_machines
 from raftlog.transport.clients.levels import Level
 
 P = ParamSpec("P")
@@ -90,6 +93,54 @@ class OwnNode:
         """The nodes that have the group."""
         node = self._running(group)
         return () if node is None else node.member_ids(self._group)
+
+    def machines(self) -> dict[str, "OwnNode"]:
+        """The same view of each machine that runs here, by its name: for work between two machines."""
+        node = self._node()
+        running = () if node is None else running_machines(node)
+        return {
+            each.name: OwnNode(self._context, self._node, self.advertised, each.group) for each in running
+        }
+
+    @property
+    def machine_id(self) -> GroupId:
+        """The machine's number in the cluster. A later machine of the same name has another."""
+        return self._group
+
+    @property
+    def machine_class(self) -> type[StateMachine] | None:
+        """The class of the machine; None if it does not run."""
+        node = self._node()
+        return None if node is None else node.machines.class_of(self._group)
+
+    def applied(self, group: int) -> Index:
+        """The last entry that queries reflect."""
+        node = self._running(group)
+        return 0 if node is None else node.applied(self._group)
+
+    def restored_at(self, group: int) -> Index:
+        """The last entry of the backup from which the cluster was restored; 0: it was not."""
+        node = self._running(group)
+        return 0 if node is None else node.restored_at(self._group)
+
+    async def events(self, group: int, start: Position) -> tuple[Sequence[Emitted], Position]:
+        """Some events from a position on, and where the next ones begin. It does not wait for new ones.
+
+        Raises:
+            Compacted: this node does not have them.
+            CallFailed: the machine does not run here, emits nothing, or its state is in doubt.
+        """
+        node = self._running(group)
+        if node is None or node.doubtful(self._group) or (stream := node.events(self._group)) is None:
+            raise CallFailed("events", Refusal("this node has no events of the machine"))
+        found = await stream.read(start)
+        if isinstance(found, EventsGone):
+            raise Compacted(start, found.first)
+        return ((), start) if found is None else (found.rows, found.end)
+
+    def set_gauge(self, name: str, text: str, label: str, values: Mapping[str, float]) -> None:
+        """Have the node's metrics show `raftlog_NAME`, with a value for each value of one label."""
+        self._context.front_end_gauges[name] = text, label, values
 
     def may_read(self, part: str) -> bool:
         """Whether the client of the present connection may read this part of the machine, such as a topic."""

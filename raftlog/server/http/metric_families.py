@@ -1,7 +1,7 @@
 """The names, labels and texts of all metrics of `GET /metrics`, and where their values are found."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import accumulate
 from typing import Any, TypeAlias
 
@@ -39,6 +39,8 @@ class ServerMeasures:
     subscribers: int = 0
     front_end_connections: int | None = None
     """None: the machine has no front end, or no port for it."""
+    front_end_gauges: Mapping[str, tuple[str, str, Mapping[str, float]]] = field(default_factory=dict)
+    """See `OwnNode.set_gauge`."""
     client_connections: int = 0
     most_client_connections: int = 0
     disk_free: int | None = None
@@ -135,6 +137,8 @@ def families(now: ServerMeasures) -> Iterator[Metric]:
     for name, text, of_server in _OF_SERVER:
         value = of_server(now)
         yield _gauge(name, text, (), {} if value is None else {(): value})
+    for name, (text, label, values) in now.front_end_gauges.items():
+        yield _gauge(name, text, (label,), {(key,): each for key, each in values.items()})
     yield _machines(now.node)
     groups = () if now.node is None else now.node.groups
     for name, text, of_group in _OF_GROUP:

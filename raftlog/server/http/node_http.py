@@ -128,6 +128,7 @@ class NodeHttp:
             unsent=grpc.transport.queued_bytes(),
             subscribers=grpc.log.subscribers,
             front_end_connections=context.front_end_connections,
+            front_end_gauges=context.front_end_gauges,
             client_connections=context.connections.count,
             most_client_connections=context.connections.most,
             disk_free=None if space is None else space.free,

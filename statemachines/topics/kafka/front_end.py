@@ -13,6 +13,7 @@ from statemachines.topics.kafka.routing import Routing
 from statemachines.topics.kafka.topic_requests import TopicRequests
 from statemachines.topics.kafka.transaction_admin import TransactionAdmin
 from statemachines.topics.kafka.transaction_requests import TransactionRequests
+from statemachines.topics.links.runner import LinkRunner
 from statemachines.topics.machine import Topics
 
 _ROUND_SECONDS, _ANNOUNCE_SECONDS = 0.5, 0.05
@@ -66,6 +67,12 @@ class FrontEnd:
         self._compact_at = 0.0
 
     async def run(self) -> None:
+        """Do what is due without a request."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(LinkRunner(self._node).run(), name="links")
+            await self._maintain()
+
+    async def _maintain(self) -> None:
         """Tell the cluster where clients reach this node, and do what time demands."""
         expire_at = time.monotonic() + _EXPIRE_SECONDS
         while True:

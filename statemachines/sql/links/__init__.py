@@ -1,0 +1,1 @@
+"""What a database keeps of its links to topics: sources, whose changes go to one, and sinks, which one fills."""

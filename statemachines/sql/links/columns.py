@@ -1,0 +1,54 @@
+"""`TableColumns`: what a link needs to know of a table's definition."""
+
+from typing import Self
+
+import msgspec
+
+from raftlog import Database
+from statemachines.sql.subscribers import OWN_TABLES
+from statemachines.sql.values import quoted
+
+ROW_IDS = ("rowid", "_rowid_", "oid")
+"""SQLite's names for the id of a row; a column may hide each."""
+_FIND = """
+    select sql from sqlite_schema where name = ? collate nocase and type = 'table'
+    and sql not like 'create virtual%' and name not like 'sqlite~_%' escape '~'
+"""
+
+
+class Column(msgspec.Struct, frozen=True, array_like=True):
+    """One column."""
+
+    name: str
+    type: str
+    """As it was declared."""
+    is_key: bool
+    is_generated: bool
+
+
+class TableColumns(msgspec.Struct, frozen=True, array_like=True):
+    """The columns of a table."""
+
+    definition: str
+    """The statement that would make the table."""
+    columns: list[Column]
+
+    @classmethod
+    def of(cls, db: Database, table: str) -> Self | None:
+        """None: there is no such table, or a link cannot have it."""
+        found = db.execute(_FIND, (table,)).fetchone()
+        if found is None or table.lower() in OWN_TABLES:
+            return None
+        rows = db.execute(f"select name, type, pk, hidden from pragma_table_xinfo({quoted(table, chr(39))})")
+        return cls(found[0], [Column(name, kind, key > 0, hidden > 1) for name, kind, key, hidden in rows])
+
+    @property
+    def keys(self) -> list[str]:
+        """The columns of the primary key."""
+        return [each.name for each in self.columns if each.is_key]
+
+    @property
+    def row_id(self) -> str | None:
+        """A name of the rows' id that no column hides."""
+        taken = {each.name.lower() for each in self.columns}
+        return next((name for name in ROW_IDS if name not in taken), None)

@@ -1,0 +1,161 @@
+"""Sinks: tables that a topic fills. Rows, refusals and the position in the topic change by one command."""
+
+import sqlite3
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from operator import attrgetter
+
+import msgspec
+
+from raftlog import Database
+from statemachines.sql.errors import SqlError
+from statemachines.sql.links.columns import TableColumns
+from statemachines.sql.links.tables import LinkError, LinkMoved, has_links
+from statemachines.sql.values import Value, to_sqlite
+
+MOST_WRITES = 1 << 12
+"""In one command."""
+_ERRORS = (sqlite3.Error, sqlite3.Warning, ValueError, OverflowError)
+
+
+class Sink(msgspec.Struct, frozen=True, array_like=True):
+    """How far one has come."""
+
+    step: int
+    """Counts its commands: only one of those that were made for a step takes effect."""
+    cursor: bytes
+    """The position in the topic, as the link's worker encodes it."""
+
+
+class Write(msgspec.Struct, array_like=True):
+    """What a record does to the table."""
+
+    partition: int
+    offset: int
+    statement: str
+    """Empty: it is refused, and the only value is the reason."""
+    values: list[Value]
+
+
+class Refusal(msgspec.Struct, frozen=True, array_like=True):
+    """A record that did not fit."""
+
+    number: int
+    """Later ones have higher numbers."""
+    partition: int
+    offset: int
+    reason: str
+
+
+class Delivery(msgspec.Struct, array_like=True):
+    """The arguments of a sink's command."""
+
+    step: int
+    cursor: bytes
+    table: str = ""
+    definition: str = ""
+    """Of the table, as the statements expect it; empty: it is missing."""
+    alteration: str = ""
+    """A statement that makes or changes the table."""
+    statements: list[str] = []
+    writes: list[tuple[int, int, int, list[Value]]] = []
+    """As `Write`, with the number of the statement."""
+    reported: int = 0
+    """Refusals up to this number are in their topic."""
+    keep_ms: int = 0
+    """They are kept for so long all the same, for backups."""
+    ends: list[int] = []
+    """After a restore: where each partition ended. Refusals of later records are void."""
+
+
+def require_sink(db: Database, id: str) -> Sink:
+    """The one of this id. Raises LinkError."""
+    select = "select step, cursor from raftlog_link_sinks where id = ?"
+    if not (row := has_links(db) and db.execute(select, (id,)).fetchone()):
+        raise LinkError("the database does not know the link")
+    return Sink(*row)
+
+
+def deliver(db: Database, id: str, delivery: Delivery, now: int) -> int:
+    """Write the rows that fit, and note the others; returns how many those are. `now` is in milliseconds.
+
+    Raises:
+        LinkMoved: another command has taken this step, or the table is not as expected.
+        LinkError: no row can be written to the table.
+        SqlError: some row makes the whole command fail.
+    """
+    if require_sink(db, id).step != delivery.step:
+        raise LinkMoved("another node has gone on with the link")
+    _check_table(db, delivery)
+    writes = [Write(part, at, delivery.statements[sql], values) for part, at, sql, values in delivery.writes]
+    try:
+        if delivery.alteration:
+            db.execute(delivery.alteration)
+        refused = list(_write(db, writes))
+    except sqlite3.Error as error:
+        raise SqlError(getattr(error.__cause__, "reason", str(error)), 0) from error
+    step = delivery.step + 1
+    for number, (write, reason) in enumerate(refused, step * MOST_WRITES):
+        row = id, number, write.partition, write.offset, reason, now
+        db.execute("insert into raftlog_link_refused values (?, ?, ?, ?, ?, ?)", row)
+    _remove_refusals(db, id, delivery, now)
+    db.execute("update raftlog_link_sinks set step = ?, cursor = ? where id = ?", (step, delivery.cursor, id))
+    return len(refused)
+
+
+def refusals(db: Database, id: str, after: int) -> list[Refusal]:
+    """The next ones after a number."""
+    select = "select number, part, at, reason from raftlog_link_refused where sink = ? and number > ? order by number"
+    return [Refusal(*row) for row in db.execute(f"{select} limit 500", (id, after))]
+
+
+def _check_table(db: Database, delivery: Delivery) -> None:
+    """What is wrong with the table is no fault of records: they wait for it to be mended."""
+    if not (delivery.writes or delivery.alteration):
+        return
+    found = TableColumns.of(db, delivery.table)
+    if (found.definition if found else "") != delivery.definition:
+        raise LinkMoved(f"the table {delivery.table} was just changed")
+    try:
+        for statement in filter(None, delivery.statements):
+            db.executemany(statement, [])
+    except _ERRORS as error:
+        raise LinkError(f"the table {delivery.table} cannot be written: {error}") from error
+
+
+def _write(db: Database, writes: Sequence[Write]) -> Iterator[tuple[Write, str]]:
+    """Run all at once if that works, else one by one; gives those that are refused, with the reason."""
+    are_done = _why_failed(db, [each for each in writes if each.statement]) is None
+    for write in writes:
+        if not write.statement:
+            yield write, str(write.values[0])
+        elif not are_done and (reason := _why_failed(db, [write])) is not None:
+            yield write, reason
+
+
+def _why_failed(db: Database, writes: Sequence[Write]) -> str | None:
+    """Run all or none."""
+    try:
+        with db.part():
+            try:
+                for statement, same in groupby(writes, attrgetter("statement")):
+                    db.executemany(statement, (to_sqlite(each.values) for each in same))
+            except _ERRORS as error:
+                raise SqlError(str(error), 0) from error
+    except SqlError as error:
+        return error.reason
+    return None
+
+
+def _remove_refusals(db: Database, id: str, delivery: Delivery, now: int) -> None:
+    db.execute(
+        "delete from raftlog_link_refused where sink = ?1 and time <= ?3 and number in "
+        "(select number from raftlog_link_refused where sink = ?1 and number <= ?2 order by number limit ?4)",
+        (id, delivery.reported, now - delivery.keep_ms, MOST_WRITES),
+    )
+    for partition, end in enumerate(delivery.ends):
+        db.execute(
+            "delete from raftlog_link_refused where sink = ? and part = ? and at >= ?", (id, partition, end)
+        )
+    if delivery.ends:
+        db.execute("delete from raftlog_link_refused where sink = ? and part >= ?", (id, len(delivery.ends)))

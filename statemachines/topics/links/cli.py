@@ -1,0 +1,218 @@
+"""`raftlog topics follow`, `fill`, `links` and `unlink`: define the links between topics and other machines."""
+
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any, BinaryIO, TypeVar
+
+import click
+import msgspec
+
+from raftlog import BlockingClient, Invocation, NotText, Seconds, decode_text, printable
+from statemachines.topics.errors import TopicsError
+from statemachines.topics.links.definitions import KEEP_MS, EventsLink, FillLink, Link, LinkState, TableLink
+from statemachines.topics.machine import Topics
+from statemachines.topics.views import Part
+
+F = TypeVar("F", bound=Callable[..., Any])
+_COLUMNS = ("link", "from", "to", "state", "lag", "delivered", "refused")
+_NOT_RUN = "no node has begun with it: links run on the leader of the topics, which needs --front-end"
+
+
+def _link_options(function: F) -> F:
+    name = click.option("--name", help="What the link is called.  [default: after its ends]")
+    keep = click.option(
+        "--keep",
+        type=Seconds(0, 10**9),
+        default=KEEP_MS / 1000,
+        help="For how long the database keeps what it has handed over; longer than a backup takes.  [default: 1h]",
+    )
+    return name(keep(function))
+
+
+@click.command()
+@click.argument("source")
+@click.option("--table", "tables", multiple=True, help="A table of the database; may be repeated.")
+@click.option("--event", "events", multiple=True, help="Only events of this class; may be repeated.")
+@click.option("--topic", help="Made if it is missing.  [default: SOURCE.TABLE, or SOURCE.events]")
+@click.option(
+    "--partitions",
+    type=click.IntRange(1, 1000),
+    default=1,
+    show_default=True,
+    help="Of a topic that is made.",
+)
+@_link_options
+@click.pass_obj
+def follow(
+    raftlog: Invocation,
+    source: str,
+    tables: tuple[str, ...],
+    events: tuple[str, ...],
+    topic: str | None,
+    partitions: int,
+    name: str | None,
+    keep: float,
+) -> None:
+    """Have a topic get the rows and changes of a table of the machine SOURCE; without --table, its events.
+
+    Each arrives once and in order, as Debezium would write it. The cluster does the work from then on.
+    """
+    if tables and events:
+        raise click.UsageError("a link has the changes of a table or events: give --table or --event")
+    if len(tables) > 1 and (topic or name):
+        raise click.UsageError(
+            "each table has a topic and a link of its own: give --topic and --name for one"
+        )
+    source, links = source.lower(), list[Link]()
+    for table in tables:
+        to = topic or f"{source}.{table}"
+        links.append(
+            TableLink(name=name or to, topic=to, machine=source, table=table, keep_ms=round(keep * 1000))
+        )
+    if not tables:
+        to = topic or f"{source}.events"
+        links.append(EventsLink(name=name or to, topic=to, machine=source, events=events))
+    _add(raftlog, links, partitions)
+
+
+@click.command()
+@click.argument("database")
+@click.option("--table", required=True, help="The table that gets the rows.")
+@click.option("--topic", required=True, help="The topic with the records.")
+@click.option("--create", is_flag=True, help="Make the table, and add columns, when a record needs them.")
+@click.option("--schema", type=click.File("rb"), help="A JSON Schema that each row must fit.")
+@click.option("--refused", help="The topic for records that do not fit.  [default: TOPIC.refused]")
+@_link_options
+@click.pass_obj
+def fill(
+    raftlog: Invocation,
+    database: str,
+    table: str,
+    topic: str,
+    create: bool,
+    schema: BinaryIO | None,
+    refused: str | None,
+    name: str | None,
+    keep: float,
+) -> None:
+    """Have a table of the machine DATABASE get the records of a topic, each exactly once.
+
+    A record is a JSON object, or a change as Debezium writes it. A key without a value deletes its row.
+    """
+    database = database.lower()
+    try:
+        text = "" if schema is None else decode_text(schema.read()) or " "
+    except NotText as error:
+        raise raftlog.refuse(f"the schema: {error}; nothing was done") from error
+    link = FillLink(
+        name=name or "_".join(f"{topic}-to-{database}.{table}".split()),
+        topic=topic,
+        machine=database,
+        table=table,
+        refused=refused or f"{topic}.refused",
+        schema=text,
+        create=create,
+        keep_ms=round(keep * 1000),
+    )
+    _add(raftlog, [link], 1)
+
+
+@click.command("links")
+@click.pass_obj
+def list_links(raftlog: Invocation) -> None:
+    """List the links between topics and other machines, with their lag and errors."""
+    with raftlog.connect(Topics) as client:
+        _show(raftlog, client.call(Topics.links))
+
+
+@click.command()
+@click.argument("name")
+@click.pass_obj
+def unlink(raftlog: Invocation, name: str) -> None:
+    """End the link NAME. Its topics and its table stay; a later link between them begins at the beginning."""
+    with raftlog.connect(Topics) as client:
+        if not client.call(Topics.remove_link, name):
+            raise raftlog.refuse(f"there is no link {name!r}: `raftlog topics links` lists them")
+    raftlog.answer({"removed": name}, f"removed the link {printable(name)}")
+
+
+def _add(raftlog: Invocation, links: Sequence[Link], partitions: int) -> None:
+    """Add links and wait until each has begun. One that cannot is taken back, with the topic that was made for it."""
+    with raftlog.connect(Topics) as client:
+        states = list[LinkState]()
+        for link in links:
+            is_new = _find(client, link) is None
+            had_topic = bool(client.call(Topics.topics, [link.written]))
+            try:
+                client.call(Topics.add_link, link, partitions)
+            except TopicsError as error:
+                raise raftlog.refuse(f"{error.reason}{_added(states)}") from error
+            state = _wait_for_start(client, link, raftlog.timeout)
+            if state is None:
+                raise raftlog.refuse(f"the link {link.name} was removed just now{_added(states)}")
+            if is_new and state.status.state == "failed" and not state.step:
+                _take_back(client, link, had_topic=had_topic)
+                raise raftlog.refuse(f"{state.status.error}{_added(states)}")
+            states.append(state)
+        _show(raftlog, states)
+
+
+def _take_back(client: BlockingClient, link: Link, *, had_topic: bool) -> None:
+    client.call(Topics.remove_link, link.name, link.written)
+    if not had_topic:
+        with suppress(TopicsError):  # another link needs it by now
+            (found,) = client.call(Topics.read, [Part(link.written, 0, 0, 0)], 0)
+            if found.end == 0:
+                client.call(Topics.delete, link.written)
+
+
+def _added(states: Sequence[LinkState]) -> str:
+    return (
+        f"; only these were made: {', '.join(each.link.name for each in states)}"
+        if states
+        else "; no link was made"
+    )
+
+
+def _find(client: BlockingClient, link: Link) -> LinkState | None:
+    return next((each for each in client.call(Topics.links, link.topic) if each.link.name == link.name), None)
+
+
+def _wait_for_start(client: BlockingClient, link: Link, seconds: float) -> LinkState | None:
+    end = time.monotonic() + seconds
+    while (
+        (state := _find(client, link)) and state.status.state in ("new", "waiting") and time.monotonic() < end
+    ):
+        time.sleep(0.1)
+    return state
+
+
+def _show(raftlog: Invocation, states: Sequence[LinkState]) -> None:
+    described = [_describe(each) for each in states]
+    rows = [_COLUMNS, *(_row(each) for each in states)]
+    widths = [max(len(row[at]) for row in rows) for at in range(len(_COLUMNS))]
+    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    for each in described:
+        lines += (printable(f"{each['name']}: {each[what]}") for what in ("error", "warning") if each[what])
+    raftlog.answer(described, "\n".join(lines) if states else "there are no links")
+
+
+def _describe(state: LinkState) -> dict[str, Any]:
+    status = msgspec.structs.asdict(state.status)
+    link: dict[str, Any] = msgspec.to_builtins(state.link)
+    if "refused" in link:
+        link["refused_topic"] = link.pop("refused")
+    return link | status | ({"error": _NOT_RUN} if state.status.state == "new" else {})
+
+
+def _row(state: LinkState) -> tuple[str, ...]:
+    link, status = state.link, state.status
+    other = (
+        f"events of {link.machine}"
+        if isinstance(link, EventsLink)
+        else f"table {link.table} of {link.machine}"
+    )
+    ends = (f"topic {link.topic}", other)[:: 1 if isinstance(link, FillLink) else -1]
+    counts = (f"{each:,}" for each in (status.lag, status.delivered, status.refused))
+    return (*map(printable, (link.name, *ends)), status.state, *counts)

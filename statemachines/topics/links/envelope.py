@@ -1,0 +1,141 @@
+"""Changes of rows as Debezium's records: JSON without schemas, with the key, `before`, `after`, `op` and `source`."""
+
+import base64
+import math
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+import msgspec
+
+from statemachines.sql.linked import UNAVAILABLE
+from statemachines.sql.links.sources import KEY, ROW_ID, VALUE
+from statemachines.sql.values import Blob, Value
+from statemachines.topics.links.messages import Message
+
+CONNECTOR = "raftlog"
+EPOCH = 10**13
+"""What a restore adds to the positions in records, since the database gives some of its positions again."""
+Row = dict[str, Any]
+_encode = msgspec.json.Encoder().encode
+
+
+class Origin(msgspec.Struct, omit_defaults=True, gc=False):
+    """A record's `source`."""
+
+    connector: str
+    db: str
+    table: str
+    ts_ms: int
+    """When the change was committed, or the row was copied."""
+    snapshot: str
+    position: int
+    """Of the change; in a snapshot, of its beginning."""
+    tx_id: int = msgspec.field(name="txId")
+    """The position of the last change of the same transaction."""
+    row: int = 0
+    """Grows from one row of a snapshot to the next."""
+    reason: str = ""
+    """Why the link has made a change that no statement made: `restore` or `missing`."""
+    unavailable: list[str] = []
+    """The values that were too long, as `after.photo`."""
+
+
+class Envelope(msgspec.Struct, gc=False):
+    """A record's value."""
+
+    before: Row | None
+    after: Row | None
+    source: Origin
+    op: str
+    ts_ms: int
+
+
+_decode = msgspec.json.Decoder(Envelope).decode
+
+
+class Layout:
+    """Makes rows and keys of the values that a source has recorded."""
+
+    def __init__(self, names: Sequence[str]) -> None:
+        self.width = len(names)
+        self._names = [name.partition(":")[2] for name in names if name.startswith((KEY, VALUE))]
+        self._keys = [(at, name[len(KEY) :]) for at, name in enumerate(names) if name.startswith(KEY)]
+        self._keys += [(at, "rowid") for at, name in enumerate(names) if name.startswith(ROW_ID)]
+
+    def keyed(self, values: Sequence[Value]) -> tuple[bytes, Row]:
+        """The key of a row, and the row."""
+        plain = [_for_json(each) if type(each) in (Blob, float) else each for each in values]
+        return _encode({name: plain[at] for at, name in self._keys}), dict(
+            zip(self._names, plain, strict=False)
+        )
+
+
+def change(
+    key: bytes, before: Row | None, after: Row | None, origin: Origin, now: int, room: int
+) -> list[Message]:
+    """The record of a change, and a tombstone after that of a deletion.
+
+    The longest values are left out until they have `room` bytes at most, and are named in `origin`.
+    """
+    op = "r" if origin.row else "c" if before is None else "d" if after is None else "u"
+    envelope = Envelope(before, after, origin, op, now)
+    tombstone = [Message(key, None, origin.ts_ms)] if after is None else []
+    message = Message(key, _encode(envelope), origin.ts_ms)
+    room -= sum(each.size for each in tombstone)
+    if message.size > room or UNAVAILABLE.encode() in (message.value or b""):
+        message = _shorten(message, envelope, room)
+    return [message, *tombstone]
+
+
+def own_envelope(message: Message, db: str, table: str) -> Envelope | None:
+    """The value of a record that a link of this table has written; None for any other."""
+    try:
+        found = _decode(message.value or b"")
+    except (ValueError, RecursionError):
+        return None
+    origin = found.source
+    return (
+        found
+        if (origin.connector, origin.db, origin.table.lower()) == (CONNECTOR, db, table.lower())
+        else None
+    )
+
+
+def from_json(value: object) -> object:
+    """The reverse of what `Layout` does to bytes and infinite numbers. Raises ValueError."""
+    match value:
+        case {"base64": str(text), **rest} if not rest:
+            return Blob(base64.b64decode(text, validate=True))
+        case {"real": "Infinity" | "-Infinity" as text, **rest} if not rest:
+            return float(text)
+        case _:
+            return value
+
+
+def _for_json(value: Value) -> object:
+    if isinstance(value, Blob):
+        return {"base64": value.data}
+    if isinstance(value, float) and math.isinf(value):
+        return {"real": "Infinity" if value > 0 else "-Infinity"}
+    return value
+
+
+def _shorten(message: Message, envelope: Envelope, room: int) -> Message:
+    """Leave out values of the old row, and of the new one only if that is not enough."""
+    sides = [(side, row) for side, row in (("before", envelope.before), ("after", envelope.after)) if row]
+    missing = envelope.source.unavailable
+    missing += (
+        f"{side}.{name}" for side, row in sides for name, value in row.items() if value == UNAVAILABLE
+    )
+    size = message._replace(value=_encode(envelope)).size + len('"unavailable":[],')
+    for side, row in sides:
+        for length, name in _longest_first(row):
+            saved = length - len(_encode([UNAVAILABLE, f"{side}.{name}"]))
+            if size > room and saved > 0:
+                row[name], size = UNAVAILABLE, size - saved
+                missing.append(f"{side}.{name}")
+    return message._replace(value=_encode(envelope))
+
+
+def _longest_first(row: Row) -> Iterable[tuple[int, str]]:
+    return sorted(((len(_encode(value)), name) for name, value in row.items()), reverse=True)

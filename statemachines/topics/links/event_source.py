@@ -1,0 +1,109 @@
+"""`EventSource`: the worker that appends a machine's events to a topic."""
+
+import asyncio
+from typing import Any
+
+import msgspec
+
+from raftlog import Compacted, Position
+from statemachines.topics.links.definitions import EventsLink, LinkStatus
+from statemachines.topics.links.messages import Message
+from statemachines.topics.links.worker import CannotGoOn, Shipment, Worker
+
+_STORE_SECONDS = 1.0
+"""After which a position is stored although there was no event: another node may have no events before it."""
+
+
+class Cursor(msgspec.Struct, frozen=True):
+    """How far the topic has a machine's events."""
+
+    cluster: int = 0
+    machine: int = -1
+    position: Position = Position(1)
+    delivered: int = 0
+    shortened: int = 0
+    warning: str = ""
+
+
+class EventSource(Worker[EventsLink, Cursor]):
+    """Reads the events that this node keeps."""
+
+    cursor_type = Cursor
+
+    async def run(self) -> None:
+        """See `Worker.run`."""
+        await self.measure_room()
+        await self.other.catch_up()
+        self._decoders = self._wanted_kinds()
+        if (self.cursor.cluster, self.cursor.machine) != (self.cluster, self.other.node.machine_id):
+            await self._begin()
+        position, stored_at = self.cursor.position, self.clock()
+        while True:
+            applied, start, cursor = self.other.applied, position, self.cursor
+            lag = max(0, applied + 1 - position.index)
+            self.report(
+                LinkStatus("running", lag, cursor.delivered, cursor.shortened, warning=cursor.warning)
+            )
+            try:
+                events, position = await self.other.node.events(0, start)
+            except Compacted as gone:
+                raise CannotGoOn(
+                    f"this node has no events from {start} to {gone.first}: have another one lead the topics "
+                    "(`raftlog transfer`), or remove the link and make it again to go on without them"
+                ) from None
+            wanted = [each for each in events if each.kind in self._decoders]
+            if wanted or (position != cursor.position and self.clock() - stored_at >= _STORE_SECONDS):
+                await self._deliver(wanted, position)
+                stored_at = self.clock()
+            await asyncio.sleep(0)
+            if position == start:
+                await self.other.wait_for_entry(applied, _STORE_SECONDS)
+
+    def _wanted_kinds(self) -> dict[str, msgspec.msgpack.Decoder[Any]]:
+        machine = self.other.node.machine_class
+        known = {kind.__name__: kind for kind in (machine.emits if machine is not None else ())}
+        if not known:
+            raise CannotGoOn(f"{self.link.machine} emits no events; for a database, name a table")
+        if unknown := set(self.link.events) - set(known):
+            raise CannotGoOn(f"{self.link.machine} emits no {min(unknown)}, only: {', '.join(known)}")
+        return {name: msgspec.msgpack.Decoder(known[name]) for name in self.link.events or known}
+
+    async def _begin(self) -> None:
+        """Begin with the first event that is kept; in a restored cluster that is the first after the backup."""
+        first, stored, warning = Position(1), self.cursor.position, self.cursor.warning
+        machine = self.other.node.machine_id
+        if self.cursor.machine == machine:
+            first = Position(self.other.node.restored_at(0) + 1)
+            if stored < first:
+                warning = f"a backup holds no events: any from {stored} to {first} are missing"
+            elif stored > first:
+                warning = (
+                    f"any events from {first} to {stored} before the restore are of commands that it lost"
+                )
+        else:
+            try:
+                await self.other.node.events(0, first)
+            except Compacted as gone:
+                first = gone.first
+        await self.advance(self.moved(cluster=self.cluster, machine=machine, position=first, warning=warning))
+
+    async def _deliver(self, events: list[Any], end: Position) -> None:
+        shipment, count, shortened = Shipment(self), self.cursor.delivered, self.cursor.shortened
+        for event in events:
+            message = self._message(event.kind, event.key, event.position, event.body)
+            if is_long := message.size > self.room:
+                message = self._message(event.kind, event.key[:1000], event.position, None)
+            if not shipment.has_room([message]):
+                await shipment.send(self.moved(position=event.position, delivered=count, shortened=shortened))
+            shipment.add([message])
+            count, shortened = count + 1, shortened + is_long
+        await shipment.send(self.moved(position=end, delivered=count, shortened=shortened))
+
+    def _message(self, kind: str, key: str, position: Position, body: bytes | None) -> Message:
+        """As Debezium's outbox router has it: the event is the value, and headers say which it is."""
+        headers = [(b"id", str(position).encode()), (b"type", kind.encode())]
+        if body is None:
+            headers.append((b"unavailable", b"the event is too large for a record"))
+        fields = {} if body is None else msgspec.structs.asdict(self._decoders[kind].decode(body))
+        value = msgspec.json.encode(fields)
+        return Message(key.encode() or None, value, self.log_time, headers)

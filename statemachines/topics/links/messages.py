@@ -1,0 +1,112 @@
+"""Whole records with keys, values and headers, as links write and read them."""
+
+from collections.abc import Iterator, Sequence
+from struct import unpack_from
+from typing import NamedTuple
+
+from statemachines.topics.batch import HEADER_BYTES, Batch, with_records
+from statemachines.topics.codecs import Unreadable, decompress
+from statemachines.topics.records import Malformed, encode_varint, read_varint, records
+
+RECORD_BYTES = 32
+"""The most that a record takes beside its key, value and headers."""
+_MURMUR, _SEED, _BITS = 0x5BD1E995, 0x9747B28C, 0xFFFFFFFF
+
+
+class Message(NamedTuple):
+    """A record to be written."""
+
+    key: bytes | None
+    value: bytes | None
+    time: int
+    """Milliseconds."""
+    headers: Sequence[tuple[bytes, bytes | None]] = ()
+
+    @property
+    def size(self) -> int:
+        """The most that it takes in a batch."""
+        headers = (
+            sum(len(name) + len(value or b"") + 8 for name, value in self.headers) if self.headers else 0
+        )
+        return RECORD_BYTES + len(self.key or b"") + len(self.value or b"") + headers
+
+
+class Stored(NamedTuple):
+    """A record that was read."""
+
+    partition: int
+    offset: int
+    message: Message
+    damage: str = ""
+    """Why its batch cannot be read; it then stands for all of that, which is its value."""
+
+
+def encode_batch(messages: Sequence[Message]) -> bytes:
+    """A batch as a producer without an id would send it."""
+    first, content = messages[0].time, bytearray()
+    for number, (key, value, time, headers) in enumerate(messages):
+        body = b"\0" + encode_varint(time - first) + encode_varint(number) + _sized(key) + _sized(value)
+        body += encode_varint(len(headers)) + b"".join(_sized(name) + _sized(text) for name, text in headers)
+        content += _sized(body)
+    latest, count = max(each.time for each in messages), len(messages)
+    return with_records(
+        Batch(0, 0, 0, count - 1, first, latest, -1, -1, -1, count), bytes(content), horizon=False
+    )
+
+
+def decode_batch(partition: int, data: bytes, batch: Batch) -> list[Stored]:
+    """The records of a stored batch.
+
+    Raises:
+        NoCodec: this node lacks what would decompress it.
+    """
+    try:
+        found = list(_decode(partition, decompress(batch.codec, data[HEADER_BYTES:]), batch))
+    except (Unreadable, Malformed, IndexError) as error:
+        message = Message(None, data, batch.base_time)
+        return [Stored(partition, batch.end - 1, message, f"its batch cannot be read: {error}")]
+    return found
+
+
+def partition_of(key: bytes | None, partitions: int) -> int:
+    """Where Kafka's own producer would put a key, by murmur2. Records without one stay in order, in the first."""
+    if partitions == 1 or key is None:
+        return 0
+    whole, state = len(key) // 4, _SEED ^ len(key)
+    for word in unpack_from(f"<{whole}I", key):
+        word = word * _MURMUR & _BITS
+        state = (state * _MURMUR ^ (word ^ word >> 24) * _MURMUR) & _BITS
+    if rest := key[4 * whole :]:
+        state = (state ^ int.from_bytes(rest, "little")) * _MURMUR & _BITS
+    state = (state ^ state >> 13) * _MURMUR & _BITS
+    return ((state ^ state >> 15) & 0x7FFFFFFF) % partitions
+
+
+def _sized(content: bytes | None) -> bytes:
+    return b"\x01" if content is None else encode_varint(len(content)) + content
+
+
+def _decode(partition: int, data: bytes, batch: Batch) -> Iterator[Stored]:
+    before = -1
+    for record in records(data, batch.records):
+        if not before < record.number <= batch.last:
+            raise Malformed("its records are not numbered in order")
+        before, at = record.number, read_varint(data, record.after_time)[1]
+        key, at = _take(data, at, record.end)
+        value, at = _take(data, at, record.end)
+        count, at = read_varint(data, at)
+        headers = []
+        for _ in range(count):
+            name, at = _take(data, at, record.end)
+            text, at = _take(data, at, record.end)
+            headers.append((name or b"", text))
+        message = Message(key, value, batch.base_time + record.time, headers)
+        yield Stored(partition, batch.offset + record.number, message)
+
+
+def _take(data: bytes, at: int, end: int) -> tuple[bytes | None, int]:
+    """What `_sized` gave, and where it ends."""
+    size, at = read_varint(data, at)
+    if at + max(size, 0) > end:
+        raise Malformed("a record is shorter than its parts")
+    return (None, at) if size < 0 else (data[at : at + size], at + size)

@@ -1,0 +1,226 @@
+"""`RowWriter`: turns a record into the statement that it means for a table, or says why it does not fit."""
+
+from collections.abc import Callable, Iterable
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+import msgspec
+
+from statemachines.sql import Blob, Value, quoted
+from statemachines.sql.linked import UNAVAILABLE
+from statemachines.sql.links.columns import Column, TableColumns
+from statemachines.topics.links.envelope import Row, from_json
+from statemachines.topics.links.messages import Message
+
+_ROW_ID = "rowid"
+"""The only field of a key that a table without a primary key takes."""
+_INTEGERS = range(-(1 << 63), 1 << 63)
+_AFFINITIES = (("INT", "integer"), *((part, "text") for part in ("CHAR", "CLOB", "TEXT")), ("BLOB", ""))
+_AFFINITIES += tuple((part, "real") for part in ("REAL", "FLOA", "DOUB"))
+"""SQLite's rules, in their order: what a declared type contains, and what the column takes; empty: anything."""
+_decode = msgspec.json.Decoder().decode
+
+
+class Unfit(Exception):
+    """The record does not fit; the text says why."""
+
+
+class NeedsAlteration(Exception):
+    """The record fits once this statement has run."""
+
+    def __init__(self, statement: str) -> None:
+        super().__init__(statement)
+        self.statement = statement
+
+
+class _Meaning(NamedTuple):
+    """What a record says."""
+
+    row: Row | None
+    """None: the key is deleted."""
+    old: Row | None = None
+    """The row before a deletion, where a record has no key."""
+    needs_key: bool = False
+    """It changes a row that is there."""
+
+
+class RowWriter:
+    """For one definition of a table."""
+
+    def __init__(
+        self,
+        name: str,
+        table: TableColumns | None,
+        *,
+        create: bool,
+        check: Callable[[Row], str | None] | None,
+    ) -> None:
+        """`table` is None if it is missing. `check` says why a row is not valid."""
+        self._name = quoted(name)
+        self._table = table
+        self._create = create
+        self._check = check
+        columns = table.columns if table else []
+        self._columns = {each.name.lower(): (each, _affinity(each.type)) for each in columns}
+        self._keys = tuple(table.keys) if table else ()
+        self._upsert = lru_cache(256)(self._make_upsert)
+
+    def statement(self, message: Message) -> tuple[str, list[Value]] | None:
+        """The statement with its parameters; None: there is nothing to do.
+
+        Raises:
+            Unfit, NeedsAlteration: see there.
+        """
+        row, old, needs_key = _meaning(message.value)
+        if row is not None and self._check is not None and (reason := self._check(row)) is not None:
+            raise Unfit(f"the JSON Schema refuses it: {reason}")
+        if self._table is None:
+            if row is None:
+                return None
+            raise NeedsAlteration(self._definition(message.key, row))
+        values = {} if row is None else self._values(row)
+        key = self._key(message.key, values or self._values(_only(old or {}, self._keys)))
+        if needs_key and not key:
+            names = ", ".join(self._keys) or _ROW_ID
+            raise Unfit(f"it changes or deletes a row, and does not say which: its key needs {names}")
+        if row is None:
+            where = " and ".join(f"{quoted(name)} is ?" for name in key)
+            return f"delete from {self._name} where {where}", list(key.values())
+        values |= key
+        return self._upsert(tuple(values), tuple(key)), list(values.values())
+
+    def _values(self, row: Row) -> dict[str, Value]:
+        """By the table's names of the columns."""
+        values = {}
+        for name, value in row.items():
+            if (found := self._columns.get(name.lower())) is None:
+                if self._create:
+                    raise NeedsAlteration(f"alter table {self._name} add column {quoted(name)}")
+                raise Unfit(f"the table has no column {name[:100]!r}")
+            if not found[0].is_generated:
+                values[found[0].name] = _convert(value, *found)
+        return values
+
+    def _key(self, key: bytes | None, values: dict[str, Value]) -> dict[str, Value]:
+        """The primary key of the record's row, from the row or else from the record's key; empty: it has none."""
+        if self._keys and all(name in values for name in self._keys):
+            return {name: values[name] for name in self._keys}
+        fields = _key_fields(key)
+        if not self._keys:
+            row_id = self._table and self._table.row_id
+            if row_id and fields is not None and list(fields) == [_ROW_ID]:
+                return {row_id: _convert(fields[_ROW_ID], Column(_ROW_ID, "integer", True, False), "integer")}
+            return {}
+        if fields is None and key is not None and len(self._keys) == 1:
+            fields = {self._keys[0]: _scalar_key(key, self._columns[self._keys[0].lower()][1])}
+        found = self._values(_only(fields or {}, self._keys)) | _only(values, self._keys)
+        return found if len(found) == len(self._keys) else {}
+
+    def _make_upsert(self, names: tuple[str, ...], keys: tuple[str, ...]) -> str:
+        if not names:
+            return f"insert into {self._name} default values"
+        insert = f"insert into {self._name} ({_listed(names)}) values ({', '.join('?' * len(names))})"
+        if not keys:
+            return insert
+        # A record is the whole row: columns that it lacks get their defaults. Unlike `replace`, this cascades nothing.
+        others = [each.name for each, _ in self._columns.values() if not (each.is_key or each.is_generated)]
+        changes = ", ".join(f"{name} = excluded.{name}" for name in map(quoted, others))
+        return f"{insert} on conflict ({_listed(keys)}) do {f'update set {changes}' if others else 'nothing'}"
+
+    def _definition(self, key: bytes | None, row: Row) -> str:
+        """A table for such records. Its columns have no types, so that each value stays as it is."""
+        fields = _key_fields(key)
+        keys = list(fields) if fields is not None else [] if key is None else ["key"]
+        keys = [] if keys == [_ROW_ID] and _ROW_ID not in row else keys
+        names = [name for name in keys if name.lower() not in map(str.lower, row)] + list(row)
+        if not names:
+            raise Unfit("it has no fields of which to make a table")
+        return f"create table {self._name} ({_listed(names)}{f', primary key ({_listed(keys)})' if keys else ''})"
+
+
+def _meaning(value: bytes | None) -> _Meaning:
+    if value is None:
+        return _Meaning(None, needs_key=True)
+    try:
+        found = _payload(_decode(value))
+    except (ValueError, RecursionError) as error:
+        raise Unfit(f"its value is no JSON: {error}") from None
+    match found:
+        case {"op": "c" | "r" | "u" as op, "after": dict(row), "source": dict()}:
+            return _Meaning(row, needs_key=op == "u")
+        case {"op": "d", "source": dict()}:
+            return _Meaning(
+                None, old if isinstance(old := found.get("before"), dict) else None, needs_key=True
+            )
+        case {"op": str(op), "source": dict(), "ts_ms": _}:
+            raise Unfit(f"it is a change of the kind {op[:20]!r} without a row; c, r, u and d are known")
+        case dict():
+            return _Meaning(found)
+        case _:
+            raise Unfit("its value is no JSON object")
+
+
+def _payload(found: Any) -> Any:
+    """Without the schema that Kafka Connect may have put around it."""
+    return found["payload"] if isinstance(found, dict) and found.keys() == {"schema", "payload"} else found
+
+
+def _key_fields(key: bytes | None) -> Row | None:
+    """None unless it is a JSON object."""
+    try:
+        found = _payload(_decode(key)) if key and key.startswith(b"{") else None
+    except (ValueError, RecursionError):
+        return None
+    return found if isinstance(found, dict) else None
+
+
+def _scalar_key(key: bytes, affinity: str) -> object:
+    try:
+        return _decode(key) if affinity in ("integer", "real") else key.decode()
+    except (ValueError, RecursionError):
+        if affinity:
+            raise Unfit(f"its key is no {affinity}") from None
+        return Blob(key)
+
+
+def _convert(value: Any, column: Column, affinity: str) -> Value:
+    """A value of JSON for a column."""
+    if isinstance(value, dict | list):
+        try:
+            plain = from_json(value)
+        except ValueError:
+            raise Unfit(f"{column.name} is not in base64") from None
+        value = msgspec.json.encode(value).decode() if plain is value else plain
+    match value:
+        case None:
+            return None
+        case str():
+            if value == UNAVAILABLE:
+                raise Unfit(f"the value of {column.name} was too long for the record")
+            fits = affinity in ("", "text")
+        case int():
+            if value not in _INTEGERS:
+                raise Unfit(f"{column.name} has more than 64 bits")
+            fits, value = affinity != "text", int(value)
+        case float():
+            fits = affinity in ("", "real") or (affinity == "integer" and value.is_integer())
+        case _:
+            fits = not affinity
+    if not fits:
+        shown = "bytes" if isinstance(value, Blob) else repr(value)[:100]
+        raise Unfit(f"{column.name} is of the type {column.type}, and cannot take {shown}")
+    converted: Value = value
+    return converted
+
+
+def _affinity(declared: str) -> str:
+    return next((affinity for part, affinity in _AFFINITIES if part in declared.upper()), "")
+
+
+def _only(row: Row, names: Iterable[str]) -> Row:
+    wanted = {name.lower() for name in names}
+    return {name: value for name, value in row.items() if name.lower() in wanted}
+
+
+def _listed(names: Iterable[str]) -> str:
+    return ", ".join(map(quoted, names))

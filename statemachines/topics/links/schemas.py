@@ -1,0 +1,43 @@
+"""Checks rows against a JSON Schema, with the library jsonschema if that is installed."""
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+
+class BadSchema(Exception):
+    """The schema cannot be used here; the text says why."""
+
+
+def row_check(schema: str) -> Callable[[Any], str | None]:
+    """A function that says why a row is not valid, or None.
+
+    Raises:
+        BadSchema: see there; the function raises it too, for a reference that leads nowhere.
+    """
+    try:
+        import jsonschema
+        import referencing.exceptions
+    except ImportError:
+        raise BadSchema(
+            "a JSON Schema needs the library jsonschema: pip install 'raftlog[jsonschema]'"
+        ) from None
+    try:
+        document = msgspec.json.decode(schema, type=dict[str, Any])
+        kind = jsonschema.validators.validator_for(document, default=jsonschema.Draft202012Validator)
+        kind.check_schema(document)
+    except (ValueError, TypeError, AttributeError, RecursionError, jsonschema.SchemaError) as error:
+        raise BadSchema(f"that is no JSON Schema: {str(error).splitlines()[0]}") from None
+    validator = kind(document, registry=referencing.Registry())  # the default would fetch what a `$ref` names
+
+    def why_invalid(row: Any) -> str | None:
+        try:
+            error = jsonschema.exceptions.best_match(validator.iter_errors(row))
+        except RecursionError:
+            return "it is nested too deep"
+        except referencing.exceptions.Unresolvable as unknown:
+            raise BadSchema(f"the JSON Schema refers to {unknown.ref}, which is not part of it") from None
+        return None if error is None else f"{error.json_path[:200]}: {error.message[:300]}"
+
+    return why_invalid

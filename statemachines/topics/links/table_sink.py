@@ -1,0 +1,256 @@
+"""`TableSink`: the worker that writes a topic's records to a table, and those that do not fit to another topic."""
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from statemachines.sql import Sql, SqlError
+from statemachines.sql.links.sinks import MOST_WRITES, Delivery, Refusal
+from statemachines.topics.links.definitions import FillLink, LinkStatus
+from statemachines.topics.links.messages import Message, Stored
+from statemachines.topics.links.rows import NeedsAlteration, RowWriter, Unfit
+from statemachines.topics.links.schemas import row_check
+from statemachines.topics.links.worker import COMMAND_BYTES, CannotGoOn, Shipment, Worker, decode_cursor
+
+_HEADER = b"__connect.errors."
+"""Kafka Connect's names for what is known of a refused record."""
+_AT_ONCE = 200
+"""Records after which the node does other work."""
+_LONGEST_REASON = 1000
+
+
+class Cursor(msgspec.Struct, frozen=True):
+    """How far the topic for refused records has them; `Topics` keeps this."""
+
+    cluster: int = 0
+    reported: int = 0
+    """The number of the last refusal that it has."""
+    count: int = 0
+    unsure: list[int] = []
+    """Of records before these offsets it may have refusals under other numbers, from before a restore."""
+
+
+class Offsets(msgspec.Struct, frozen=True):
+    """How far the table has the records; the database keeps this."""
+
+    cluster: int = 0
+    next: dict[int, int] = {}
+    """By partition."""
+    delivered: int = 0
+    warning: str = ""
+
+
+class TableSink(Worker[FillLink, Cursor]):
+    """The database notes a refusal with the rows around it, and the worker takes it from there to its topic."""
+
+    cursor_type = Cursor
+    _reported_before: set[tuple[int, int]] | None = None
+
+    async def run(self) -> None:
+        """See `Worker.run`."""
+        await self.measure_room()
+        self._check = row_check(self.link.schema) if self.link.schema else None
+        await self._load_table()
+        await self._resume()
+        while True:
+            await self._report_refusals()
+            applied, bounds = self.topics.applied, await self.bounds(self.link.topic)
+            behind = {at: each.stable - self._offsets.next.get(at, 0) for at, each in enumerate(bounds)}
+            self._report(sum(max(0, each) for each in behind.values()))
+            due = [at for at, count in behind.items() if count > 0]
+            if due:
+                await self._load_table()
+            for at in due:
+                await self._fill_from(at, bounds[at].start)
+            if not due:
+                await self.topics.wait_for_entry(applied)
+
+    async def _resume(self) -> None:
+        """Take up the database's position. After a restore it goes back to where the topic then ended."""
+        sink = await self.other.call(Sql.open_sink, self.state.id, self.topics.node.machine_name)
+        self._step, self._offsets = sink.step, decode_cursor(Offsets, sink.cursor)
+        cursor, ends = self.cursor, [each.end for each in await self.bounds(self.link.topic)]
+        if sink.step and self._offsets.cluster != self.cluster:
+            await self._rewind(self._ends_at_restore(ends))
+        if cursor.cluster not in (0, self.cluster) or (cursor.reported and not sink.step):
+            cursor = self.moved(reported=0, unsure=ends)
+        # This fails if the link was removed meanwhile: the sink would then be a new one, which has had no record.
+        await self.advance(msgspec.structs.replace(cursor, cluster=self.cluster), has_seen_marks=True)
+
+    def _ends_at_restore(self, present: list[int]) -> list[int]:
+        marks, entry = self.state.marks, self.topics.node.restored_at(0)
+        until_then = [each for each in marks if each.appended <= entry] or marks[:1]
+        return until_then[-1].ends if until_then else present
+
+    async def _rewind(self, ends: list[int]) -> None:
+        before = self._offsets
+        offsets = {at: min(offset, ends[at]) for at, offset in before.next.items() if at < len(ends)}
+        warning = before.warning
+        if lost := sum(before.next.values()) - sum(offsets.values()):
+            warning = f"the table has the rows of up to {lost:,} records that the restored topic lacks"
+        await self._send(Offsets(self.cluster, offsets, before.delivered, warning), ends=ends)
+
+    async def _load_table(self) -> None:
+        link = self.link
+        await self.other.catch_up()
+        self._table = await self.other.call(Sql.sink_columns, link.table)
+        if self._table is None and not link.create:
+            raise CannotGoOn(
+                f"{link.machine} has no table {link.table}: make it, or have the link do so (--create)"
+            )
+        self._writer = RowWriter(link.table, self._table, create=link.create, check=self._check)
+
+    async def _fill_from(self, partition: int, start: int) -> None:
+        """Write the next records of a partition."""
+        offset = self._offsets.next.get(partition, 0)
+        if 0 < offset < start:
+            warning = (
+                f"{start - offset:,} records of partition {partition} were deleted before they were read"
+            )
+            self._offsets = msgspec.structs.replace(self._offsets, warning=warning)
+        records, end = await self.read(self.link.topic, partition, max(offset, start))
+        done, most = 0, MOST_WRITES
+        while done < len(records):
+            some = records[done : done + most]
+            try:
+                done += await self._write(some, end if done + most >= len(records) else None)
+                most = min(2 * most, MOST_WRITES)
+            except SqlError as error:  # such as a deferred constraint: halving finds the record
+                most = max(len(some) // 2, 1)
+                if len(some) == 1:
+                    records[done] = some[0]._replace(damage=error.reason)
+        if self._offsets.next.get(partition, 0) < end:
+            await self._send(self._offsets_at(partition, end, 0))
+
+    async def _write(self, records: Sequence[Stored], end: int | None) -> int:
+        """Send one command with some of the records, after the last of which comes `end`; returns how many."""
+        statements, writes, size, count = dict[str, int](), list[Any](), 0, 0
+        for record in records:
+            try:
+                write = self._statement(record)
+            except NeedsAlteration as needed:
+                if count:
+                    break
+                await self._send(self._offsets, alteration=needed.statement)
+                await self._load_table()
+                return 0
+            if write is not None:
+                sql, values, length = write
+                size += length + (0 if sql in statements else len(sql.encode()))
+                if size > COMMAND_BYTES and count:
+                    break
+                writes.append(
+                    (record.partition, record.offset, statements.setdefault(sql, len(statements)), values)
+                )
+            count += 1
+            if not count % _AT_ONCE:
+                await asyncio.sleep(0)
+        last = records[count - 1]
+        after = end if end is not None and count == len(records) else last.offset + 1
+        offsets = self._offsets_at(last.partition, after, count)
+        if await self._send(offsets, statements=list(statements), writes=writes):
+            await self._report_refusals()
+        return count
+
+    def _statement(self, record: Stored) -> tuple[str, list[Any], int] | None:
+        """A statement, its values and their bytes in a command. That of a refusal is empty."""
+        try:
+            if record.damage:
+                raise Unfit(record.damage)
+            if (found := self._writer.statement(record.message)) is None:
+                return None
+            size = len(msgspec.msgpack.encode(found[1])) + 24
+            if size + len(found[0]) > COMMAND_BYTES:
+                raise Unfit(f"its row has {size:,} bytes, and a command {COMMAND_BYTES:,} at most")
+        except Unfit as unfit:
+            reason = str(unfit)[:_LONGEST_REASON]
+            return "", [reason], len(reason.encode()) + 32
+        except NeedsAlteration as needed:
+            if len(needed.statement.encode()) > COMMAND_BYTES // 2:
+                return self._statement(record._replace(damage="the names of its fields are too long"))
+            raise
+        return *found, size
+
+    def _offsets_at(self, partition: int, offset: int, count: int) -> Offsets:
+        before = self._offsets
+        return Offsets(
+            self.cluster, before.next | {partition: offset}, before.delivered + count, before.warning
+        )
+
+    async def _send(self, offsets: Offsets, **content: Any) -> int:
+        """Have the database take a step to these offsets; returns how many records it has refused."""
+        delivery = Delivery(
+            self._step,
+            msgspec.msgpack.encode(msgspec.structs.replace(offsets, cluster=self.cluster)),
+            self.link.table,
+            "" if self._table is None else self._table.definition,
+            reported=self.cursor.reported if self.cursor.cluster == self.cluster else 0,
+            keep_ms=self.link.keep_ms,
+            **content,
+        )
+        refused = await self.other.call(Sql.fill_sink, self.state.id, delivery)
+        self._step, self._offsets = self._step + 1, offsets
+        return refused
+
+    async def _report_refusals(self) -> None:
+        """Append the refusals that the database has noted since the last one in their topic."""
+        while refusals := await self.other.call(Sql.sink_refusals, self.state.id, self.cursor.reported):
+            shipment, read = Shipment(self), dict[tuple[int, int], Stored]()
+            number, count = self.cursor.reported, self.cursor.count
+            for refusal in refusals:
+                if not await self._was_reported(refusal):
+                    if (place := (refusal.partition, refusal.offset)) not in read:
+                        found, _ = await self.read(self.link.topic, *place)
+                        read = {(each.partition, each.offset): each for each in found}
+                    message = self._refused_record(refusal, read.get(place))
+                    if not shipment.has_room([message]):
+                        await shipment.send(self.moved(reported=number, count=count))
+                    shipment.add([message])
+                    count += 1
+                number = refusal.number
+            await shipment.send(self.moved(reported=number, count=count))
+
+    async def _was_reported(self, refusal: Refusal) -> bool:
+        unsure = self.cursor.unsure
+        if refusal.partition >= len(unsure) or refusal.offset >= unsure[refusal.partition]:
+            return False
+        if self._reported_before is None:
+            self._reported_before = set()
+            for at, bounds in enumerate(await self.bounds(self.link.refused)):
+                async for records in self.scan(at, bounds.start, bounds.end):
+                    self._reported_before.update(filter(None, map(self._place_in, records)))
+        return (refusal.partition, refusal.offset) in self._reported_before
+
+    def _place_in(self, record: Stored) -> tuple[int, int] | None:
+        """The partition and offset in one of this link's refused records."""
+        headers = {name.removeprefix(_HEADER): value or b"" for name, value in record.message.headers}
+        partition, offset = headers.get(b"partition", b""), headers.get(b"offset", b"")
+        is_own = (
+            headers.get(b"task.id") == self.state.id.encode() and partition.isdigit() and offset.isdigit()
+        )
+        return (int(partition), int(offset)) if is_own else None
+
+    def _refused_record(self, refusal: Refusal, record: Stored | None) -> Message:
+        """The record as it was, with headers that say where it is and why it was refused."""
+        known = {
+            b"topic": self.link.topic,
+            b"partition": refusal.partition,
+            b"offset": refusal.offset,
+            b"connector.name": self.link.name,
+            b"task.id": self.state.id,
+            b"exception.message": refusal.reason[:_LONGEST_REASON],
+        }
+        headers = [(_HEADER + name, str(value).encode()) for name, value in known.items()]
+        now = self.log_time
+        if record is not None:
+            whole = record.message._replace(time=now, headers=[*record.message.headers, *headers])
+            if whole.size <= self.room:
+                return whole
+        why = b"the record is gone" if record is None else b"the record is too large"
+        return Message(None, b"", now, [*headers, (b"unavailable", why)])
+
+    def _report(self, lag: int) -> None:
+        offsets = self._offsets
+        self.report(LinkStatus("running", lag, offsets.delivered, self.cursor.count, warning=offsets.warning))

@@ -1,0 +1,222 @@
+"""`TableSource`: the worker that appends a table's snapshot and changes to a topic."""
+
+import math
+from collections.abc import AsyncIterable
+from itertools import takewhile
+from typing import cast
+
+import msgspec
+
+from statemachines.sql import Sql, Value
+from statemachines.sql.following import ChangesPage
+from statemachines.sql.linked import SourcePage
+from statemachines.sql.links.commits import Commit
+from statemachines.sql.links.sources import BEGIN, END, READ, Source
+from statemachines.sql.subscribers import AT_ONCE, DELETE, INSERT
+from statemachines.topics.links.definitions import LinkStatus, TableLink
+from statemachines.topics.links.envelope import CONNECTOR, EPOCH, Layout, Origin, change
+from statemachines.topics.links.messages import Message
+from statemachines.topics.links.repairs import Correction, missing_rows, undone_changes
+from statemachines.topics.links.worker import Shipment, Worker
+
+_CONFIRM_SECONDS = 30.0
+_UNSTORED = 10_000
+"""Positions with nothing for this link that it passes before it says so."""
+
+
+class Cursor(msgspec.Struct, frozen=True):
+    """How far the topic has a source's records."""
+
+    cluster: int = 0
+    opened: int = 0
+    """See `Source.opened`."""
+    epoch: int = 0
+    """Counts the times that positions came to mean other changes."""
+    position: int = -1
+    """All changes up to here; -1: it needs a snapshot."""
+    began: int = 0
+    """The position of the latest snapshot."""
+    copied: int = 0
+    """Its rows up to here."""
+    is_copying: bool = False
+    """Changes wait for the rest of them."""
+    ends: list[int] = []
+    """Of the partitions, when it began."""
+    delivered: int = 0
+    shortened: int = 0
+    warning: str = ""
+
+
+class TableSource(Worker[TableLink, Cursor]):
+    """Reads the source's records twice: first for the rows of a snapshot, then for the changes among them."""
+
+    cursor_type = Cursor
+    _now = 0
+    """The time of the records that are being made."""
+    _confirmed = (0, -math.inf)
+    """The last position that it has confirmed, and when."""
+
+    async def run(self) -> None:
+        """See `Worker.run`."""
+        await self.measure_room()
+        source = await self.other.call(
+            Sql.open_source, self.state.id, self.topics.node.machine_name, self.link.table
+        )
+        if source.opened != self.cursor.opened:
+            epoch = self.cursor.epoch + bool(self.cursor.opened)
+            await self.advance(
+                self.moved(cluster=self.cluster, opened=source.opened, epoch=epoch, position=-1, began=0)
+            )
+        elif self.cursor.cluster != self.cluster:
+            await self._follow_restore()
+        passed = 0
+        while True:
+            cursor, applied = self.cursor, self.other.applied
+            after = max(passed, cursor.copied if cursor.is_copying else cursor.position)
+            page = await self.other.call(Sql.source_page, self.state.id, after, snapshot=cursor.is_copying)
+            passed = 0
+            if page.changes is None or cursor.position < page.source.confirmed:
+                await self._begin_again(page.source, is_lost=page.changes is None)
+                continue
+            self._report(page.last - (cursor.position if cursor.is_copying else min(after, page.last)))
+            if page.changes.rows:
+                await self._deliver(page, page.changes)
+            elif (
+                page.changes.position - (cursor.copied if cursor.is_copying else cursor.position) >= _UNSTORED
+            ):
+                await self.advance(self._at(page.changes.position))
+            elif cursor.is_copying:
+                await self.other.call(Sql.copy_source, self.state.id)
+            else:
+                passed = page.changes.position
+                self._report(0)
+                await self.other.wait_for_entry(applied)
+            await self._confirm(page.source)
+
+    async def _deliver(self, page: SourcePage, changes: ChangesPage) -> None:
+        """Append the records of a page up to its first mark, and do what that says."""
+        self._now = self.log_time
+        layouts = {at: Layout(each.columns) for at, each in changes.tables.items()}
+        rows = list(takewhile(lambda row: row[2] not in (BEGIN, END), changes.rows))
+        commits, shipment = iter(page.commits), Shipment(self)
+        commit, done, count, shortened = next(commits), 0, 0, 0
+        for row in rows:
+            position = cast(int, row[0])
+            while commit.position < position:
+                commit = next(commits)
+            messages, is_whole = self._messages(row, layouts[cast(int, row[1])], commit)
+            if not shipment.has_room(messages):
+                await shipment.send(self._at(done, count, shortened))
+                count = shortened = 0
+            shipment.add(messages)
+            done, count, shortened = position, count + 1, shortened + (not is_whole)
+        if rows:
+            await shipment.send(self._at(done, count, shortened))
+            return
+        position = cast(int, changes.rows[0][0])
+        if not self.cursor.is_copying:
+            await self._begin(position)
+            return
+        if changes.rows[0][2] == END:  # a BEGIN here ends a snapshot that will never be complete
+            origin = self._origin(self.cursor.began, commit, reason="missing")
+            await self._correct(missing_rows(self, self.cursor.ends), origin)
+        await self.advance(self.moved(copied=position, is_copying=False))
+
+    def _messages(self, row: list[Value], layout: Layout, commit: Commit) -> tuple[list[Message], bool]:
+        """The records for one of the source's, and whether they have all its values."""
+        position, kind, middle = cast(int, row[0]), row[2], 3 + layout.width
+        old_key, before = (b"", None) if kind in (INSERT, READ) else layout.keyed(row[3:middle])
+        key, after = (old_key, None) if kind == DELETE else layout.keyed(row[middle:])
+        origin = self._origin(position, commit)
+        if kind == READ:
+            origin.row = position - self.cursor.began
+            origin.snapshot, origin.position = "true", origin.position - origin.row
+            origin.tx_id = origin.position
+        if before is None or key == old_key:
+            return change(key, before, after, origin, self._now, self.room), not origin.unavailable
+        other = self._origin(position, commit)
+        created = change(key, None, after, origin, self._now, self.room - min(self.room // 2, 50_000))
+        deleted = change(old_key, before, None, other, self._now, self.room - created[0].size)
+        return deleted + created, not (origin.unavailable or other.unavailable)
+
+    def _origin(self, position: int, commit: Commit, *, reason: str = "", later: int = 0) -> Origin:
+        link, base = self.link, (self.cursor.epoch + later) * EPOCH
+        last = base + (position if reason else commit.position)
+        return Origin(
+            CONNECTOR, link.machine, link.table, commit.time, "false", base + position, last, reason=reason
+        )
+
+    def _at(self, position: int, count: int = 0, shortened: int = 0) -> Cursor:
+        """The cursor after so many more records."""
+        cursor = self.cursor
+        return self.moved(
+            **{"copied" if cursor.is_copying else "position": position},
+            delivered=cursor.delivered + count,
+            shortened=cursor.shortened + shortened,
+        )
+
+    async def _begin(self, position: int, **changes: object) -> None:
+        """Go on with the snapshot that begins there."""
+        ends = [each.end for each in await self.bounds(self.link.topic)]
+        await self.advance(
+            self.moved(
+                position=position, began=position, copied=position, is_copying=True, ends=ends, **changes
+            )
+        )
+
+    async def _begin_again(self, source: Source, *, is_lost: bool) -> None:
+        """Go on with a snapshot: the first one, or a new one since the database lacks the next changes."""
+        if not (self.cursor.began or is_lost) and source.began > source.confirmed:
+            await self._begin(source.began)
+            return
+        source = await self.other.call(Sql.restart_source, source.id, source.began)
+        cause = "the link was too far behind" if is_lost else "the topic and the table were too far apart"
+        await self._begin(source.began, warning=f"{cause}: a new snapshot stands for the changes in between")
+
+    async def _follow_restore(self) -> None:
+        """The cluster is from a backup. Take back what the topic has and the database has not."""
+        cursor = self.cursor
+        cut = await self.other.call(Sql.source_commit, self.other.node.restored_at(0))
+        resumed = self.moved(cluster=self.cluster, epoch=cursor.epoch + 1)
+        if cut is not None and max(cursor.position, cursor.copied) <= cut.position:
+            await self.advance(resumed)
+            return
+        undone = None
+        if cut is not None and cursor.began <= cut.position:
+            undone = await undone_changes(self, cursor.epoch * EPOCH + cut.position, cut.time)
+        if cut is None or undone is None:
+            await self.advance(msgspec.structs.replace(resumed, position=-1))
+            return
+        await self._correct(undone, self._origin(cut.position, cut, reason="restore", later=1))
+        resumed = msgspec.structs.replace(
+            resumed,
+            position=min(cursor.position, cut.position),
+            copied=min(cursor.copied, cut.position),
+            is_copying=cursor.is_copying or cursor.copied > cut.position,
+        )
+        await self.advance(resumed)
+
+    async def _correct(self, corrections: AsyncIterable[Correction], origin: Origin) -> None:
+        """Append changes of the link's own. The cursor stays: a later worker sees in the topic which are done."""
+        shipment, self._now = Shipment(self), self.log_time
+        async for key, before, after in corrections:
+            messages = change(
+                key, before, after, msgspec.structs.replace(origin, unavailable=[]), self._now, self.room
+            )
+            if not shipment.has_room(messages):
+                await shipment.send(self.cursor)
+            shipment.add(messages)
+        await shipment.send(self.cursor)
+
+    async def _confirm(self, source: Source) -> None:
+        """Let the database remove what the topic has, now and then."""
+        position, (before, at) = self.cursor.position, self._confirmed
+        is_due = position - before >= AT_ONCE // 2 or self.clock() - at >= _CONFIRM_SECONDS
+        if is_due and position > source.confirmed:
+            await self.other.call(Sql.confirm_source, source.id, position, self.link.keep_ms)
+            self._confirmed = position, self.clock()
+
+    def _report(self, lag: int) -> None:
+        cursor = self.cursor
+        state = "snapshot" if cursor.is_copying else "running"
+        self.report(LinkStatus(state, lag, cursor.delivered, cursor.shortened, warning=cursor.warning))

@@ -1,0 +1,117 @@
+"""Links under lost and late commands, two leaders at once, and backups whose machines are of different moments."""
+
+import asyncio
+from contextlib import suppress
+from itertools import count, permutations
+
+import pytest
+
+from raftlog import MachineError
+from statemachines.sql import following
+from statemachines.sql.links import sources
+from statemachines.topics import Topics
+from tests.statemachines.topics.links.world import World, replayed
+
+pytestmark = pytest.mark.virtual_time
+WRITES = [
+    "update t set n = n + 1 where id % 5 = ?1 % 5",
+    "update or replace t set id = ?1 where id = (select min(id) from t)",
+    "delete from t where id = ?1",
+    "insert or replace into t values (?1, 0)",
+]
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch):
+    monkeypatch.setattr(sources, "_ROWS_AT_ONCE", 4)
+    monkeypatch.setattr(following, "_MOST_ROWS", 5)
+
+
+async def work(world, write, times):
+    """Write so often, while commands of earlier workers arrive."""
+    for _ in range(times):
+        write()
+        if world.late and world.random.random() < 0.3:
+            with suppress(MachineError):
+                world.late.pop(world.random.randrange(len(world.late)))()
+        await asyncio.sleep(world.random.choice([0, 0, 0.01, 0.2]))
+
+
+async def restore_from_under_load(world, write, order):
+    copies = {}
+    async with world.running(leaders=2):
+        for name in order:
+            await work(world, write, world.random.randrange(1, 25))
+            world.topics.machine.shift_times(0)
+            await work(world, write, world.random.randrange(3))
+            copies[name] = world.groups[name].copy()
+    world.restore(copies)
+    for _ in range(5):  # before any link runs
+        write()
+    world.topics.machine.shift_times(0)
+    async with world.running(leaders=2):
+        await work(world, write, 20)
+    await world.settle()
+
+
+def followed(seed, **options):
+    world = World(seed, faults=0.15)
+    world.sql("create table t (id integer primary key, n)")
+    for number in range(30):
+        world.sql("insert into t values (?, 0)", number)
+    world.follow(partitions=1 + seed % 2, **options)
+    return world, lambda: world.sql(world.random.choice(WRITES), world.random.randrange(40))
+
+
+@pytest.mark.parametrize("order", list(permutations(["sql", "topics"])), ids="-then-".join)
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))])
+async def test_the_topic_has_each_change_once_also_after_restores(seed, order):
+    world, write = followed(seed)
+    if seed % 3:  # else the backup is taken during the snapshot
+        await world.settle()
+    for _ in range(2):
+        await restore_from_under_load(world, write, order)
+        rows = [list(each.values()) for each in replayed(world.changes()).values()]
+        assert sorted(rows) == world.rows("select * from t")
+    assert not world.status("out").warning
+
+
+@pytest.mark.parametrize("order", list(permutations(["sql", "topics"])), ids="-then-".join)
+async def test_ends_that_are_too_far_apart_meet_by_a_new_snapshot(order):
+    world, write = followed(0, keep_ms=0)
+    await world.settle()
+    first = world.groups[order[0]].copy()
+    for _ in range(20):
+        write()
+    world.sql("alter table t add column more")
+    await world.settle()
+    await world.settle()
+    world.restore({order[0]: first, order[1]: world.groups[order[1]].copy()})
+    world.fill(create=True)
+    await world.settle()
+    assert world.rows("select id, n from t order by id", "copy") == world.rows("select id, n from t")
+    assert "too far apart" in world.status("out").warning
+
+
+@pytest.mark.parametrize("order", list(permutations(["copy", "topics"])), ids="-then-".join)
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))])
+async def test_the_table_has_each_record_once_also_after_restores(seed, order):
+    world, numbers = World(seed, faults=0.15), count()
+    world.sql("create table t (n integer check (n % 3 > 0))", db="copy")
+    world.topics.run(Topics.create, "t", 2, {})
+    world.fill()
+
+    def write():
+        world.produce(*((None, {"n": next(numbers)}) for _ in range(2)), partition=world.random.randrange(2))
+
+    for _ in range(2):
+        await restore_from_under_load(world, write, order)
+        produced = [int(each.value[6:-1]) for each in world.records()]
+        rows = [n for (n,) in world.rows("select n from t", "copy")]
+        assert len(rows) == len(set(rows))
+        assert set(rows) >= {n for n in produced if n % 3}
+        if set(rows) - set(produced):
+            assert order[0] == "topics"
+            assert "the restored topic lacks" in world.status("in").warning
+        refused = [int(each.value[6:-1]) for each in world.records("refused")]
+        assert sorted(refused) == sorted(n for n in produced if not n % 3)

@@ -1,0 +1,121 @@
+"""A topic's records as rows of a table."""
+
+import gzip
+import json
+
+import pytest
+
+from statemachines.topics import Topics
+from statemachines.topics.batch import HEADER_BYTES, Batch, with_records
+from statemachines.topics.links.messages import Message, encode_batch
+from statemachines.topics.transactions import Claim
+from tests.statemachines.topics.links.world import World
+
+pytestmark = pytest.mark.virtual_time
+
+
+def batch(value, **header):
+    plain = encode_batch([Message(None, json.dumps(value).encode(), 1)])
+    content = (
+        gzip.compress(plain[HEADER_BYTES:], mtime=0)
+        if header.get("attributes") == 1
+        else plain[HEADER_BYTES:]
+    )
+    return with_records(Batch.read(plain)._replace(**header), content, horizon=False)
+
+
+async def test_what_does_not_fit_is_refused_with_its_reason_and_the_rest_goes_on():
+    world = World()
+    world.sql(
+        """create table parents (id integer primary key);
+        create table t (id integer primary key, name text unique, n integer default 7 check (n < 100), tags text,
+            parent references parents deferrable initially deferred, twice as (n * 2));
+        create trigger never before insert on t when new.name = 'never' begin select raise(rollback, 'not so'); end""",
+        db="copy",
+    )
+    world.fill(schema=json.dumps({"properties": {"n": {"minimum": 0}}}))
+    records = [
+        (b"1", {"name": "a", "n": 1}, ""),
+        (None, {"ID": 2, "name": "b", "tags": ["x"], "twice": 0}, ""),
+        ({"id": 3}, {"schema": {}, "payload": {"name": "c", "n": True}}, ""),
+        (b"4", b"{", "no JSON"),
+        (b"4", b"[" * 100_000, "no JSON"),
+        (b"4", [1], "no JSON object"),
+        (b"x", {"n": 1}, "key is no integer"),
+        (b"4", {"n": "many"}, "n is of the type INTEGER, and cannot take 'many'"),
+        (b"4", {"n": 1.5}, "cannot take 1.5"),
+        (b"4", {"n": 2**63}, "64 bits"),
+        (b"4", {"n": -1}, "$.n: -1 is less than the minimum of 0"),
+        (b"4", {"n": 100}, "CHECK constraint failed"),
+        (b"4", {"name": "a"}, "UNIQUE constraint failed"),
+        (b"4", {"parent": 1}, "FOREIGN KEY constraint failed"),
+        (b"4", {"name": "never"}, "not so"),
+        (b"4", {"colour": "red"}, "no column 'colour'"),
+        (None, None, "does not say which"),
+        (None, {"op": "t", "source": {}, "ts_ms": 1}, "of the kind 't'"),
+        (b"3", None, ""),
+        (b"1", {"name": "z"}, ""),
+    ]
+    world.produce(*(each[:2] for each in records))
+    await world.settle()
+    assert world.rows("select id, name, n, tags from t", "copy") == [[1, "z", 7, None], [2, "b", 7, '["x"]']]
+    assert [at for at, _ in world.refusals()] == [at for at, each in enumerate(records) if each[2]]
+    for at, reason in world.refusals():
+        assert records[at][2] in reason
+    assert world.records("refused")[0][:2] == (b"4", b"{")
+    assert (world.status("in").delivered, world.status("in").refused) == (20, 15)
+
+
+async def test_only_committed_records_arrive():
+    world = World()
+    world.fill(create=True)
+    run = world.topics.run
+    for number, commit in enumerate([False, True, None]):
+        producer = run(Topics.init_transactions, Claim(f"p{number}", -1, -1), 60_000)
+        claim = Claim(f"p{number}", producer.producer, producer.epoch)
+        run(Topics.add_to_transaction, claim, [("t", 0)], None)
+        header = {"attributes": 0x10, "producer": claim.producer, "epoch": claim.epoch, "sequence": 0}
+        run(Topics.append, "t", 0, batch({"n": number}, **header))
+        if commit is not None:
+            run(Topics.end_transaction, claim, run(Topics.check_producer, claim, [])[0], commit=commit)
+    world.produce((None, {"n": 3}))
+    await world.settle()
+    assert world.rows("select n from t", "copy") == [[1]]
+    run(Topics.end_transaction, claim, run(Topics.check_producer, claim, [])[0], commit=True)
+    await world.settle()
+    assert world.rows("select n from t", "copy") == [[1], [2], [3]]
+
+
+async def test_batches_that_are_compressed_broken_too_large_or_gone():
+    world = World()
+    world.fill(create=True)
+    world.topics.run(Topics.append, "t", 0, batch({"n": 1}, attributes=1))
+    world.topics.run(Topics.append, "t", 0, batch({"n": 2}, attributes=4))
+    world.topics.run(Topics.append, "t", 0, batch({"n": "x" * 2_000_000}, attributes=1))
+    await world.settle()
+    world.produce((None, {"n": 4}), (None, {"n": 5}))
+    world.topics.run(Topics.delete_records, "t", 0, 4)
+    await world.settle()
+    assert world.rows("select n from t", "copy") == [[1], [5]]
+    (_, broken), (_, large) = world.refusals()
+    assert broken.startswith("its batch cannot be read")
+    assert large.startswith("its row has 2,000,0")
+    assert "1 records of partition 0 were deleted" in world.status("in").warning
+
+
+async def test_a_fault_of_the_table_or_the_schema_refuses_no_record():
+    world = World()
+    world.fill()
+    world.produce((None, {"n": 1}))
+    await world.settle(failing=["in"])
+    assert "has no table t" in world.status("in").error
+    world.sql("create table t (n); create trigger g after insert on t begin delete from u; end", db="copy")
+    await world.settle(failing=["in"])
+    assert "no such table: main.u" in world.status("in").error
+    world.sql("drop trigger g", db="copy")
+    await world.settle()
+    assert (world.rows("select n from t", "copy"), world.refusals()) == ([[1]], [])
+    world.topics.run(Topics.remove_link, "in")
+    world.fill(schema='{"$ref": "other.json"}')
+    await world.settle(failing=["in"])
+    assert "refers to other.json" in world.status("in").error
