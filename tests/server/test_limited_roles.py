@@ -25,6 +25,7 @@ from statemachines.sql import Sql
 from statemachines.topics import Topics
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.groups import Committed
+from statemachines.topics.links.definitions import EventsLink, FillLink, TableLink
 from statemachines.topics.views import Commit, Part
 from tests.cli.running import raftlog
 from tests.groups.machines import Notes, Written
@@ -236,6 +237,26 @@ def test_a_method_that_a_subclass_overrides_needs_the_whole_machine(tmp_path):
     for method, arguments, is_allowed in (("delete", (), False), ("extend", (2,), True)):
         body = encode_call(machine_methods(Mirrored)[method], "orders", *arguments)
         assert (permit.call_refusal(AccessRole.WRITE, "topics", Mirrored, body) is None) is is_allowed
+
+
+@pytest.mark.parametrize(
+    "link, roles",
+    [
+        (TableLink(name="a", topic="t", machine="sql", table="x"), ["write:topics/t", "write:sql"]),
+        (EventsLink(name="a", topic="t", machine="notes"), ["write:topics", "read:notes"]),
+        (
+            FillLink(name="a", topic="t", machine="sql", table="x", refused="r"),
+            ["read:topics/t", "write:topics/r", "write:sql"],
+        ),
+    ],
+)
+def test_a_link_needs_the_roles_for_both_ends(tmp_path, link, roles):
+    callers = {f"without{at}": [*roles[:at], *roles[at + 1 :]] for at in range(len(roles))}
+    write_list(tmp_path, callers | {"all": roles})
+    for caller in (*callers, "all"):
+        permit = Permit(Access(tmp_path / "access.toml"), caller_by([caller], ""))
+        refusal = permit.call_refusal(AccessRole.WRITE, "topics", Topics, encode_call(Topics.add_link, link))
+        assert (refusal is None) is (caller == "all"), (caller, refusal)
 
 
 PAGES = [

@@ -110,6 +110,7 @@ class FrontEndPort:
         if self._served is not None:
             self._served.end()
             self._context.front_end_remarks.clear()
+            self._context.front_end_gauges.clear()
             self._context.log("the machine of the front end was removed: its connections end")
         self._group = self._served = None
         running = running_machines(node)

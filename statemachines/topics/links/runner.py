@@ -63,6 +63,11 @@ class LinkRunner:
         for name, (text, value) in _GAUGES.items():
             self._node.set_gauge(name, text, "link", {each.link.name: value(each.status) for each in states})
         leads = self._node.leader(0) == self._node.id
+        failed = [each for each in states if leads and each.status.state == "failed"]
+        self._node.remark(
+            "links",
+            "; ".join(f"the link {each.link.name} has stopped: {each.status.error}" for each in failed),
+        )
         due = {each.id: each for each in states if leads}
         for id in self._workers.keys() - due.keys():
             self._workers.pop(id).cancel()

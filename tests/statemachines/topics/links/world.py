@@ -1,4 +1,4 @@
-"""Topics and databases in this process, with the links' own runner between them. Calls may be lost, late or repeated."""
+"""Topics and databases in this process, with the links' own runner between them. Calls may be lost or late."""
 
 import asyncio
 import json
@@ -86,6 +86,9 @@ class Group:
         return self.world.groups
 
     def set_gauge(self, name, text, label, values):
+        pass
+
+    def remark(self, about, sentence):
         pass
 
     def log(self, text, **fields):

@@ -1,0 +1,163 @@
+"""Follows a table while it is written and leaders are killed, fills an empty database from the topic, and compares.
+
+    python -m bench.links [ROWS [KILLS]]
+
+Three nodes on this machine, with their files under /var/tmp. It ends with an error unless the rows are the same.
+"""
+
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from itertools import cycle, islice, zip_longest
+from pathlib import Path
+from random import Random
+
+from jepsen_like.real.raft_cluster import RaftCluster, raft_cluster
+from raftlog import BlockingClient, CallError
+from statemachines.sql import Blob, Sql, Statement, Value
+from statemachines.topics import Topics
+from statemachines.topics.links.definitions import FillLink, LinkStatus, TableLink
+from statemachines.topics.links.table_sink import Offsets
+from statemachines.topics.links.worker import decode_cursor
+from statemachines.topics.views import Part
+
+MACHINES = ("sql", "topics", "copy=sql")
+_SECONDS = 1800.0
+_TABLE = "create table orders (id integer primary key, item text, price real, count integer, token blob)"
+_INSERT = """
+    with recursive n(i) as (select ?1 union all select i + 1 from n where i + 1 < ?2)
+    insert into orders select i, 'item ' || (i * 7919 % 1000), i / 7.0, 0, cast(i as blob) from n
+"""
+_WRITES = (
+    "update orders set count = count + 1 where id between ?1 and ?1 + 20",
+    "delete from orders where id = ?1",
+    "insert or replace into orders values (?1, 'new', 1.5, 0, randomblob(4))",
+    "update or replace orders set id = -id where id = ?1",
+    "insert into orders (item) values ('appended ' || ?1)",
+)
+_LARGE_UPDATE = "update orders set price = price * 1.1 where id % 10 = 0"
+
+
+def follow_and_replay(
+    cluster: RaftCluster, rows: int, kills: int, say: Callable[[str], None] = print
+) -> None:
+    """Raises AssertionError if the copy differs."""
+    with cluster.client(deadline=_SECONDS) as client:
+        source, copy = client.machine("sql"), client.machine("copy")
+        source.call(Sql.execute, [Statement(_TABLE)])
+        for first in range(0, rows, 50_000):
+            source.call(Sql.execute, [Statement(_INSERT, [first, min(first + 50_000, rows)])])
+        began = time.monotonic()
+        client.call(Topics.add_link, TableLink(name="out", topic="orders", machine="sql", table="orders"), 4)
+        fill = FillLink(name="in", topic="orders", machine="copy", table="orders", refused="no", create=True)
+        client.call(Topics.add_link, fill)
+        with writing(cluster, rows) as written:
+            for number, machine in enumerate(islice(cycle(("topics", "sql", "copy")), kills)):
+                due = rows * number // kills
+                _wait_for(client, "out", lambda status, due=due: status.delivered > due)  # type: ignore[misc]
+                if number == kills // 2:
+                    source.call(Sql.execute, [Statement(_LARGE_UPDATE)])
+                say(f"killed the leader of {machine}, {cluster.kill(f'leader:{machine}')[0]}")
+                cluster.leader(machine)
+                cluster.heal()
+            _wait_for(client, "out", lambda status: status.state == "running")
+            say(f"the snapshot of {rows:,} rows was in the topic after {time.monotonic() - began:.0f} s")
+        wait_until_copied(client)
+        status = _wait_for(client, "out", lambda status: status.state == "running" and not status.lag)
+        seconds = time.monotonic() - began
+        say(
+            f"{status.delivered:,} rows and changes ({len(written):,} writes) were copied after {seconds:.0f} s"
+        )
+        say(f"both tables have the same {compare(source, copy):,} rows")
+        assert not any(each.status.refused or each.status.warning for each in client.call(Topics.links))
+
+
+@contextmanager
+def writing(cluster: RaftCluster, rows: int) -> Iterator[list[str]]:
+    """Have a thread change the table meanwhile; gives the statements that it has run."""
+    done, written, random = threading.Event(), list[str](), Random(0)
+
+    def write() -> None:
+        with cluster.client(machine="sql", deadline=60) as client:
+            while not done.wait(0.005):
+                statement = Statement(random.choice(_WRITES), [random.randrange(rows)])
+                with suppress(CallError):
+                    client.call(Sql.execute, [statement])
+                    written.append(statement.sql)
+
+    with ThreadPoolExecutor(1) as threads:
+        writer = threads.submit(write)
+        try:
+            yield written
+        finally:
+            done.set()
+        writer.result()
+
+
+def wait_until_copied(client: BlockingClient) -> None:
+    """Write one more row, and wait until the copy has it and everything before it."""
+    mark = f"mark {time.monotonic_ns()}"
+    insert = Statement("insert into orders (item) values (?)", [mark])
+    id = client.machine("sql").call(Sql.execute, [insert])[0].last_id
+    find = [Statement("select 1 from orders where id = ? and item = ?", [id, mark])]
+    _wait_for(
+        client,
+        "in",
+        lambda status: status.delivered > 0 and bool(client.machine("copy").call(Sql.select, find)[0].rows),
+    )
+    topic = [Part("orders", at, 0, 0) for at in range(client.call(Topics.topics, ["orders"])[0].partitions)]
+    ends = {at: each.end for at, each in enumerate(client.call(Topics.read, topic, 0)) if each.end}
+    position = [Statement("select cursor from raftlog_link_sinks")]
+
+    def has_all(_: LinkStatus) -> bool:
+        ((cursor,),) = client.machine("copy").call(Sql.select, position)[0].rows
+        return isinstance(cursor, Blob) and decode_cursor(Offsets, cursor.data).next == ends
+
+    _wait_for(client, "in", has_all)
+
+
+def compare(source: BlockingClient, copy: BlockingClient) -> int:
+    """The number of rows. Raises AssertionError at the first that differs."""
+    count = 0
+    for one, other in zip_longest(_rows(source), _rows(copy)):
+        assert repr(one) == repr(other), f"the table has {one}, and the copy {other}"
+        count += 1
+    return count
+
+
+def _rows(client: BlockingClient) -> Iterator[list[Value]]:
+    select, last = (
+        "select id, item, price, count, token from orders where id > ? order by id limit 20000",
+        -(1 << 63),
+    )
+    while rows := client.call(Sql.select, [Statement(select, [last])])[0].rows:
+        yield from rows
+        last = int(str(rows[-1][0]))
+
+
+def _wait_for(client: BlockingClient, name: str, holds: Callable[[LinkStatus], bool]) -> LinkStatus:
+    end = time.monotonic() + _SECONDS
+    while not holds(
+        status := next(each.status for each in client.call(Topics.links) if each.link.name == name)
+    ):
+        assert status.state != "failed", status.error
+        assert time.monotonic() < end, status
+        time.sleep(0.2)
+    return status
+
+
+def main(rows: int = 1_000_000, kills: int = 9) -> None:
+    """Run it on a cluster of its own."""
+    with (
+        tempfile.TemporaryDirectory(dir="/var/tmp") as directory,
+        raft_cluster(Path(directory), machine=MACHINES) as cluster,
+    ):
+        follow_and_replay(cluster, rows, kills, lambda text: print(text, flush=True))
+
+
+if __name__ == "__main__":
+    main(*map(int, sys.argv[1:]))
