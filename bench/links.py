@@ -20,7 +20,7 @@ from jepsen_like.real.raft_cluster import RaftCluster, raft_cluster
 from raftlog import BlockingClient, CallError
 from statemachines.sql import Blob, Sql, Statement, Value
 from statemachines.topics import Topics
-from statemachines.topics.links.definitions import FillLink, LinkStatus, TableLink
+from statemachines.topics.link_state import FillLink, LinkStatus, TableLink
 from statemachines.topics.links.table_sink import Offsets
 from statemachines.topics.links.worker import decode_cursor
 from statemachines.topics.views import Part

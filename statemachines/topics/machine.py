@@ -14,7 +14,7 @@ from statemachines.topics.compaction_process import CompactionProcess
 from statemachines.topics.content import Folder
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.groups import Group, Joining, Phase, Reader, Standing
-from statemachines.topics.links.definitions import Advance, Link, Links, LinkState, LinkStatus
+from statemachines.topics.link_state import Advance, Link, Links, LinkState, LinkStatus
 from statemachines.topics.partition import Partition
 from statemachines.topics.reading import Source, read_sources
 from statemachines.topics.settings import refuse_later, refuse_setting

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from statemachines.topics.links.definitions import EventsLink, Link
+from statemachines.topics.link_state import EventsLink, Link
 from statemachines.topics.machine import Topics
 
 GROUP = "group:"

@@ -8,7 +8,7 @@ import msgspec
 
 from raftlog import SharedFile
 from statemachines.topics.groups import Group
-from statemachines.topics.links.definitions import SavedLinks
+from statemachines.topics.link_state import SavedLinks
 from statemachines.topics.partition import PartitionState
 from statemachines.topics.segments import Extent, Segment
 from statemachines.topics.topic import Topic

@@ -25,7 +25,7 @@ from statemachines.sql import Sql
 from statemachines.topics import Topics
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.groups import Committed
-from statemachines.topics.links.definitions import EventsLink, FillLink, TableLink
+from statemachines.topics.link_state import EventsLink, FillLink, TableLink
 from statemachines.topics.views import Commit, Part
 from tests.cli.running import raftlog
 from tests.groups.machines import Notes, Written

@@ -10,7 +10,7 @@ import msgspec
 
 from raftlog import BlockingClient, Invocation, NotText, Seconds, decode_text, printable
 from statemachines.topics.errors import TopicsError
-from statemachines.topics.links.definitions import KEEP_MS, EventsLink, FillLink, Link, LinkState, TableLink
+from statemachines.topics.link_state import KEEP_MS, EventsLink, FillLink, Link, LinkState, TableLink
 from statemachines.topics.machine import Topics
 from statemachines.topics.views import Part
 

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from raftlog import Compacted, Position
-from statemachines.topics.links.definitions import EventsLink, LinkStatus
+from statemachines.topics.link_state import EventsLink, LinkStatus
 from statemachines.topics.links.messages import Message
 from statemachines.topics.links.worker import CannotGoOn, Shipment, Worker
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import closing
 from typing import Any, TypeAlias
 
-from statemachines.topics.links.definitions import TableLink
+from statemachines.topics.link_state import TableLink
 from statemachines.topics.links.envelope import EPOCH, Envelope, Row, own_envelope
 from statemachines.topics.links.messages import Stored
 from statemachines.topics.links.worker import Worker

@@ -12,7 +12,7 @@ from statemachines.sql import Sql, SqlError
 from statemachines.sql.links.tables import LinkError, LinkMoved
 from statemachines.topics.codecs import NoCodec
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.links.definitions import EventsLink, LinkState, LinkStatus, TableLink
+from statemachines.topics.link_state import EventsLink, LinkState, LinkStatus, TableLink
 from statemachines.topics.links.event_source import EventSource
 from statemachines.topics.links.schemas import BadSchema
 from statemachines.topics.links.table_sink import TableSink

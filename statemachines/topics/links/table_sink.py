@@ -8,7 +8,7 @@ import msgspec
 
 from statemachines.sql import Sql, SqlError
 from statemachines.sql.links.sinks import MOST_WRITES, Delivery, Refusal
-from statemachines.topics.links.definitions import FillLink, LinkStatus
+from statemachines.topics.link_state import FillLink, LinkStatus
 from statemachines.topics.links.messages import Message, Stored
 from statemachines.topics.links.rows import NeedsAlteration, RowWriter, Unfit
 from statemachines.topics.links.schemas import row_check

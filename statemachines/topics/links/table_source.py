@@ -13,7 +13,7 @@ from statemachines.sql.linked import SourcePage
 from statemachines.sql.links.commits import Commit
 from statemachines.sql.links.sources import BEGIN, END, READ, Source
 from statemachines.sql.subscribers import AT_ONCE, DELETE, INSERT
-from statemachines.topics.links.definitions import LinkStatus, TableLink
+from statemachines.topics.link_state import LinkStatus, TableLink
 from statemachines.topics.links.envelope import CONNECTOR, EPOCH, Layout, Origin, change
 from statemachines.topics.links.messages import Message
 from statemachines.topics.links.repairs import Correction, missing_rows, undone_changes

@@ -11,7 +11,7 @@ import msgspec
 from raftlog import Method, OwnNode
 from statemachines.topics.batch import HEADER_BYTES
 from statemachines.topics.isolation import committed_batches
-from statemachines.topics.links.definitions import Advance, Link, LinkState, LinkStatus
+from statemachines.topics.link_state import Advance, Link, LinkState, LinkStatus
 from statemachines.topics.links.messages import Message, Stored, decode_batch, encode_batch, partition_of
 from statemachines.topics.machine import Topics
 from statemachines.topics.settings import LARGEST_BATCH

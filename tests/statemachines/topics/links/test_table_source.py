@@ -9,7 +9,7 @@ from statemachines.sql import Blob, Sql, following
 from statemachines.sql.links import sources
 from statemachines.topics import Topics
 from statemachines.topics.errors import TopicsError
-from statemachines.topics.links.definitions import FillLink, TableLink
+from statemachines.topics.link_state import FillLink, TableLink
 from statemachines.topics.links.messages import partition_of
 from tests.statemachines.topics.links.world import World, replayed
 

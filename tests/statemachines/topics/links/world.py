@@ -10,7 +10,7 @@ from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, Statement
 from statemachines.topics import Topics
 from statemachines.topics.isolation import committed_batches
-from statemachines.topics.links.definitions import FillLink, TableLink
+from statemachines.topics.link_state import FillLink, TableLink
 from statemachines.topics.links.messages import Message, decode_batch, encode_batch
 from statemachines.topics.links.runner import LinkRunner
 from statemachines.topics.views import Part
