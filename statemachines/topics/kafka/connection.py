@@ -6,6 +6,7 @@ from struct import Struct
 
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka.apis import API_VERSIONS, APIS
+from statemachines.topics.kafka.features import tagged_features
 from statemachines.topics.kafka.group_requests import Caller
 from statemachines.topics.kafka.schema import Malformed, Message
 
@@ -157,5 +158,5 @@ def _api_versions(version: int) -> bytearray:
     is_known = api.first <= version <= api.last
     rows = [{"key": key, "first": each.first, "last": each.last} for key, each in APIS.items()]
     answer = {"error": Code.NONE if is_known else Code.UNSUPPORTED_VERSION, "apis": rows}
-    api.write_answer(version if is_known else 0, into, answer)
+    api.write_answer(version if is_known else 0, into, {**answer, "tagged": tagged_features()})
     return into

@@ -5,7 +5,7 @@ order, arrays in brackets. `?` follows what may be null, `=` a default, and `@1+
 some versions have. A `uuid` is 16 bytes.
 
 The same description serves a request's flexible versions (KIP-482). In those a length is a varint, and every record
-ends with tagged fields, which are skipped when read and never written.
+ends with tagged fields, which are skipped when read; a record that has some to write has their bytes as `tagged`.
 
 A message is a dict. A field that the version or the dict does not have is its default: 0, an empty text or array, or
 null where that is possible. An array that is longer than the rest of its message is refused before anything is made
@@ -231,6 +231,6 @@ def _record(fields: Mapping[str, Codec], absent: Message, *, flexible: bool) -> 
         for name, codec in fields.items():
             codec.write(into, value.get(name, codec.default))
         if flexible:
-            into.append(0)
+            into += value.get("tagged", b"\0")
 
     return Codec(read, write, {})

@@ -20,10 +20,17 @@ SETTINGS = {"cleanup.policy": "compact", "segment.bytes": str(1 << 20)}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number, printed", [(0, "b'one coffee'\n"), (1, "{b'coffee': b'3.20'}\n")])
-def test_the_examples_of_the_manual_print_the_documented_output(addresses, capsys, number, printed):
+@pytest.mark.parametrize(
+    "page, number, printed",
+    [
+        ("topics", 0, "b'one coffee'\n"),
+        ("topics", 1, "{b'coffee': b'3.20'}\n"),
+        ("transactions", 0, "b'coffee'\n"),
+    ],
+)
+def test_the_examples_of_the_manual_print_the_documented_output(addresses, capsys, page, number, printed):
     pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
-    example = python_blocks("docs/topics.md")[number]
+    example = python_blocks(f"docs/{page}.md")[number]
     split_list = "127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094"
     assert split_list in example
     exec(example.replace(split_list, ",".join(addresses)), {})  # noqa: S102 - it is ours
