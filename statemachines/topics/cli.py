@@ -8,6 +8,7 @@ from click.core import ParameterSource
 
 from statemachines.topics.links.cli import fill, follow, list_links, unlink
 from statemachines.topics.settings import PARTITIONS_VARIABLE
+from statemachines.topics.transactions_cli import transactions
 
 MACHINE = "statemachines.topics:Topics"
 
@@ -51,7 +52,7 @@ def topics(
     """Run a cluster of topics on this machine until Ctrl-C, for clients of Apache Kafka.
 
     The same as `raftlog cluster` with this machine and its front end. With a COMMAND it starts nothing, and
-    links the topics of a running cluster to its tables and events.
+    links the topics of a running cluster to its tables and events, or shows their transactions.
     """
     if context.invoked_subcommand is not None:
         if any(context.get_parameter_source(each) is not ParameterSource.DEFAULT for each in context.params):
@@ -70,5 +71,5 @@ def topics(
     context.invoke(cluster, directory=directory, nodes=nodes, machine=(machine,), front_end_port=port)
 
 
-for _command in (follow, fill, list_links, unlink):
+for _command in (follow, fill, list_links, unlink, transactions):
     topics.add_command(_command)

@@ -162,9 +162,8 @@ class Topics(Machine):
         transaction = self._transactions.of_batch(head, topic, partition)
         offset = into.append(batch, head, context.log_time, segment_bytes, segment_ms)
         self._links.note_append(context.index)
-        if (
-            transaction is not None and into.end > end
-        ):  # one that comes again may be of an earlier transaction
+        # One that comes again may be of an earlier transaction, and begins none.
+        if transaction is not None and into.end > end:
             self._transactions.add(context, transaction, [(topic, partition)])
         return offset
 

@@ -348,6 +348,8 @@ PRODUCE = (0, 8, {"acks": -1, "topics": _partitions({"records": batch(b"x")})}, 
 FETCH = (1, 11, {"max_bytes": 999, "topics": _partitions({"max_bytes": 999})}, _codes)
 SETTINGS = {"resources": [{"kind": 2, "name": each} for each in BOTH]}
 COMMIT = {"generation": -1, "topics": _partitions({})[:1]}
+TILL, TRANSACTION = {"transactional_id": "till"}, Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+_NUMBERS = [{"name": name, "partitions": [0]} for name in BOTH]
 REQUESTS = [
     # key, version, request, what to take of the answer, and that for each caller
     (3, 8, {"topics": BOTH, "create": True}, _errors("topics"), {"checkout": [OK, TOPIC], "broker": [OK, OK]}),
@@ -362,6 +364,16 @@ REQUESTS = [
     (33, 1, SETTINGS, _errors("resources"), {"checkout": [OK, TOPIC]}),
     (35, 1, {"topics": None}, lambda got: _names(got["disks"][0]), {"billing": ["orders"]}),
     (22, 1, {"transactional_id": None}, itemgetter("error"), {"checkout": OK, "reader": CLUSTER}),
+    (22, 4, {**TILL, "timeout_ms": 60_000}, itemgetter("error"), {"checkout": TRANSACTION, "broker": OK}),
+    (24, 3, {**TILL, "topics": _NUMBERS}, _codes, {"checkout": [Code.OPERATION_NOT_ATTEMPTED, TOPIC]}),
+    (24, 3, {**TILL, "topics": _NUMBERS[:1]}, _codes, {"checkout": [TRANSACTION]}),
+    (25, 3, {**TILL, "group": "billing"}, itemgetter("error"), {"checkout": GROUP, "billing": TRANSACTION}),
+    (28, 3, {**TILL, "group": "billing", **COMMIT}, _codes, {"checkout": [GROUP], "billing": [TRANSACTION]}),
+    (26, 3, TILL, itemgetter("error"), {"checkout": TRANSACTION, "reader": TRANSACTION}),
+    (27, 1, {"markers": [{"topics": _NUMBERS}]}, lambda got: _codes(got["markers"][0]), {"checkout": [CLUSTER] * 2}),
+    (61, 0, {"topics": _NUMBERS}, _codes, {"billing": [OK, TOPIC]}),
+    (65, 0, {"ids": ["till"]}, _errors("transactions"), {"checkout": [TRANSACTION], "reader": [OK]}),
+    (66, 1, {}, lambda got: len(got["transactions"]), {"checkout": 0, "reader": 1}),
     (8, 7, {"group": "billing", **COMMIT}, _codes, {"billing": [OK], "checkout": [GROUP]}),
     (8, 7, {"group": "audit", **COMMIT}, _codes, {"billing": [GROUP], "broker": [OK]}),
     (9, 5, {"group": "audit", "topics": None}, lambda got: (got["error"], got["topics"]), {"billing": (GROUP, [])}),
@@ -398,6 +410,8 @@ async def test_each_request_of_kafka_is_for_its_roles_only(tmp_path):
         change_list(server, tmp_path, checkout=["read:topics/secret"])
         assert await ask("checkout", *PRODUCE) == [TOPIC, TOPIC]
         assert await ask("checkout", *FETCH) == [TOPIC, OK]
+        change_list(server, tmp_path, checkout=["write:topics/transaction:till"])
+        assert await ask("checkout", 22, 4, {**TILL, "timeout_ms": 60_000}, itemgetter("error")) == OK
 
 
 @pytest.mark.slow

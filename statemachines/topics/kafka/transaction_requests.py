@@ -21,6 +21,7 @@ _RENEWING_VERSION = 5
 """From this version of EndTxn on, each end begins a new epoch (KIP-890)."""
 _SHORT_SECONDS = 10
 """`raftlog status` says nothing of a transaction that is open for less."""
+_GAUGE = f"Age of the oldest open transaction of topics, from {_SHORT_SECONDS} s on; at the leader"
 
 
 class TransactionRequests:
@@ -48,10 +49,11 @@ class TransactionRequests:
         """Open transactions hold up readers: abort those whose timeout is over, and tell operators of the oldest."""
         now = self._node.log_time(self._log) if await self._routing.leads(self._log) else None
         if now is None:
-            self._node.remark("transactions", "")
+            self._show(None, 0)
             return
-        found = await self._node.call(self._log, Topics.open_before, now - _SHORT_SECONDS * 1_000_000)
-        self._node.remark("transactions", _remark(found, now) if found else "")
+        self._show(
+            await self._node.call(self._log, Topics.open_before, now - _SHORT_SECONDS * 1_000_000), now
+        )
         for each in await self._node.call(self._log, Topics.overdue, now):
             self._node.log("a transaction timed out", id=each.id, timeout_ms=each.timeout_ms)
             self._wake(await self._node.call(self._log, Topics.abort_transaction, each.id, each.count))
@@ -158,6 +160,11 @@ class TransactionRequests:
         found = await self._node.call(self._log, Topics.transactions, [id])
         return found[0].count if found else 0
 
+    def _show(self, oldest: Transaction | None, now: int) -> None:
+        ages = {} if oldest is None else {oldest.id: (now - oldest.changed) / 1e6}
+        self._node.set_gauge("open_transaction_seconds", _GAUGE, "id", ages)
+        self._node.remark("transactions", "" if oldest is None else _remark(oldest, ages[oldest.id]))
+
     def _wake(self, ended: Ended) -> Message:
         """Have waiting readers look at what has become stable; returns the answer for the producer."""
         for place in ended.partitions:
@@ -165,9 +172,9 @@ class TransactionRequests:
         return {"producer": ended.producer, "epoch": ended.epoch}
 
 
-def _remark(oldest: Transaction, now: int) -> str:
+def _remark(oldest: Transaction, seconds: float) -> str:
     return (
-        f"the transaction of {oldest.id!r} is open for {(now - oldest.changed) / 1e6:.0f} s and holds up readers until "
+        f"the transaction of {oldest.id!r} is open for {seconds:.0f} s and holds up readers until "
         f"it ends, after {oldest.timeout_ms / 1000:.0f} s at most: see `raftlog topics transactions`"
     )
 

@@ -1,8 +1,14 @@
 """Transactions through Kafka's protocol: of unmodified clients, and with requests that the network has held up."""
 
+import json
+
 import pytest
 
+from raftlog.cluster import free_ports
 from statemachines.topics.errors import Code
+from statemachines.topics.kafka import transaction_requests
+from tests.cli.running import raftlog
+from tests.statemachines.topics.brokers import brokers
 from tests.statemachines.topics.record_batches import keyed
 from tests.statemachines.topics.wire import Connection
 
@@ -88,6 +94,24 @@ class Producer:
         return self.ask(OFFSETS, 7, {"time": -1}, isolation=1)["offset"]
 
 
+def test_a_client_reads_that_each_end_begins_an_epoch(address):
+    protocol = pytest.importorskip("kafka.protocol.metadata", reason="needs kafka-python")
+    with Connection(address) as connection:
+        connection.send(18, 3, {})
+        answer = protocol.ApiVersionsResponse.decode(
+            connection.bytes(int.from_bytes(connection.bytes(4)))[4:], version=3
+        )
+        assert [(each.name, each.max_version_level) for each in answer.finalized_features] == [
+            ("transaction.version", 2)
+        ]
+        producer = Producer(connection, "epochs")
+        producer.write()
+        assert [connection.ask(END, 5, {**producer.claim, "commit": True})["epoch"] for _ in range(2)] == [
+            1,
+            1,
+        ]
+
+
 def test_a_late_commit_does_not_tear_the_next_transaction(address):
     with Connection(address) as first:
         producer = Producer(first, "torn")
@@ -139,6 +163,27 @@ def test_an_abandoned_transaction_ends_by_its_timeout_or_by_an_operator(address)
             Code.PRODUCER_FENCED,
             Code.PRODUCER_FENCED,
         )
+
+
+def test_status_names_the_oldest_transaction_and_a_command_aborts_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(transaction_requests, "_SHORT_SECONDS", 0)
+    ports = free_ports(2)
+    monkeypatch.setattr("tests.statemachines.topics.brokers.free_ports", lambda _: ports)
+    with brokers(tmp_path) as (address,), Connection(address) as connection:
+        node, producer = f"--node=127.0.0.1:{ports[0]}", Producer(connection, "hanging")
+        producer.write()
+        while "transaction of 'hanging'" not in " ".join(
+            raftlog("status", f"127.0.0.1:{ports[0]}").out.split()
+        ):
+            pass
+        (found,) = json.loads(raftlog("topics", "transactions", node, "--json").out)
+        assert (found["id"], found["partitions"]) == ("hanging", {"hanging": [0]})
+        assert raftlog("topics", "transactions", node).out.endswith("of 60 s; hanging [0]\n")
+        assert [raftlog("topics", "transactions", "--abort", "hanging", node).code for _ in range(2)] == [
+            0,
+            1,
+        ]
+        assert (producer.stable(), producer.end()) == (2, Code.PRODUCER_FENCED)
 
 
 @pytest.mark.parametrize("codec", range(5))
