@@ -62,6 +62,10 @@ class Access:
             return _EVERYTHING if caller.names or not self._certified else _NOTHING
         return _EVERYTHING if self._is_node(caller) else self._list.rights(caller)
 
+    def lists_token(self, caller: Caller) -> bool:
+        """Whether the access list has the caller's token."""
+        return caller.token in self._list.tokens
+
     def role(self, caller: Caller) -> AccessRole:
         """The caller's role for the whole cluster."""
         return self.rights(caller).role()

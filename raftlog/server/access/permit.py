@@ -16,7 +16,7 @@ from raftlog.machine.method import Method
 from raftlog.machine.session_table.sessions import Sessions
 from raftlog.machine.typed import Machine
 from raftlog.server.access.access import Access
-from raftlog.server.access.caller import Caller
+from raftlog.server.access.caller import Caller, fingerprint
 from raftlog.server.access.rights import CLUSTER, Scope
 from raftlog.server.access.role import AccessRole
 
@@ -38,6 +38,11 @@ class Permit:
     def __init__(self, access: Access, caller: Caller) -> None:
         self._access = access
         self._caller = caller
+
+    def with_token(self, token: str) -> "Permit | None":
+        """The permit of the same caller once it has shown a token; None if the access list does not have that."""
+        caller = Caller(self._caller.names, fingerprint(token))
+        return Permit(self._access, caller) if self._access.lists_token(caller) else None
 
     def refusal(self, role: AccessRole, scope: Scope = CLUSTER) -> str | None:
         """For what needs `role` for all of a scope."""

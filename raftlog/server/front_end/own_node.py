@@ -142,15 +142,42 @@ class OwnNode:
         """Have the node's metrics show `raftlog_NAME`, with a value for each value of one label."""
         self._context.front_end_gauges[name] = text, label, values
 
+    def voters(self, group: int) -> tuple[NodeId, ...]:
+        """The members of which a majority has every command that was answered."""
+        node = self._running(group)
+        return () if node is None else node.status(self._group).membership.voters
+
+    def silent_members(self, group: int) -> tuple[NodeId, ...]:
+        """The members that have not answered this node for an election timeout; none unless it leads the group."""
+        node = self._running(group)
+        return (
+            () if node is None else tuple(peer.id for peer in node.status(self._group).peers if peer.silent)
+        )
+
+    def log_in(self, token: str) -> str | None:
+        """Give the present connection's client the roles of a token as well; returns why that is refused, or None.
+
+        Call it in the task that serves the connection. Without an access list any token will do.
+        """
+        if (permit := CALLER.get()) is None:
+            return None
+        if (permit := permit.with_token(token)) is None:
+            return "the access list of this node (raftlog serve --access) does not have this token"
+        CALLER.set(permit)
+        return self.client_refusal()
+
+    def client_refusal(self) -> str | None:
+        """Why the present connection's client may not use anything of the machine; None: it has a role within it."""
+        permit = CALLER.get()
+        return None if permit is None else permit.refusal_within(AccessRole.READ, self.machine_name)
+
     def may_read(self, part: str) -> bool:
         """Whether the client of the present connection may read this part of the machine, such as a topic."""
-        permit = CALLER.get()
-        return permit is None or permit.refusal(AccessRole.READ, Scope(self.machine_name, part)) is None
+        return self._has_role(AccessRole.READ, part)
 
     def may_write(self, part: str) -> bool:
-        """The same for writing it."""
-        permit = CALLER.get()
-        return permit is None or permit.refusal(AccessRole.WRITE, Scope(self.machine_name, part)) is None
+        """Whether it may change that part."""
+        return self._has_role(AccessRole.WRITE, part)
 
     @contextmanager
     def unchecked(self) -> Iterator[None]:
@@ -207,6 +234,10 @@ class OwnNode:
         refused: Result | None = await future_of_callback(partial(node.read, self._group, Level.LINEARIZABLE))
         if refused is not None:
             raise CallFailed("read", msgspec.msgpack.decode(refused.body, type=Refusal))
+
+    def _has_role(self, role: AccessRole, part: str) -> bool:
+        permit = CALLER.get()
+        return permit is None or permit.refusal(role, Scope(self.machine_name, part)) is None
 
     def _running(self, group: int) -> Node | None:
         """The node, if it runs this group of the machine."""

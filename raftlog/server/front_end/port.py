@@ -133,12 +133,12 @@ class FrontEndPort:
         self._connections.add(task)
         self._context.front_end_connections = len(self._connections)
         access, served = self._context.access, None
-        # Only its certificate says who a client is: such protocols have no tokens.
         permit = Permit(access, caller_by(names_in(writer.get_extra_info("peercert") or {}), ""))
         try:
             if self._context.connections.refusal(more=0) is not None:
                 return  # such protocols have no words for it; the log has
-            if (refusal := permit.refusal_within(AccessRole.READ)) is None:
+            # With an access list, a client that has no role by its certificate may still show a token.
+            if (refusal := None if access.restricted else permit.refusal_within(AccessRole.READ)) is None:
                 await self._wait_until_ready()
                 self._choose_machine()
                 refusal = None if (served := self._served) is None else served.refusal(permit)
@@ -146,6 +146,8 @@ class FrontEndPort:
                 self._log_refusal(refusal or _NO_MACHINE)
             else:
                 await served.serve(reader, writer, permit if access.restricted else None)
+        except ConnectionRefusedError as error:
+            self._log_refusal(str(error))
         except (ConnectionError, TimeoutError):
             pass
         except asyncio.CancelledError:

@@ -15,10 +15,13 @@ class FrontEnd(Protocol):
     """Speaks a protocol by calls of the machine; made with the `OwnNode` that it calls.
 
     Invariant: it keeps nothing that the log has not, save what a restart may lose.
+
+    A class with `logs_clients_in = True` also gets the connections of clients without a role. It calls
+    `OwnNode.log_in` with their tokens, and answers nothing else while there is an `OwnNode.client_refusal`.
     """
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer one connection until its end."""
+        """Answer one connection until its end; ConnectionRefusedError ends it with a reason for the node's log."""
         ...
 
     async def run(self) -> None:
@@ -50,6 +53,8 @@ class ServedFrontEnd:
 
     def refusal(self, permit: Permit) -> str | None:
         """Why a client may not connect. Only a front end whose machine has parts is known to answer refused calls."""
+        if getattr(self._front, "logs_clients_in", False):
+            return None
         if self._has_parts:
             return permit.refusal_within(AccessRole.READ, self.node.machine_name)
         return permit.refusal(AccessRole.WRITE, Scope(self.node.machine_name))
