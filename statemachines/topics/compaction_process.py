@@ -29,10 +29,13 @@ class CompactionProcess:
     The process has no files, so that it ends with this one, and leaves nothing behind.
     """
 
-    def __init__(self, partition: Partition, largest: int, clock: Clock) -> None:
-        """Start it; neighbouring segments with less than `largest` bytes together become one."""
+    def __init__(self, partition: Partition, largest: int, clock: Clock, until: int | None = None) -> None:
+        """Start it; neighbouring segments with less than `largest` bytes together become one.
+
+        `until` is that of `Partition.complete`.
+        """
         self._partition = partition
-        self._old = partition.complete()
+        self._old = partition.complete(until)
         self._aborted = aborted_within(partition.aborted, 0, partition.offset_after(len(self._old)))
         self._groups = list(_grouped(self._old, largest))
         self._clock = clock

@@ -4,6 +4,7 @@ A member joins, and once all have, a generation begins. One member, the leader, 
 get. The log decides every step; the coordinator removes silent members, by a command.
 """
 
+import struct
 from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from itertools import islice
@@ -167,6 +168,23 @@ class Group(msgspec.Struct, array_like=True):
         code = self.check(reader.member, reader.generation, reader.instance)
         return Code.NONE if code is Code.REBALANCE_IN_PROGRESS else code
 
+    def forget(self, topic: str, partition: int) -> Code:
+        """Forget how far it has read a partition, if it has."""
+        self.offsets.get(topic, {}).pop(partition, None)
+        if not self.offsets.get(topic):
+            self.offsets.pop(topic, None)
+        return Code.NONE
+
+    def subscriptions(self) -> set[str] | None:
+        """The topics that its members read; None if they are no consumers, or do not say so as consumers do."""
+        if self.members and self.protocol_type != "consumer":
+            return None
+        said = [data for member in self.members.values() for _, data in member.described.protocols]
+        try:
+            return {topic for data in said for topic in _subscribed(data)}
+        except (struct.error, UnicodeDecodeError):
+            return None
+
     def standing(self, member: str) -> Standing | None:
         """See `Standing`; None for one that is no member."""
         known = self.members.get(member)
@@ -244,3 +262,12 @@ class Group(msgspec.Struct, array_like=True):
             for member in self.members.values()
         ]
         return max(sorted(common), key=votes.count)
+
+
+def _subscribed(subscription: bytes) -> Iterator[str]:
+    """The topics in a consumer's subscription: each version begins with its number, and an array of their names."""
+    (count,), at = struct.unpack_from(">i", subscription, 2), 6
+    for _ in range(count):
+        (size,) = struct.unpack_from(">H", subscription, at)
+        yield struct.unpack_from(f"{size}s", subscription, at + 2)[0].decode()
+        at += 2 + size

@@ -63,6 +63,12 @@ class Topics(Machine):
         self._brokers[node] = Broker(id, node, host, port)
         return id
 
+    @command
+    def withdraw(self, node: int) -> None:
+        """Note that a node is away, until it announces itself again."""
+        if (known := self._brokers.get(node)) is not None:
+            self._brokers[node] = Broker(known.id, node, known.host, known.port, away=True)
+
     @query
     def brokers(self) -> list[Broker]:
         """Every node that ever announced itself."""
@@ -73,7 +79,7 @@ class Topics(Machine):
         """Make a topic."""
         refuse_later(settings, self._active_version)
         self.may_create(name, partitions, settings)
-        topic = self._topics[name] = Topic(settings)
+        topic = self._topics[name] = Topic(settings, context.identity if self._active_version >= 3 else 0)
         self._add_partitions(topic, partitions, context)
 
     @command(errors=[TopicsError])
@@ -105,6 +111,13 @@ class Topics(Machine):
         if self._active_version >= 3:
             self._deleted = max(self._deleted, *writers)
 
+    @command(errors=[TopicsError])
+    def delete_born(self, name: str, born: int) -> None:
+        """The same only for the topic with this `TopicView.born`, and not for a later one of its name."""
+        if self._topic(name).born != born:
+            raise TopicsError(Code.UNKNOWN_TOPIC_ID, f"{name!r} was deleted and made again")
+        self.delete(name)
+
     @query(errors=[TopicsError])
     def may_create(self, name: str, partitions: int, settings: dict[str, str]) -> None:
         """Raise what `create` would."""
@@ -116,7 +129,7 @@ class Topics(Machine):
         if name in self._topics:
             raise TopicsError(Code.TOPIC_ALREADY_EXISTS, f"there is a topic {name!r} already")
         for key, value in settings.items():
-            refuse_setting(key, value)
+            refuse_setting(key, value, self._active_version)
         self._may_add(partitions)
 
     @query(errors=[TopicsError])
@@ -133,14 +146,14 @@ class Topics(Machine):
         """Raise what `configure` would."""
         self._topic(name)
         for key, value in settings.items():
-            refuse_setting(key, value)
+            refuse_setting(key, value, self._active_version)
 
     @query
     def topics(self, names: list[str] | None = None) -> list[TopicView]:
         """The topics of these names that there are; None: all."""
         names = list(self._topics) if names is None else names
         topics = [(name, self._topics[name]) for name in names if name in self._topics]
-        return [TopicView(name, len(topic.partitions), topic.settings) for name, topic in topics]
+        return [TopicView(name, len(topic.partitions), topic.settings, topic.born) for name, topic in topics]
 
     # -- records
 
@@ -156,11 +169,10 @@ class Topics(Machine):
         if len(batch) > (limit := found.setting("max.message.bytes")):
             reason = f"the batch has {len(batch):,} bytes, and the limit of {topic!r} is {limit:,}"
             raise TopicsError(Code.MESSAGE_TOO_LARGE, reason)
-        segment_ms = found.setting("segment.ms") if self._active_version >= 2 else None
-        segment_bytes = found.setting("segment.bytes")
+        segment_ms = found.segment_ms if self._active_version >= 2 else None
         head, end = check_batch(batch, transactions=self._active_version >= 3), into.end
         transaction = self._transactions.of_batch(head, topic, partition)
-        offset = into.append(batch, head, context.log_time, segment_bytes, segment_ms)
+        offset = into.append(batch, head, context.log_time, found.segment_bytes, segment_ms)
         self._links.note_append(context.index)
         # One that comes again may be of an earlier transaction, and begins none.
         if transaction is not None and into.end > end:
@@ -439,6 +451,23 @@ class Topics(Machine):
         del self._groups[group]
         return Code.NONE
 
+    @command(errors=[TopicsError])
+    def delete_offsets(self, group: str, places: list[Place]) -> list[int]:
+        """Forget how far a group has read partitions, unless a member reads them; returns one of `Code` for each."""
+        if (found := self._groups.get(group)) is None:
+            raise TopicsError(Code.GROUP_ID_NOT_FOUND, f"there is no group {group!r}")
+        if (read := found.subscriptions()) is None:
+            raise TopicsError(Code.NON_EMPTY_GROUP, "it has members, and they do not say what they read")
+        codes = list[int]()
+        for topic, partition in places:
+            if not self._has_partition(topic, partition):
+                codes.append(Code.UNKNOWN_TOPIC_OR_PARTITION)
+            else:
+                codes.append(
+                    Code.GROUP_SUBSCRIBED_TO_TOPIC if topic in read else found.forget(topic, partition)
+                )
+        return codes
+
     @query
     def committed(self, group: str) -> list[Commit]:
         """How far a group has read."""
@@ -513,7 +542,7 @@ class Topics(Machine):
         self._transactions = Transactions(self._topics, self._groups, head.transactions)
         self._links = Links(self._topics, head.links)
         for name, settings, partitions in head.topics:
-            topic = self._topics[name] = Topic(settings)
+            topic = self._topics[name] = Topic(settings, head.born.get(name, 0))
             for state in partitions:
                 part = Partition(self._folder, 0)
                 part.restore(state, fill)

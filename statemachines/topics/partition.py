@@ -5,6 +5,7 @@ Each `Topic` has a list of them.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Sequence
+from itertools import takewhile
 from operator import attrgetter
 
 import msgspec
@@ -220,10 +221,10 @@ class Partition:
         del self._segments[: bisect_right(ends, self.start)]
         self.aborted = _ended_from(self.aborted, self.start)
 
-    def dirty_ratio(self, now: int) -> float:
+    def dirty_ratio(self, now: int, until: int | None = None) -> float:
         """Which part of the bytes that could be compacted is not; 1 if there are deletions whose time is over."""
         assert self.compacted is not None, "the topic is not compacted"
-        complete = self.complete()
+        complete = self.complete(until)
         total = sum(segment.size for segment in complete)
         if not total:
             return 0
@@ -232,12 +233,21 @@ class Partition:
         at = bisect_right(self._segments, self.compacted.end, key=attrgetter("base"))
         return sum(segment.size for segment in complete[max(at - 1, 0) :]) / total
 
-    def complete(self) -> list[Segment]:
+    def is_dirty_since(self, time: int) -> bool:
+        """Whether the first segment that is not compacted was begun by this time of its records, in milliseconds."""
+        assert self.compacted is not None, "the topic is not compacted"
+        at = bisect_right(self._segments, self.compacted.end, key=attrgetter("base"))
+        first = self._segments[max(at - 1, 0)]
+        return first.latest - (first.written - (first.begun or first.written)) // 1000 <= time
+
+    def complete(self, until: int | None = None) -> list[Segment]:
         """The segments to which nothing is appended any more, and whose transactions have ended.
 
         One is left before an open transaction: a reader that waits to reach the stable offset needs the last batch.
+        They end before the first with a record that is later than `until`, in milliseconds.
         """
-        return self._settled()[:-1]
+        complete = self._settled()[:-1]
+        return complete if until is None else list(takewhile(lambda each: each.latest <= until, complete))
 
     def merged(self, old: Sequence[Segment], pieces: Iterable[bytes]) -> Segment:
         """A segment for `replace` with this content instead of some neighbouring ones; may run in another thread."""

@@ -15,6 +15,7 @@ _TOPIC_ARGUMENTS: Mapping[object, tuple[str, str]] = {
     **dict.fromkeys((Topics.create, Topics.extend, Topics.configure, Topics.delete), ("write", "name")),
     **dict.fromkeys((Topics.may_create, Topics.may_extend, Topics.may_configure), ("read", "name")),
     **dict.fromkeys((Topics.append, Topics.delete_records), ("write", "topic")),
+    Topics.delete_born: ("write", "name"),
     **dict.fromkeys((Topics.offset_since, Topics.latest, Topics.producers), ("read", "topic")),
 }
 """The role that a method needs, and its argument that names the topic."""
@@ -37,6 +38,9 @@ def part_roles(method: object, arguments: Mapping[str, Any]) -> Sequence[tuple[s
         return [("read", topic_part(part.topic)) for part in arguments["parts"]]
     if method is Topics.commit:
         topics = [("read", topic_part(each.topic)) for each in arguments["offsets"]]
+        return [("write", GROUP + arguments["group"]), *topics]
+    if method is Topics.delete_offsets:
+        topics = [("read", topic_part(topic)) for topic, _ in arguments["places"]]
         return [("write", GROUP + arguments["group"]), *topics]
     if method is Topics.topics and arguments["names"] is not None:
         return [("read", topic_part(name)) for name in arguments["names"]]

@@ -1,6 +1,7 @@
 """The settings of topics, under Kafka's names: defaults, allowed values, and which versions of `Topics` know them."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 from statemachines.topics.errors import Code, TopicsError
 
@@ -8,34 +9,18 @@ PARTITIONS_VARIABLE = "RAFTLOG_TOPICS_PARTITIONS"
 """The environment variable with the number of partitions of topics that are made without one."""
 LARGEST_BATCH = 1_048_000
 """Bytes: what fits into a command of the log."""
-DEFAULTS = {
-    "cleanup.policy": "delete",
-    "retention.ms": "604800000",
-    "retention.bytes": "-1",
-    "segment.bytes": "67108864",
-    "segment.ms": "604800000",
-    "max.message.bytes": str(LARGEST_BATCH),
-    "delete.retention.ms": "86400000",
-    "min.cleanable.dirty.ratio": "0.5",
-}
-"""Those that can be changed."""
-LISTS = ("cleanup.policy",)
-"""Those whose value is a list, separated by commas."""
-FIXED = {"compression.type": "producer", "message.timestamp.type": "CreateTime"}
-"""Those that have one value."""
-_POLICIES = ("delete", "compact")
-_LATER = ("cleanup.policy", "segment.ms", "delete.retention.ms", "min.cleanable.dirty.ratio")
-"""Those that version 1 of the machine has only with their defaults."""
-_HIGHEST = (1 << 63) - 1
-_RANGES = {
-    "retention.ms": (-1, _HIGHEST),
-    "retention.bytes": (-1, _HIGHEST),
-    "segment.bytes": (1 << 20, _HIGHEST),
-    "segment.ms": (1, _HIGHEST),
-    "max.message.bytes": (1, LARGEST_BATCH),
-    "delete.retention.ms": (0, _HIGHEST),
-}
-_RATIO = "min.cleanable.dirty.ratio"
+SMALLEST_SEGMENT = 1 << 20
+"""Bytes, whatever `segment.bytes` says: each segment takes files."""
+_HIGHEST, _HIGHEST_INT = (1 << 63) - 1, (1 << 31) - 1
+
+
+class Setting(NamedTuple):
+    """What one setting may be."""
+
+    default: str
+    allows: Callable[[str], bool]
+    allowed: str
+    """In words."""
 
 
 def split_list(value: str) -> list[str]:
@@ -43,41 +28,110 @@ def split_list(value: str) -> list[str]:
     return [item.strip() for item in value.split(",") if item.strip()]
 
 
-def refuse_setting(name: str, value: str | None) -> None:
-    """Raises TopicsError if a topic cannot have this setting; None: the default, which it can."""
-    if name in FIXED:
-        if value not in (None, FIXED[name]):
-            raise TopicsError(Code.INVALID_CONFIG, f"{name} is always {FIXED[name]!r} here, not {value!r}")
-        return
-    if name not in DEFAULTS:
-        known = ", ".join([*DEFAULTS, *FIXED])
-        raise TopicsError(Code.INVALID_CONFIG, f"there is no setting {name!r}; there are {known}")
-    if value is not None and not _is_valid(name, value):
-        raise TopicsError(Code.INVALID_CONFIG, f"{name} is {_describe_range(name)}, not {value!r}")
+def _between(read: Callable[[str], float], lowest: int, highest: int) -> Callable[[str], bool]:
+    def allows(value: str) -> bool:
+        try:
+            return lowest <= read(value) <= highest
+        except ValueError:
+            return False
+
+    return allows
+
+
+def _number(default: int, lowest: int, highest: int = _HIGHEST) -> Setting:
+    return Setting(
+        str(default), _between(int, lowest, highest), f"a whole number from {lowest:,} to {highest:,}"
+    )
+
+
+def _one_of(*words: str) -> Setting:
+    """The first is the default."""
+    return Setting(words[0], lambda value: value.lower() in words, f"one of {', '.join(words)}")
+
+
+def _always(word: str) -> Setting:
+    return Setting(word, lambda value: value == word, f"always {word!r} here")
+
+
+def _text(default: str) -> Setting:
+    return Setting(default, lambda value: len(value) <= 10_000, "a text of up to 10,000 characters")
+
+
+def _is_policy(value: str) -> bool:
+    return bool(split_list(value)) and set(split_list(value)) <= {"delete", "compact"}
+
+
+_OF_VERSION_2 = {
+    "cleanup.policy": Setting("delete", _is_policy, "'delete', 'compact' or 'compact,delete'"),
+    "retention.ms": _number(604_800_000, -1),
+    "retention.bytes": _number(-1, -1),
+    "segment.bytes": _number(64 << 20, SMALLEST_SEGMENT),
+    "segment.ms": _number(604_800_000, 1),
+    "max.message.bytes": _number(LARGEST_BATCH, 1, LARGEST_BATCH),
+    "delete.retention.ms": _number(86_400_000, 0),
+    "min.cleanable.dirty.ratio": Setting("0.5", _between(float, 0, 1), "a number from 0 to 1"),
+    "compression.type": _always("producer"),
+    "message.timestamp.type": _always("CreateTime"),
+}
+"""Replicas compare the answers of commands, so these stay as they are, with their order and their words."""
+_WITHOUT_EFFECT = {
+    "compression.type": _one_of("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"),
+    "compression.gzip.level": _number(-1, -1, 9),
+    "compression.lz4.level": _number(9, 1, 17),
+    "compression.zstd.level": _number(3, -131_072, 22),
+    "file.delete.delay.ms": _number(60_000, 0),
+    "flush.messages": _number(1, 1),
+    "flush.ms": _number(0, 0),
+    "follower.replication.throttled.replicas": _text(""),
+    "index.interval.bytes": _number(4096, 0, _HIGHEST_INT),
+    "leader.replication.throttled.replicas": _text(""),
+    "local.retention.bytes": _number(-2, -2),
+    "local.retention.ms": _number(-2, -2),
+    "message.downconversion.enable": _one_of("false", "true"),
+    "message.format.version": _text("3.0-IV1"),
+    "min.insync.replicas": _number(1, 1, _HIGHEST_INT),
+    "preallocate": _one_of("false", "true"),
+    "segment.index.bytes": _number(10 << 20, 4, _HIGHEST_INT),
+    "segment.jitter.ms": _number(0, 0),
+    "unclean.leader.election.enable": _one_of("false", "true"),
+}
+"""What they promise holds anyway, or they tune what no client sees."""
+FIXED = {
+    "message.timestamp.type": "CreateTime",
+    "message.timestamp.after.max.ms": str(_HIGHEST),
+    "message.timestamp.before.max.ms": str(_HIGHEST),
+    "message.timestamp.difference.max.ms": str(_HIGHEST),
+    "remote.storage.enable": "false",
+}
+"""Those that have one value: any other would be a promise that is not kept."""
+SETTINGS = {
+    **_OF_VERSION_2,
+    "segment.bytes": _number(64 << 20, 14),
+    "max.message.bytes": _number(LARGEST_BATCH, 1, _HIGHEST_INT),
+    "min.compaction.lag.ms": _number(0, 0),
+    "max.compaction.lag.ms": _number(_HIGHEST, 1),
+    **_WITHOUT_EFFECT,
+    **{name: _always(value) for name, value in FIXED.items()},
+}
+DEFAULTS = {name: setting.default for name, setting in SETTINGS.items()}
+LISTS = ("cleanup.policy", "follower.replication.throttled.replicas", "leader.replication.throttled.replicas")
+"""Those whose value is a list, separated by commas."""
+_LATER = ("cleanup.policy", "segment.ms", "delete.retention.ms", "min.cleanable.dirty.ratio")
+"""Those that version 1 of the machine has only with their defaults."""
+
+
+def refuse_setting(name: str, value: str | None, version: int) -> None:
+    """Raises TopicsError if a topic cannot have this setting in that version of the machine; None: the default."""
+    known = SETTINGS if version >= 3 else _OF_VERSION_2
+    if name not in known:
+        raise TopicsError(Code.INVALID_CONFIG, f"there is no setting {name!r}; there are {', '.join(known)}")
+    if value is not None and not known[name].allows(value):
+        raise TopicsError(Code.INVALID_CONFIG, f"{name} is {known[name].allowed}, not {value!r}")
 
 
 def refuse_later(settings: Mapping[str, str | None], version: int) -> None:
-    """Raises TopicsError for settings that nodes with this version of the machine do not know."""
+    """Raises TopicsError for settings that nodes with version 1 of the machine do not know."""
     for name, value in settings.items():
         if version < 2 and name in _LATER and value not in (None, DEFAULTS[name]):
             reason = f"{name} can be set once all nodes run this release"
             raise TopicsError(Code.INVALID_CONFIG, reason)
-
-
-def _is_valid(name: str, value: str) -> bool:
-    if name == "cleanup.policy":
-        return bool(split_list(value)) and set(split_list(value)) <= set(_POLICIES)
-    lowest, highest = _RANGES.get(name, (0, 1))
-    try:
-        return lowest <= (float(value) if name == _RATIO else int(value)) <= highest
-    except ValueError:
-        return False
-
-
-def _describe_range(name: str) -> str:
-    if name == "cleanup.policy":
-        return "'delete', 'compact' or 'compact,delete'"
-    if name == _RATIO:
-        return "a number from 0 to 1"
-    lowest, highest = _RANGES[name]
-    return f"a whole number from {lowest:,} to {highest:,}"

@@ -29,6 +29,8 @@ class Head(msgspec.Struct, array_like=True):
     deleted: int = 0
     """The highest id of a producer that may have written to a topic that was deleted."""
     links: SavedLinks | None = None
+    born: dict[str, int] = {}
+    """See `Topic.born`."""
 
 
 View: TypeAlias = tuple[bytes, list[tuple[Segment, Extent]]]
@@ -43,6 +45,7 @@ def capture(head: Head, topics: Mapping[str, Topic]) -> View:
     for name, topic in topics.items():
         captured = [part.capture() for part in topic.partitions]
         head.topics.append((name, topic.settings, [state for state, _ in captured]))
+        head.born[name] = topic.born
         segments += chain.from_iterable(extents for _, extents in captured)
     return msgspec.msgpack.encode(head), segments
 

@@ -6,19 +6,32 @@ from operator import itemgetter
 from statemachines.topics.compaction import Clock
 from statemachines.topics.compaction_process import CompactionProcess
 from statemachines.topics.partition import Compacted, Partition
-from statemachines.topics.settings import DEFAULTS, split_list
+from statemachines.topics.settings import DEFAULTS, SMALLEST_SEGMENT, split_list
 
 
 class Topic:
     """Partitions that are kept by the same settings."""
 
-    def __init__(self, settings: dict[str, str]) -> None:
+    def __init__(self, settings: dict[str, str], born: int = 0) -> None:
         self.settings = settings
+        self.born = born
+        """The identity of the command that made it, which tells it from others of its name; 0 before version 3."""
         self.partitions: list[Partition] = []
 
     def setting(self, name: str) -> int:
         """A setting that is a whole number."""
         return int(self._text(name))
+
+    @property
+    def segment_bytes(self) -> int:
+        """How large a segment may become."""
+        return max(self.setting("segment.bytes"), SMALLEST_SEGMENT)
+
+    @property
+    def segment_ms(self) -> int:
+        """How long a segment is appended to; until then, its records are not compacted."""
+        age = self.setting("segment.ms")
+        return min(age, self.setting("max.compaction.lag.ms")) if self._has_policy("compact") else age
 
     def prepare(self) -> None:
         """Let the partitions be compacted if the settings say so; called after each change of either."""
@@ -47,16 +60,28 @@ class Topic:
         """The partition that needs compaction most, if one does, and how much; `now` is in milliseconds."""
         if not self._has_policy("compact"):
             return None
-        ratio, part = max(((part.dirty_ratio(now), part) for part in self.partitions), key=itemgetter(0))
-        return (ratio, part) if ratio and ratio >= float(self._text("min.cleanable.dirty.ratio")) else None
+        least = float(self._text("min.cleanable.dirty.ratio"))
+        overdue = now - self.setting("max.compaction.lag.ms")
+        until = self._compacted_until(now)
+        due = [
+            (ratio, part)
+            for part in self.partitions
+            if (ratio := part.dirty_ratio(now, until)) and (ratio >= least or part.is_dirty_since(overdue))
+        ]
+        return max(due, key=itemgetter(0), default=None)
 
     def compact(self, part: Partition, now: int) -> CompactionProcess:
         """Begin to compact a partition.
 
         Where old records go, segments are not joined: old and new ones would become as old as the newest.
         """
-        largest = 0 if self._has_policy("delete") else self.setting("segment.bytes")
-        return CompactionProcess(part, largest, Clock(now, self.setting("delete.retention.ms")))
+        largest = 0 if self._has_policy("delete") else self.segment_bytes
+        clock = Clock(now, self.setting("delete.retention.ms"))
+        return CompactionProcess(part, largest, clock, self._compacted_until(now))
+
+    def _compacted_until(self, now: int) -> int | None:
+        """The latest time of a record that may be compacted; None: any, also one in the future."""
+        return now - lag if (lag := self.setting("min.compaction.lag.ms")) else None
 
     def _expired(self, part: Partition, now: int) -> int:
         age = self.setting("retention.ms")

@@ -5,7 +5,7 @@ import msgspec
 from statemachines.topics.groups import Committed, Joining, Phase
 
 
-class Broker(msgspec.Struct, frozen=True, array_like=True):
+class Broker(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """Where clients reach a node."""
 
     id: int
@@ -14,15 +14,19 @@ class Broker(msgspec.Struct, frozen=True, array_like=True):
     """By which its cluster knows it."""
     host: str
     port: int
+    away: bool = False
+    """The leader has found it silent since it announced itself."""
 
 
-class TopicView(msgspec.Struct, frozen=True, array_like=True):
+class TopicView(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """A topic without its records."""
 
     name: str
     partitions: int
     settings: dict[str, str]
     """Those that differ from the defaults."""
+    born: int = 0
+    """See `Topic.born`."""
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True):

@@ -379,6 +379,7 @@ REQUESTS = [
     (9, 5, {"group": "audit", "topics": None}, lambda got: (got["error"], got["topics"]), {"billing": (GROUP, [])}),
     (11, 3, {"group": "audit", "session_ms": 1000}, itemgetter("error"), {"billing": GROUP}),
     (15, 4, {"groups": ["billing", "audit"]}, _errors("groups"), {"billing": [OK, GROUP]}),
+    (47, 0, {"group": "billing", **COMMIT}, itemgetter("error"), {"billing": OK, "reader": GROUP}),
     (16, 2, {}, lambda got: [each["group"] for each in got["groups"]], {"billing": ["billing"], "checkout": []}),
 ]  # fmt: skip
 
@@ -404,6 +405,7 @@ async def test_each_request_of_kafka_is_for_its_roles_only(tmp_path):
         async def ask(caller, key, version, request, take):
             return take(await asyncio.to_thread(connections[caller].ask, key, version, request))
 
+        connections["clerk"].send(3, 8, {"topics": []})
         assert await asyncio.to_thread(connections["clerk"].ended)
         for *request, expected in REQUESTS:
             assert {caller: await ask(caller, *request) for caller in expected} == expected, request

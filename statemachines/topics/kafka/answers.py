@@ -6,6 +6,9 @@ from raftlog import CallError, CallFailed, CallForbidden, CallUnknown, MachineEr
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.schema import Message
 
+_LONGEST_REASON = 2000
+"""Characters. One that quotes a request could be longer than a text of the protocol."""
+
 
 async def answer_of(
     call: Awaitable[Message | None],
@@ -25,7 +28,7 @@ async def answer_of(
     except (MachineError, CallError) as error:
         has_no_answer = no_answer is not None and isinstance(error, CallError)
         reason = error.reason if isinstance(error, TopicsError) else str(error)
-        return {"error": no_answer if has_no_answer else code_of(error), "message": reason}
+        return {"error": no_answer if has_no_answer else code_of(error), "message": reason[:_LONGEST_REASON]}
 
 
 async def by_partition(

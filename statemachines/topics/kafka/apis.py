@@ -17,6 +17,8 @@ class Api(NamedTuple):
     answer: str
     flexible: int = 1 << 15
     """The first flexible version (KIP-482); by default there is none."""
+    named_from: int | None = None
+    """The earliest version that ApiVersions names, where that is not `first`."""
 
     def read_request(self, version: int, frame: bytes, at: int) -> dict[str, Any]:
         """Read a request whose header has been read up to `at`, the end of the client's name.
@@ -44,6 +46,14 @@ API_VERSIONS = 18
 _OFFSETS = (
     "[name:string partitions:[partition:int32 offset:int64 epoch:int32@5+ metadata:string? error:int16]]"
 )
+_ACL_FILTER = (
+    "kind:int8 name:string? pattern:int8@1+ principal:string? host:string? operation:int8 permission:int8"
+)
+_HEARTBEAT_REFUSAL = (
+    "throttle_ms:int32 error:int16 message:string? member:string? epoch:int32 interval_ms:int32 "
+    "assignment:int8=-1"
+)
+"""A record that may be null begins with a byte, which is -1 if it is."""
 
 APIS = {
     0: Api(
@@ -53,6 +63,7 @@ APIS = {
         "topics:[name:string partitions:[partition:int32 error:int16 offset:int64=-1 log_append_time:int64=-1 "
         "start:int64=-1@5+ record_errors:[index:int32 message:string?]@8+ message:string?@8+]] throttle_ms:int32",
         flexible=9,
+        named_from=0,  # as Kafka 4 does: librdkafka compresses only for a broker that names version 0
     ),
     1: Api(
         "Fetch", 4, 12,
@@ -74,7 +85,7 @@ APIS = {
         flexible=6,
     ),
     3: Api(
-        "Metadata", 0, 9,
+        "Metadata", 0, 13,
         "topics:[string]?@-8 wanted:[id:uuid@10+ name:string?]?@9+ create:bool=1@4+ cluster_operations:bool@8-10 "
         "topic_operations:bool@8+",
         "throttle_ms:int32@3+ brokers:[id:int32 host:string port:int32 rack:string?@1+] cluster:string?@2+ "
@@ -147,6 +158,7 @@ APIS = {
         "throttle_ms:int32@1+ error:int16 groups:[group:string protocol_type:string state:string@4+ type:string@5+]",
         flexible=3,
     ),
+    17: Api("SaslHandshake", 0, 1, "mechanism:string", "error:int16 mechanisms:[string]"),
     API_VERSIONS: Api(
         "ApiVersions", 0, 4,
         "software:string@3+ software_version:string@3+",
@@ -154,7 +166,7 @@ APIS = {
         flexible=3,
     ),
     19: Api(
-        "CreateTopics", 0, 4,
+        "CreateTopics", 0, 7,
         "topics:[name:string partitions:int32 replicas:int16 assignments:[partition:int32 brokers:[int32]] "
         "settings:[name:string value:string?]] timeout_ms:int32 only_check:bool@1+",
         "throttle_ms:int32@2+ topics:[name:string id:uuid@7+ error:int16 message:string?@1+ partitions:int32=-1@5+ "
@@ -162,9 +174,9 @@ APIS = {
         flexible=5,
     ),
     20: Api(
-        "DeleteTopics", 0, 5,
-        "topics:[string] timeout_ms:int32",
-        "throttle_ms:int32@1+ topics:[name:string error:int16 message:string?@5+]",
+        "DeleteTopics", 0, 6,
+        "wanted:[name:string? id:uuid]@6+ topics:[string]@-5 timeout_ms:int32",
+        "throttle_ms:int32@1+ topics:[name:string? id:uuid@6+ error:int16 message:string?@5+]",
         flexible=4,
     ),
     21: Api(
@@ -212,6 +224,25 @@ APIS = {
         "throttle_ms:int32 topics:[name:string partitions:[partition:int32 error:int16]]",
         flexible=3,
     ),
+    29: Api(
+        "DescribeAcls", 0, 3,
+        _ACL_FILTER,
+        "throttle_ms:int32 error:int16 message:string? resources:[kind:int8 name:string pattern:int8@1+ "
+        "acls:[principal:string host:string operation:int8 permission:int8]]",
+        flexible=2,
+    ),
+    30: Api(
+        "CreateAcls", 0, 3,
+        f"acls:[{_ACL_FILTER}]",
+        "throttle_ms:int32 acls:[error:int16 message:string?]",
+        flexible=2,
+    ),
+    31: Api(
+        "DeleteAcls", 0, 3,
+        f"filters:[{_ACL_FILTER}]",
+        f"throttle_ms:int32 filters:[error:int16 message:string? acls:[error:int16 message:string? {_ACL_FILTER}]]",
+        flexible=2,
+    ),
     32: Api(
         "DescribeConfigs", 0, 4,
         "resources:[kind:int8 name:string settings:[string]?] synonyms:bool@1+ documentation:bool@3+",
@@ -233,6 +264,12 @@ APIS = {
         "partitions:[partition:int32 size:int64 lag:int64 future:bool]] total:int64=-1@4+ free:int64=-1@4+]",
         flexible=2,
     ),
+    36: Api(
+        "SaslAuthenticate", 0, 2,
+        "message:bytes",
+        "error:int16 message:string? reply:bytes lifetime_ms:int64@1+",
+        flexible=2,
+    ),
     37: Api(
         "CreatePartitions", 0, 3,
         "topics:[name:string partitions:int32 assignments:[brokers:[int32]]?] timeout_ms:int32 only_check:bool",
@@ -245,11 +282,71 @@ APIS = {
         "throttle_ms:int32 groups:[group:string error:int16]",
         flexible=2,
     ),
+    43: Api(
+        "ElectLeaders", 0, 2,
+        "kind:int8@1+ topics:[name:string partitions:[int32]]? timeout_ms:int32",
+        "throttle_ms:int32 error:int16@1+ "
+        "topics:[name:string partitions:[partition:int32 error:int16 message:string?]]",
+        flexible=2,
+    ),
     44: Api(
         "IncrementalAlterConfigs", 0, 1,
         "resources:[kind:int8 name:string settings:[name:string operation:int8 value:string?]] only_check:bool",
         "throttle_ms:int32 resources:[error:int16 message:string? kind:int8 name:string]",
         flexible=1,
+    ),
+    45: Api(
+        "AlterPartitionReassignments", 0, 0,
+        "timeout_ms:int32 topics:[name:string partitions:[partition:int32 replicas:[int32]?]]",
+        "throttle_ms:int32 error:int16 message:string? "
+        "topics:[name:string partitions:[partition:int32 error:int16 message:string?]]",
+        flexible=0,
+    ),
+    46: Api(
+        "ListPartitionReassignments", 0, 0,
+        "timeout_ms:int32 topics:[name:string partitions:[int32]]?",
+        "throttle_ms:int32 error:int16 message:string? "
+        "topics:[name:string partitions:[partition:int32 replicas:[int32] adding:[int32] removing:[int32]]]",
+        flexible=0,
+    ),
+    47: Api(
+        "OffsetDelete", 0, 0,
+        "group:string topics:[name:string partitions:[partition:int32]]",
+        "error:int16 throttle_ms:int32 topics:[name:string partitions:[partition:int32 error:int16]]",
+    ),
+    48: Api(
+        "DescribeClientQuotas", 0, 1,
+        "filters:[kind:string match:int8 name:string?] strict:bool",
+        "throttle_ms:int32 error:int16 message:string? "
+        "entries:[entity:[kind:string name:string?] quotas:[name:string value:float64]]?",
+        flexible=1,
+    ),
+    49: Api(
+        "AlterClientQuotas", 0, 1,
+        "entries:[entity:[kind:string name:string?] changes:[name:string value:float64 remove:bool]] only_check:bool",
+        "throttle_ms:int32 entries:[error:int16 message:string? entity:[kind:string name:string?]]",
+        flexible=1,
+    ),
+    50: Api(
+        "DescribeUserScramCredentials", 0, 0,
+        "users:[name:string]?",
+        "throttle_ms:int32 error:int16 message:string? "
+        "users:[name:string error:int16 message:string? credentials:[mechanism:int8 iterations:int32]]",
+        flexible=0,
+    ),
+    51: Api(
+        "AlterUserScramCredentials", 0, 0,
+        "deleted:[name:string mechanism:int8] "
+        "changed:[name:string mechanism:int8 iterations:int32 salt:bytes password:bytes]",
+        "throttle_ms:int32 users:[name:string error:int16 message:string?]",
+        flexible=0,
+    ),
+    60: Api(
+        "DescribeCluster", 0, 2,
+        "cluster_operations:bool endpoints:int8=1@1+ away:bool@2+",
+        "throttle_ms:int32 error:int16 message:string? endpoints:int8=1@1+ cluster:string controller:int32=-1 "
+        "brokers:[id:int32 host:string port:int32 rack:string? away:bool@2+] operations:int32=-2147483648",
+        flexible=0,
     ),
     61: Api(
         "DescribeProducers", 0, 0,
@@ -271,6 +368,19 @@ APIS = {
         "states:[string] producers:[int64] longer_ms:int64=-1@1+",
         "throttle_ms:int32 error:int16 unknown_states:[string] transactions:[transactional_id:string producer:int64 "
         "state:string]",
+        flexible=0,
+    ),
+    68: Api(
+        "ConsumerGroupHeartbeat", 0, 1,
+        "group:string member:string epoch:int32 instance:string? rack:string? rebalance_ms:int32 topics:[string]? "
+        "pattern:string?@1+ assignor:string? owned:[id:uuid partitions:[int32]]?",
+        _HEARTBEAT_REFUSAL,
+        flexible=0,
+    ),
+    76: Api(
+        "ShareGroupHeartbeat", 1, 1,
+        "group:string member:string epoch:int32 rack:string? topics:[string]?",
+        _HEARTBEAT_REFUSAL,
         flexible=0,
     ),
 }  # fmt: skip

@@ -2,12 +2,15 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from struct import Struct
 
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka.apis import API_VERSIONS, APIS
 from statemachines.topics.kafka.features import tagged_features
 from statemachines.topics.kafka.group_requests import Caller
+from statemachines.topics.kafka.routing import NoLeader, Routing
+from statemachines.topics.kafka.sasl import Login
 from statemachines.topics.kafka.schema import Malformed, Message
 
 MOST_BYTES = 16 << 20
@@ -17,6 +20,10 @@ _MOST_PENDING = 64
 _SIZE, _HEAD, _NAME_SIZE = Struct(">i"), Struct(">hhi"), Struct(">h")
 _PRODUCE = 0
 _IDLE_SECONDS = 600.0
+_LOGIN_SECONDS, _LOGIN_BYTES = 30.0, 64 << 10
+"""How long a client without a role may take to log in, and how large its requests may be."""
+_NAMING_BROKERS = ("Metadata", "DescribeCluster")
+"""The requests that a node answers while it is cut off."""
 
 Handler = Callable[[Message], Awaitable[Message]]
 """Answers a request; besides its fields that has the `version` of the protocol and the `caller`."""
@@ -38,10 +45,13 @@ class Connection:
         writer: asyncio.StreamWriter,
         handlers: Mapping[str, Handler],
         host: str,
+        routing: Routing,
     ) -> None:
         self._reader = reader
         self._writer = writer
-        self._handlers = handlers
+        self._routing = routing
+        self._login = Login(routing.node)
+        self._handlers = {**handlers, **self._login.handlers}
         self._host = host
         self._last: asyncio.Task[None] | None = None
         """The answer to the newest produce request, which waits for those before it."""
@@ -50,16 +60,19 @@ class Connection:
 
     async def serve(self) -> None:
         """Answer requests until the client ends the connection."""
-        while True:
-            try:
-                (size,) = _SIZE.unpack(await self._read(_SIZE.size))
-                if not _HEAD.size <= size <= MOST_BYTES:
-                    raise Unanswerable(f"it began a request of {size:,} bytes: a client of Kafka does not")
-                await self._make_room(size)
-                frame = await self._read(size)
-            except asyncio.IncompleteReadError:
-                return
-            await self._answer(frame)
+        with suppress(asyncio.IncompleteReadError):
+            async with asyncio.timeout(_LOGIN_SECONDS):
+                while not self._login.has_role:
+                    await self._serve_next(_LOGIN_BYTES)
+            while True:
+                await self._serve_next(MOST_BYTES)
+        await self._make_room(
+            MOST_BYTES
+        )  # a producer with `acks=0` ends the connection right after its last batch
+
+    def end(self) -> None:
+        """End the connection, which makes `serve` return."""
+        self._writer.close()
 
     async def close(self) -> None:
         """Cancel the answers that are still due."""
@@ -67,6 +80,21 @@ class Connection:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _serve_next(self, most: int) -> None:
+        """Read a frame of up to `most` bytes, and answer it."""
+        (size,) = _SIZE.unpack(await self._read(_SIZE.size))
+        if not (0 if self._login.awaits_bare_message else _HEAD.size) <= size <= most:
+            raise Unanswerable(f"it began a request of {size:,} bytes: a client of Kafka does not")
+        await self._make_room(size)
+        frame = await self._read(size)
+        if self._login.awaits_bare_message:
+            self._login.log_in(frame)
+            self._login.raise_if_failed()
+            await self._send(b"")
+        else:
+            await self._answer(frame)
+            self._login.raise_if_failed()
 
     async def _read(self, size: int) -> bytes:
         """The next bytes. Raises TimeoutError for a client that is gone without a word; others connect again."""
@@ -86,6 +114,7 @@ class Connection:
             raise Unanswerable(
                 f"{client or 'a client'} sent request {key} in version {version}, which {known or 'is not answered'}"
             )
+        self._admit(api.name)
         caller = Caller(client, self._host, lambda: self._reader.at_eof() or self._writer.is_closing())
         try:
             request = {**api.read_request(version, frame, at), "version": version, "caller": caller}
@@ -100,13 +129,28 @@ class Connection:
 
         handler = self._handlers[api.name]
         if key == _PRODUCE:
-            self._answer_in_turn(handler(request), send if request["acks"] else None, len(frame))
+            self._answer_in_turn(
+                handler(request), send if request["acks"] else self._end_on_error, len(frame)
+            )
         else:
             await self._make_room(MOST_BYTES)
             await send(await handler(request))
 
+    def _admit(self, name: str) -> None:
+        """Raises ConnectionError if the client has no role, or had better ask another node."""
+        if name in self._login.handlers:
+            return
+        self._login.require_role()
+        if name not in _NAMING_BROKERS and self._routing.is_cut_off:
+            raise NoLeader
+
+    async def _end_on_error(self, answer: Message) -> None:
+        """Instead of an answer with `acks=0`: only the end of its connection makes the producer look for the leader."""
+        if any(part.get("error") for topic in answer["topics"] for part in topic["partitions"]):
+            self.end()
+
     def _answer_in_turn(
-        self, answer: Awaitable[Message], send: Callable[[Message], Awaitable[None]] | None, size: int
+        self, answer: Awaitable[Message], send: Callable[[Message], Awaitable[None]], size: int
     ) -> None:
         """Send the answer to a produce request after those before it."""
         before = self._last
@@ -115,8 +159,7 @@ class Connection:
             message = await answer
             if before is not None:
                 await asyncio.wait([before])
-            if send is not None:
-                await send(message)
+            await send(message)
 
         self._last = asyncio.get_running_loop().create_task(answer_in_turn())
         self._pending.append((self._last, size))
@@ -156,7 +199,10 @@ def _api_versions(version: int) -> bytearray:
     """What is answered in which versions. A version that is not known is answered in the form of version 0."""
     api, into = APIS[API_VERSIONS], bytearray()
     is_known = api.first <= version <= api.last
-    rows = [{"key": key, "first": each.first, "last": each.last} for key, each in APIS.items()]
+    rows = [
+        {"key": key, "first": each.first if each.named_from is None else each.named_from, "last": each.last}
+        for key, each in APIS.items()
+    ]
     answer = {"error": Code.NONE if is_known else Code.UNSUPPORTED_VERSION, "apis": rows}
     api.write_answer(version if is_known else 0, into, {**answer, "tagged": tagged_features()})
     return into

@@ -5,11 +5,16 @@ import time
 
 from raftlog import CallError, OwnNode
 from statemachines.topics.errors import TopicsError
+from statemachines.topics.kafka import absent_features
 from statemachines.topics.kafka.connection import Connection, Unanswerable
 from statemachines.topics.kafka.group_requests import GroupRequests
+from statemachines.topics.kafka.metadata_requests import MetadataRequests
 from statemachines.topics.kafka.notifier import ChangeNotifier
+from statemachines.topics.kafka.presence import Presence
 from statemachines.topics.kafka.record_requests import RecordRequests
 from statemachines.topics.kafka.routing import Routing
+from statemachines.topics.kafka.setting_requests import SettingRequests
+from statemachines.topics.kafka.topic_list import TopicList
 from statemachines.topics.kafka.topic_requests import TopicRequests
 from statemachines.topics.kafka.transaction_admin import TransactionAdmin
 from statemachines.topics.kafka.transaction_requests import TransactionRequests
@@ -18,6 +23,7 @@ from statemachines.topics.machine import Topics
 
 _ROUND_SECONDS, _ANNOUNCE_SECONDS = 0.5, 0.05
 """Between two rounds of what is due, and until the cluster knows where clients reach this node."""
+_WATCH_SECONDS = 0.2
 _EXPIRE_SECONDS = 30.0
 _COMPACT_AGAIN_SECONDS = 60.0
 """After compaction has failed."""
@@ -26,11 +32,15 @@ _COMPACT_AGAIN_SECONDS = 60.0
 class FrontEnd:
     """Turns requests into commands and queries of `Topics`."""
 
+    logs_clients_in = True
+
     def __init__(self, node: OwnNode) -> None:
         self._node = node
         self._routing = Routing(node)
-        notifier = ChangeNotifier()
-        records, topics = RecordRequests(self._routing, notifier), TopicRequests(self._routing)
+        self._presence = Presence(self._routing)
+        notifier, listed = ChangeNotifier(), TopicList(self._routing)
+        records, topics = RecordRequests(self._routing, notifier), TopicRequests(self._routing, listed)
+        metadata, settings = MetadataRequests(self._routing, listed), SettingRequests(self._routing, listed)
         groups = self._groups = GroupRequests(self._routing, notifier)
         self._transactions, admin = (
             TransactionRequests(self._routing, notifier),
@@ -45,14 +55,15 @@ class FrontEnd:
             "DescribeTransactions": admin.describe,
             "DescribeProducers": admin.describe_producers,
             "WriteTxnMarkers": admin.abort,
-            "Metadata": topics.metadata,
+            "Metadata": metadata.metadata,
+            "DescribeCluster": metadata.describe_cluster,
             "CreateTopics": topics.create,
             "DeleteTopics": topics.delete,
             "CreatePartitions": topics.extend,
             "DescribeLogDirs": topics.describe_disks,
-            "DescribeConfigs": topics.describe_settings,
-            "AlterConfigs": topics.set_settings,
-            "IncrementalAlterConfigs": topics.change_settings,
+            "DescribeConfigs": settings.describe,
+            "AlterConfigs": settings.replace,
+            "IncrementalAlterConfigs": settings.change,
             "FindCoordinator": groups.find_coordinator,
             "JoinGroup": groups.join,
             "SyncGroup": groups.sync,
@@ -63,14 +74,28 @@ class FrontEnd:
             "DescribeGroups": groups.describe,
             "ListGroups": groups.list,
             "DeleteGroups": groups.delete,
+            "OffsetDelete": groups.delete_offsets,
+            **absent_features.HANDLERS,
         }
         self._compact_at = 0.0
+        self._connections: set[Connection] = set()
 
     async def run(self) -> None:
         """Do what is due without a request."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(LinkRunner(self._node).run(), name="links")
+            tasks.create_task(self._send_clients_away())
             await self._maintain()
+
+    async def _send_clients_away(self) -> None:
+        """End the connections when this node is cut off: their commands would wait until it is back."""
+        was_cut_off = False
+        while True:
+            is_cut_off = self._routing.is_cut_off
+            for connection in self._connections if is_cut_off and not was_cut_off else ():
+                connection.end()
+            was_cut_off = is_cut_off
+            await asyncio.sleep(_WATCH_SECONDS)
 
     async def _maintain(self) -> None:
         """Tell the cluster where clients reach this node, and do what time demands."""
@@ -78,7 +103,8 @@ class FrontEnd:
         while True:
             is_announced = False
             try:
-                is_announced = await self._announce()
+                is_announced = await self._presence.announce()
+                await self._presence.withdraw_silent()
                 await self._groups.expire_members()
                 await self._transactions.watch()
                 await self._compact()
@@ -92,23 +118,17 @@ class FrontEnd:
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer one client's requests in their order."""
         host = str((writer.get_extra_info("peername") or ("",))[0])
-        connection = Connection(reader, writer, self._handlers | self._transactions.handlers(), host)
+        connection = Connection(
+            reader, writer, self._handlers | self._transactions.handlers(), host, self._routing
+        )
+        self._connections.add(connection)
         try:
             await connection.serve()
         except Unanswerable as error:
             self._node.log("ended a connection of the front end", client=host, reason=str(error))
         finally:
+            self._connections.remove(connection)
             await connection.close()
-
-    async def _announce(self) -> bool:
-        """Whether the cluster knows where clients reach this node."""
-        log, address = self._routing.topic_list, (self._node.advertised.host, self._node.advertised.port)
-        known = {each.node: (each.host, each.port) for each in await self._node.call(log, Topics.brokers)}
-        if known.get(self._node.id) == address:
-            return True
-        if self._node.leader(log) is not None:
-            await self._node.call(log, Topics.announce, self._node.id, *address)
-        return False
 
     async def _expire_records(self) -> None:
         for log in self._routing.logs:

@@ -1,5 +1,6 @@
 """Answers Kafka's requests of consumer groups, and removes members that have been silent for too long."""
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import repeat
@@ -10,9 +11,10 @@ import msgspec
 
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.groups import Committed, Joining, Phase, Standing
-from statemachines.topics.kafka.answers import answer_of, by_partition
+from statemachines.topics.kafka.answers import answer_of, by_partition, with_codes
 from statemachines.topics.kafka.notifier import ChangeNotifier
-from statemachines.topics.kafka.routing import Log, Routing
+from statemachines.topics.kafka.operations import group_operations
+from statemachines.topics.kafka.routing import Log, NoLeader, Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.roles import GROUP
@@ -27,6 +29,9 @@ _ID_REQUIRED_VERSION = 4
 """From this version of JoinGroup on, a member gets its id before it joins."""
 _ID_VALID_SECONDS = 60.0
 """How long it may take to join with this id."""
+_FIRST_JOIN_SECONDS = 0.3
+"""How long the first member of a group waits; in Kafka, 3 s. kafka-python asks for its topics' partitions meanwhile.
+Without them it assigns nothing and joins again, and never ends that second join if it outlasts one `poll`."""
 _SEVERAL_LEAVE_VERSION = 3
 """From this version of LeaveGroup on, it names several members."""
 _SEVERAL_KEYS_VERSION, _SEVERAL_GROUPS_VERSION = 4, 8
@@ -91,7 +96,10 @@ class GroupRequests:
                 "error": Code.INVALID_REQUEST,
                 "message": "only groups and transactions have a coordinator",
             }
-        return msgspec.structs.asdict(await self._routing.leader(self._routing.log_of_group(key)))
+        try:
+            return msgspec.structs.asdict(await self._routing.leader(self._routing.log_of_group(key)))
+        except NoLeader:
+            return {"error": Code.COORDINATOR_NOT_AVAILABLE, "message": "this node knows no leader"}
 
     async def join(self, request: Message) -> Message:
         """Take a member into the group, and answer once the next generation begins."""
@@ -111,6 +119,8 @@ class GroupRequests:
             self._new_ids[group, id] = time.monotonic() + _ID_VALID_SECONDS
             raise TopicsError(Code.MEMBER_ID_REQUIRED, "join again with this id")
         first = not request["member"] or self._new_ids.pop((group, id), None) is not None
+        if first and not any(view.members for view in await self._node.call(log, Topics.groups, [group])):
+            await asyncio.sleep(_FIRST_JOIN_SECONDS)
         member = Joining(
             id,
             request["instance"],
@@ -265,7 +275,13 @@ class GroupRequests:
             }
             for member, assignment in views[0].members
         ]
-        return {**msgspec.structs.asdict(views[0]), "state": _STATES[views[0].phase], "members": members}
+        allowed = {"operations": group_operations(self._node, name)} if request["operations"] else {}
+        return {
+            **msgspec.structs.asdict(views[0]),
+            "state": _STATES[views[0].phase],
+            "members": members,
+            **allowed,
+        }
 
     async def list(self, request: Message) -> Message:
         """List the groups that this node coordinates, of the states and types that are asked for."""
@@ -297,6 +313,20 @@ class GroupRequests:
             return {"error": await self._node.call(await self._log_led_here(name), Topics.delete_group, name)}
 
         return {"groups": [{"group": name, **await _answer_of(delete(name))} for name in request["groups"]]}
+
+    async def delete_offsets(self, request: Message) -> Message:
+        """Forget how far a group has read partitions of topics that none of its members reads."""
+        places = [
+            (topic["name"], part["partition"]) for topic in request["topics"] for part in topic["partitions"]
+        ]
+
+        async def delete() -> Message:
+            log = await self._log_led_here(request["group"])
+            return with_codes(
+                places, await self._node.call(log, Topics.delete_offsets, request["group"], places)
+            )
+
+        return await _answer_of(delete())
 
     # -- timeouts
 

@@ -7,6 +7,8 @@ import asyncio
 import time
 from typing import NewType
 
+import msgspec
+
 from raftlog import CallFailed, OwnNode
 from statemachines.topics.machine import Topics
 from statemachines.topics.roles import topic_part
@@ -16,12 +18,12 @@ Log = NewType("Log", int)
 """One of the cluster's replicated logs, each with its own leader."""
 _ONLY = Log(0)
 _LEADER_SECONDS, _FIRST_LEADER_SECONDS = 2.0, 20.0
-"""How long a client waits for a leader, and for the first since this node started: all may have started just now."""
+"""After how long without a leader a node takes itself for cut off; longer at first, as all may have just started."""
 _POLL_SECONDS = 0.05
 
 
 class NoLeader(ConnectionError):
-    """This node knows no leader, so it ends the connection: a client that gets answers goes on asking the same node."""
+    """This node knows no leader. Unless caught, it ends the connection: a client that gets answers stays here."""
 
 
 class Routing:
@@ -38,6 +40,7 @@ class Routing:
         """The term of this node's leadership from whose beginning its state is known to have everything earlier."""
         self._had_leader = False
         """Since this node started."""
+        self._leaderless_since: float | None = None
 
     def log_of_partition(self, topic: str, partition: int) -> Log:
         """The log that has the partition."""
@@ -64,35 +67,67 @@ class Routing:
             self._caught_up[log] = term
         return True
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether this node has known no leader for longer than an election takes, since that was first asked."""
+        if self._leader_id(self.topic_list) is not None or not self.node.members(self.topic_list):
+            self._leaderless_since = None
+            return False
+        if self._leaderless_since is None:
+            self._leaderless_since = time.monotonic()
+        timeout = _LEADER_SECONDS if self._had_leader else _FIRST_LEADER_SECONDS
+        return time.monotonic() - self._leaderless_since >= timeout
+
     async def brokers(self) -> list[Broker]:
-        """The members of the cluster that clients can reach."""
+        """The members of the cluster that clients know. This node has its present address, and is never away."""
+        host, port = self.node.advertised.host, self.node.advertised.port
+        return [
+            msgspec.structs.replace(each, host=host, port=port, away=False)
+            if each.node == self.node.id
+            else each
+            for each in await self.announced()
+        ]
+
+    async def announced(self) -> list[Broker]:
+        """The members as the log has them."""
         members = self.node.members(self.topic_list)
         known = await self.node.call(self.topic_list, Topics.brokers)
         return [broker for broker in known if broker.node in members]
 
-    async def brokers_to_ask_instead(self) -> list[Broker]:
-        """The other brokers if this node knows no leader: it may be cut off, and clients had better ask them."""
-        if self._leader_id(self.topic_list) is not None:
-            return []
-        return [broker for broker in await self.brokers() if broker.node != self.node.id]
+    async def brokers_without_leader(self) -> list[Broker]:
+        """The brokers to name while this node knows no leader, and so cannot know which of them are away.
 
-    async def leader(self, log: Log) -> Broker:
-        """Where clients reach the log's leader; waits for a while if there is none.
+        Once it is cut off it leaves itself out, since its clients may know no other address.
 
         Raises:
-            NoLeader: there is still none.
+            NoLeader: there are none, or they may have moved: clients would forget the addresses that they were given.
+        """
+        announced, here = await self.announced(), (self.node.advertised.host, self.node.advertised.port)
+        named = [each for each in announced if each.node != self.node.id or not self.is_cut_off]
+        if not named or any(
+            (each.host, each.port) != here for each in announced if each.node == self.node.id
+        ):
+            raise NoLeader
+        return [msgspec.structs.replace(each, away=False) for each in named]
+
+    async def leader(self, log: Log) -> Broker:
+        """Where clients reach the log's leader. Waits for a while for the first one, and for a leader's address.
+
+        It does not wait for a later one. Requests would queue up behind this one, and be lost if the node turns out to
+        be cut off; a consumer of librdkafka that loses its request for Metadata so does not join for five minutes.
+
+        Raises:
+            NoLeader: there is none.
         """
         ends = time.monotonic() + _FIRST_LEADER_SECONDS
-        while True:
-            leader = self._leader_id(log)
-            found = next((broker for broker in await self.brokers() if broker.node == leader), None)
-            if found is not None:
-                return found
-            if time.monotonic() > ends:
-                raise NoLeader
-            if self._had_leader:
-                ends = min(ends, time.monotonic() + _LEADER_SECONDS)
+        while not self.is_cut_off and time.monotonic() < ends:
+            if (leader := self._leader_id(log)) is None and self._had_leader:
+                break
+            for broker in await self.brokers():
+                if broker.node == leader:
+                    return broker
             await asyncio.sleep(_POLL_SECONDS)
+        raise NoLeader
 
     def _leader_id(self, log: Log) -> int | None:
         leader = self.node.leader(log)

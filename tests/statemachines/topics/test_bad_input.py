@@ -8,11 +8,12 @@ import pytest
 
 from raftlog import CallFailed
 from raftlog.machine.result import Refusal
+from statemachines.topics import Topics
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka.connection import MOST_BYTES
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.routing import Routing
-from statemachines.topics.kafka.topic_requests import TopicRequests
+from statemachines.topics.kafka.topic_list import TopicList
 from statemachines.topics.kafka.transaction_requests import TransactionRequests
 from tests.statemachines.topics.record_batches import batch
 from tests.statemachines.topics.wire import Connection
@@ -106,9 +107,8 @@ def test_topic_changes_wait_for_a_leader():
         if len(tries) < 3:
             raise CallFailed("create", Refusal("there is no leader"))
 
-    requests = TopicRequests(SimpleNamespace(topic_list=0, node=SimpleNamespace(call=call)))
-    answer = asyncio.run(requests.delete({"topics": ["t"]}))
-    assert answer["topics"] == [{"name": "t"}]
+    routing = SimpleNamespace(topic_list=0, node=SimpleNamespace(call=call), is_cut_off=False)
+    asyncio.run(TopicList(routing).change(Topics.delete, "t"))
     assert tries == [("t",)] * 3
 
 

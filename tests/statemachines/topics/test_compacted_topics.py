@@ -169,6 +169,31 @@ def test_segments_end_by_age(topics):
     assert [offset for offset, *_ in read(topics)] == [1, 2], "the last one is left alone"
 
 
+def test_records_stay_for_the_least_lag_and_no_longer_than_the_most(tmp_path):
+    lags = {
+        "min.compaction.lag.ms": "1000",
+        "max.compaction.lag.ms": "5000",
+        "min.cleanable.dirty.ratio": "1",
+    }
+    topics = new_topics(tmp_path, **SMALL, **lags)
+
+    def write_at(*times):
+        """A segment for each, since they are further apart than the most lag."""
+        for time in times:
+            topics.append(Context(log_time=time * 1000), "t", 0, keyed((b"key", b"value"), times=[time]))
+
+    def times_at(now):
+        compact(topics, now)
+        return [time for _, time, _, _ in read(topics)]
+
+    write_at(10_000, 20_000, 30_000)
+    assert topics._topics["t"].dirtiest(10_999) is None
+    assert times_at(21_000) == [20_000, 30_000]
+    write_at(40_000)
+    assert times_at(34_999) == [20_000, 30_000, 40_000], "only half of it is new"
+    assert times_at(35_000) == [30_000, 40_000]
+
+
 def test_compaction_needs_the_new_version_on_all_nodes():
     topics = Topics()
     topics.reach_version(1)

@@ -105,8 +105,12 @@ def written_by_kafka_python(definition, version, message):
     )
 
 
+DEFINED = [key for key, api in APIS.items() if not api.name.endswith("GroupHeartbeat")]
+"""kafka-python lacks the requests of the newer kinds of groups."""
+
+
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # kafka-python's, when it reads its definitions
-@pytest.mark.parametrize("key", APIS, ids=lambda key: APIS[key].name)
+@pytest.mark.parametrize("key", DEFINED, ids=lambda key: APIS[key].name)
 def test_messages_are_as_kafka_defines_them(key):
     """kafka-python has Kafka's definitions. What it writes is read whole and written again to the same bytes."""
     schemas = pytest.importorskip("kafka.protocol.schemas", reason="needs kafka-python")

@@ -1,0 +1,88 @@
+"""Answers Kafka's requests about what is not there: with an empty list, or an error after which clients give up.
+
+Other requests are not among those that ApiVersions names, for which clients raise an error of their own. These are the
+ones that some client would wait for in silence, or that tools send on their way to something else.
+"""
+
+from collections.abc import Callable, Mapping
+
+from statemachines.topics.errors import Code
+from statemachines.topics.kafka.connection import Handler
+from statemachines.topics.kafka.schema import Message
+
+
+def _refusal(code: Code, reason: str) -> Message:
+    return {"error": code, "message": reason}
+
+
+_NO_ACLS = _refusal(
+    Code.SECURITY_DISABLED, "there are no ACLs: the nodes' access list gives roles (raftlog serve --access)"
+)
+_NO_QUOTAS = _refusal(Code.INVALID_REQUEST, "there are no quotas")
+_NO_SCRAM = "there is no SCRAM: clients log in by SASL PLAIN, with a token of the access list as the password"
+_EVERYWHERE = _refusal(
+    Code.INVALID_REPLICA_ASSIGNMENT, "every node has every partition: `raftlog member` changes the nodes"
+)
+_NOT_MOVING = _refusal(Code.NO_REASSIGNMENT_IN_PROGRESS, "partitions are never reassigned")
+_LED = _refusal(Code.ELECTION_NOT_NEEDED, "one node leads all partitions: `raftlog transfer` chooses another")
+
+
+def _describe_users(request: Message) -> Message:
+    refusal = _refusal(Code.RESOURCE_NOT_FOUND, _NO_SCRAM)
+    return {"users": [{**user, **refusal} for user in request["users"] or ()]}
+
+
+def _change_users(request: Message) -> Message:
+    names = dict.fromkeys(user["name"] for user in (*request["deleted"], *request["changed"]))
+    return {
+        "users": [{"name": name, **_refusal(Code.UNSUPPORTED_SASL_MECHANISM, _NO_SCRAM)} for name in names]
+    }
+
+
+def _elect(request: Message) -> Message:
+    topics = [
+        {**topic, "partitions": [{"partition": at, **_LED} for at in topic["partitions"]]}
+        for topic in request["topics"] or ()
+    ]
+    return {"topics": topics}
+
+
+def _reassign(request: Message) -> Message:
+    def refuse(part: Message) -> Message:
+        return {**part, **(_NOT_MOVING if part["replicas"] is None else _EVERYWHERE)}
+
+    return {
+        "topics": [
+            {**each, "partitions": list(map(refuse, each["partitions"]))} for each in request["topics"]
+        ]
+    }
+
+
+_ANSWERS: Mapping[str, Callable[[Message], Message]] = {
+    "DescribeAcls": lambda _: _NO_ACLS,
+    "CreateAcls": lambda request: {"acls": [_NO_ACLS] * len(request["acls"])},
+    "DeleteAcls": lambda request: {"filters": [_NO_ACLS] * len(request["filters"])},
+    "DescribeClientQuotas": lambda _: {"entries": []},
+    "AlterClientQuotas": lambda request: {"entries": [{**each, **_NO_QUOTAS} for each in request["entries"]]},
+    "DescribeUserScramCredentials": _describe_users,
+    "AlterUserScramCredentials": _change_users,
+    "ElectLeaders": _elect,
+    "AlterPartitionReassignments": _reassign,
+    "ListPartitionReassignments": lambda _: {},
+    "ConsumerGroupHeartbeat": lambda _: _refusal(
+        Code.UNSUPPORTED_VERSION, "groups have the classic protocol only: set group.protocol=classic"
+    ),
+    "ShareGroupHeartbeat": lambda _: _refusal(
+        Code.UNSUPPORTED_VERSION, "there are no share groups: use a consumer group"
+    ),
+}
+
+
+def _handler(answer: Callable[[Message], Message]) -> Handler:
+    async def handle(request: Message) -> Message:
+        return answer(request)
+
+    return handle
+
+
+HANDLERS = {name: _handler(answer) for name, answer in _ANSWERS.items()}

@@ -1,0 +1,103 @@
+"""`TopicList`: finds and changes topics for a client, from any node."""
+
+import asyncio
+import os
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+from uuid import UUID, uuid5
+
+from raftlog import CallFailed, CallForbidden, CallUnknown, MachineError
+from statemachines.topics.errors import Code
+from statemachines.topics.kafka.answers import code_of
+from statemachines.topics.kafka.routing import NoLeader, Routing
+from statemachines.topics.machine import Topics
+from statemachines.topics.settings import PARTITIONS_VARIABLE
+from statemachines.topics.views import TopicView
+
+_LEADER_SECONDS, _RETRY_SECONDS = 10.0, 0.1
+"""How long a change waits for a leader, and how often it is tried."""
+_CHECKS: Mapping[Any, Any] = {
+    Topics.create: Topics.may_create,
+    Topics.extend: Topics.may_extend,
+    Topics.configure: Topics.may_configure,
+}
+"""The query that raises what a command would."""
+
+_INTERNAL = ("__consumer_offsets", "__transaction_state")
+"""Kafka's own topics. A client that read an empty one of such a name would never learn that it is not the real one."""
+
+
+class TopicList:
+    """The topics that the client of the present connection may see."""
+
+    def __init__(self, routing: Routing) -> None:
+        self._routing = routing
+        self._node = routing.node
+        self._log = routing.topic_list
+        self.default_partitions = _default_partitions()
+
+    async def find(self, names: list[str] | None, *, create: bool = False) -> dict[str, TopicView | Code]:
+        """Topics by name, with every change that was answered before; missing ones are made if `create` is set."""
+        answers: dict[str, TopicView | Code] = {**await self._existing(names)}
+        for name in names or ():
+            if not self._routing.may_read(name):
+                answers[name] = Code.TOPIC_AUTHORIZATION_FAILED
+            elif name in _INTERNAL:
+                answers.setdefault(name, Code.INVALID_TOPIC_EXCEPTION)
+        missing = [name for name in names or () if name not in answers]
+        if not create or not missing:
+            return answers
+        for name in missing:
+            try:
+                await self._node.call(self._log, Topics.create, name, self.default_partitions, {})
+            except CallForbidden:
+                pass  # it stays unknown, and a reader waits for a writer to make it
+            except (CallFailed, CallUnknown):
+                answers[name] = Code.LEADER_NOT_AVAILABLE
+            except MachineError as error:
+                if (code := code_of(error)) is not Code.TOPIC_ALREADY_EXISTS:
+                    answers[name] = code
+        return answers | await self._existing(missing)
+
+    async def _existing(self, names: list[str] | None) -> dict[str, TopicView]:
+        with suppress(CallFailed):  # without a leader, clients get what is known here, and ask again
+            await self._node.catch_up(self._log)
+        return {view.name: view for view in await self.known_here(names)}
+
+    async def known_here(self, names: list[str] | None) -> list[TopicView]:
+        """The topics as far as this node knows them; it may have missed some."""
+        with self._node.unchecked():
+            views = await self._node.call(self._log, Topics.topics, names)
+        return [view for view in views if self._routing.may_read(view.name)]
+
+    async def change(self, method: Any, *arguments: object, only_check: bool = False) -> None:
+        """Run a command, or raise what it would; waits for a leader."""
+        if only_check:
+            await self._node.catch_up(self._log)
+            method = _CHECKS[method]
+        ends = time.monotonic() + _LEADER_SECONDS
+        while True:
+            try:
+                await self._node.call(self._log, method, *arguments)
+                return
+            except CallFailed as error:  # it did not happen; programs that make topics seldom try again
+                if isinstance(error, CallForbidden) or time.monotonic() > ends:
+                    raise
+                if self._routing.is_cut_off:
+                    raise NoLeader from None
+                await asyncio.sleep(_RETRY_SECONDS)
+
+
+def topic_id(view: TopicView) -> bytes:
+    """The UUID of a topic, which a later one of the same name does not have."""
+    return uuid5(UUID(int=view.born), view.name).bytes
+
+
+def _default_partitions() -> int:
+    text = os.environ.get(PARTITIONS_VARIABLE, "1")
+    if not text.isdecimal() or not int(text):
+        reason = "a topic has a whole number of partitions, from 1 on"
+        raise ValueError(f"{PARTITIONS_VARIABLE} is {text!r}: {reason}")
+    return int(text)
