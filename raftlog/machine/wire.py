@@ -33,6 +33,7 @@ OPAQUE = "has no type of its own: name the exact type, or take bytes and decode 
 RECURSIVE = (
     "contains itself, so decoding could overflow the stack on one replica only: take bytes, or flatten it"
 )
+WIDE_LIMIT = "has a limit that no signed integer of 64 bits holds: write at most le=2**63 - 1, and at least ge=-(2**63)"
 BORROWED = "would point into the log's own bytes: use bytes"
 CUSTOM = "is no type that can be encoded: use builtins, dataclasses or msgspec.Struct"
 
@@ -43,6 +44,8 @@ def objection(annotation: Any) -> str | None:
         root = shapes.type_info(annotation)
     except (TypeError, NameError) as error:
         return f"cannot be encoded: {error}"
+    except ValueError as error:
+        return WIDE_LIMIT if "int64" in str(error) else f"cannot be encoded: {error}"
     return _find_objection(root, ())
 
 

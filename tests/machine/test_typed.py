@@ -5,7 +5,7 @@ import dataclasses
 import pickle  # noqa: TID251 - as process pools do
 from collections.abc import Callable, Iterator
 from threading import Lock
-from typing import Any, ClassVar, Final, NamedTuple, TypeVar
+from typing import Annotated, Any, ClassVar, Final, NamedTuple, TypeVar
 
 import msgspec
 import pytest
@@ -70,6 +70,7 @@ def run(machine: Machine, body: bytes) -> Result:
         (msgspec.Raw, "has no type of its own"),
         (complex, "is no type that can be encoded"),
         (Callable[[], int], "is no type that can be encoded"),
+        (Annotated[int, msgspec.Meta(lt=2**63)], "has a limit that no signed integer of 64 bits holds"),
         (memoryview, "would point into"),
         (Tree, "contains itself"),
         (Point | Tag, "cannot be encoded"),
