@@ -1,5 +1,7 @@
 """Does one simulated run of a user's machine, then replays its log, here and in another process."""
 
+from collections.abc import Sequence
+
 import msgspec
 
 from jepsen_like.sim.invariants.table import INVARIANTS
@@ -11,9 +13,11 @@ from jepsen_like.user.fewest_actions import fewest_actions
 from jepsen_like.user.probe import BODIES
 from jepsen_like.user.user_code import UserCode
 from jepsen_like.user.user_workload import UserWorkload
+from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
 from raftlog.machine.checking.audit import Audit
 from raftlog.machine.checking.drawn.log import Reached
+from raftlog.machine.checking.last_calls import last_calls
 from raftlog.machine.checking.other_process import OtherProcess
 from raftlog.machine.checking.outside import OutsideData
 from raftlog.machine.checking.rounding import find_rounding
@@ -22,6 +26,8 @@ from raftlog.testing.sealed import sealed
 
 _OF_CALLS = ("workload", "afterwards", "invariant", "linearizable", "check")
 """Checks that a few calls on one machine can fail, too."""
+_AFTER_CALLS = ("workload", "afterwards", "invariant", "fault")
+"""Checks that fail right after the calls that are to blame."""
 _OF_STATES = ("I5", "I13", "state")
 """Checks that fail if replicas have different states, whatever the reason."""
 _OF_RAFTLOG = ("state", "client", "liveness", "recovery", "assertion", "deadlock", "leak")
@@ -59,22 +65,33 @@ def run_and_check(
         return CheckedRun(msgspec.structs.replace(run, outcome="passed", oracle="", problem=""), workload)
     found = problem if run.oracle == "slow" else None  # a replay would not end, either
     found = found or _replay(simulation, workload, other_process, slow, outside, run)
+    log = simulation.world.committed_log() if found or problem else ()
     if isinstance(found, Violation):
         both = run.outcome == "failed" and run.oracle != found.oracle and not _is_raftlogs(run.oracle)
         text = f"{found.problem} (the run itself: {run.oracle}: {run.problem})" if both else found.problem
-        log = simulation.world.committed_log()
-        text += fewest_calls(workload.code, log, found, another_process=other_process is not None, slow=slow)
+        fewest = fewest_calls(workload.code, log, found, another_process=other_process is not None, slow=slow)
+        text += fewest or _last_calls(workload, log, found)
         failed = msgspec.structs.replace(run, outcome="failed", oracle=found.oracle, problem=text)
         return CheckedRun(failed, workload, found.__cause__)
     if run.outcome == "passed" and not workload.acknowledged:
         idle = msgspec.structs.replace(run, outcome="invalid", problem="no call was acknowledged")
         return CheckedRun(idle, workload)
     if isinstance(problem, Violation):
+        fewest = ""
         if problem.oracle in _OF_CALLS and workload.code.workload is not None:
-            text = run.problem + fewest_actions(workload.code, problem, simulation.plan.workload.clients)
-            run = msgspec.structs.replace(run, problem=text)
+            fewest = fewest_actions(workload.code, problem, simulation.plan.workload.clients)
+        run = msgspec.structs.replace(
+            run, problem=run.problem + (fewest or _last_calls(workload, log, problem))
+        )
         return CheckedRun(run, workload, problem.__cause__)
     return CheckedRun(run, workload, problem, by_test=problem is not None)
+
+
+def _last_calls(workload: UserWorkload, log: Sequence[Entry], found: Violation) -> str:
+    """What the last calls of the run itself did, for a failure that a few calls do not show."""
+    if found.oracle not in _AFTER_CALLS or not (workload.failed_after or found.oracle == "invariant"):
+        return ""
+    return last_calls(workload.code.machine, log, workload.failed_after, BODIES)
 
 
 def _replay(
@@ -103,6 +120,7 @@ def _replay(
     if found is None and not code.draws_calls and isinstance(code.machine, type):
         found = find_rounding(code.machine, commands_of(log))
     if found is not None:
+        workload.failed_after = [found.after] if found.after else []
         return Violation(found.kind, found.problem)
     if run.outcome != "failed" or not _is_raftlogs(run.oracle):
         return None

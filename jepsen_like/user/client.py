@@ -1,6 +1,7 @@
 """The client that a workload gets: raftlog's own client on a simulated host, with its calls recorded in a history."""
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, ParamSpec, TypeVar
@@ -12,6 +13,8 @@ from jepsen_like.check.values import frozen
 from jepsen_like.sim.node.clients.callers import Caller
 from raftlog.client import Client
 from raftlog.machine.calls import CallFailed
+from raftlog.machine.checking.last_calls import SeenCall
+from raftlog.machine.checking.text import short
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method, QueryMethod
 from raftlog.machine.result import Kind, Result
@@ -19,6 +22,8 @@ from raftlog.machine.wire import rewritten
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+_REMEMBERED = 200
 
 
 class Operation:
@@ -45,6 +50,12 @@ class Recording:
         self.history = History()
         self.records = records
         self._busy: set[str] = set()
+        self.answered: deque[tuple[str, SeenCall]] = deque(maxlen=_REMEMBERED)
+        """The latest calls, each with the name of its client."""
+
+    def last_calls(self, client: str | None) -> list[SeenCall]:
+        """The last two calls that one client, or any, got an answer to. An assertion is mostly about these."""
+        return [call for name, call in self.answered if client in (None, name)][-2:]
 
     @contextmanager
     def operation(
@@ -122,10 +133,17 @@ class SimulatedClient:
         self.calls_under_way += 1
         try:
             value = await self._recorded(caller, method, args, kwargs)
+        except MachineError as error:
+            self._remember(method, method.call.encode(*args, **kwargs), error)
+            raise
         finally:
             self.calls_under_way -= 1
         self.acknowledged += 1
+        self._remember(method, method.call.encode(*args, **kwargs), value)
         return value
+
+    def _remember(self, method: Method[..., ..., Any], body: bytes, answer: object) -> None:
+        self._recording.answered.append((self.name, SeenCall(body, method.call.is_query, short(answer))))
 
     async def _recorded(
         self, caller: Caller, method: Method[..., ..., R], args: tuple[Any, ...], kwargs: dict[str, Any]

@@ -11,6 +11,7 @@ from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.script import Actions, ScriptResult, run_script
 from jepsen_like.user.user_code import UserCode
 from raftlog.machine.checking.exceptions import location_of
+from raftlog.machine.checking.last_calls import last_calls
 from raftlog.worker.fork import run_in_fork
 
 _SECONDS: Final = 10.0
@@ -40,8 +41,15 @@ def fewest_actions(code: UserCode, found: Violation, clients: int) -> str:
     fewest = run_in_fork(search, Fewest, 2 * _SECONDS)
     if fewest is None or not 0 < len(fewest.calls) <= _MOST_SHOWN:
         return ""
-    again = run_in_fork(lambda: _fails(run_script(code, fewest.actions), wanted), bool, _SECONDS)
-    return _as_source(code, fewest) if again else ""
+
+    def describe() -> str:
+        again = run_script(code, fewest.actions)
+        if not _fails(again, wanted):
+            return ""
+        did = last_calls(code.machine, again.log, again.failed_after, sessions=again.sessions)
+        return did + _as_source(code, fewest)
+
+    return run_in_fork(describe, str, 4 * _SECONDS) or ""
 
 
 def signature(violation: Violation) -> tuple[str, str, str]:

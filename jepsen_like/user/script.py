@@ -12,12 +12,15 @@ from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.client import SimulatedClient
 from jepsen_like.user.user_code import UserCode
 from jepsen_like.user.user_workload import UserWorkload, violation_from
+from raftlog.core.entry import Entry, encode_commands
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import decode_result
 from raftlog.machine.checking.command_log import START, entry_of
+from raftlog.machine.checking.last_calls import SeenCall
 from raftlog.machine.checking.steps import stepped_factory, users_machine
 from raftlog.machine.checking.text import call_text, short
+from raftlog.machine.checking.timed_log import entry_for
 from raftlog.machine.contract import Context, StateMachine
 from raftlog.machine.method import Method
 from raftlog.machine.result import Result
@@ -45,6 +48,11 @@ class ScriptResult:
         """`c1: Cell.read() -> 0`, in the order in which the machine ran them."""
         self.acknowledged = 0
         """The number of answered calls."""
+        self.log: list[Entry] = []
+        self.sessions: dict[int, int] = {}
+        """By index, the session that the command of an entry ran in."""
+        self.failed_after: list[SeenCall] = []
+        """The calls after which the failure showed; none for an invariant."""
 
 
 def run_script(code: UserCode, actions: Actions) -> ScriptResult:
@@ -58,6 +66,8 @@ def run_script(code: UserCode, actions: Actions) -> ScriptResult:
     except Exception as error:  # noqa: BLE001 - whatever the user's code raises is a finding
         result.violation = violation_from(error, "", "workload")
     result.acknowledged = workload.acknowledged
+    if result.violation is not None and result.violation.oracle != "invariant":
+        result.failed_after = workload.failed_after or workload.recording.last_calls(None)
     return result
 
 
@@ -101,7 +111,7 @@ class _OneMachine:
     def _in_session(
         self, machine: StateMachine, body: bytes, context: Context, run: Callable[[], Result]
     ) -> Result:
-        context.session = self._session
+        context.session = self._result.sessions[context.index] = self._session
         return run()
 
     def connect(self, name: str, session: int) -> Callable[[], Awaitable["_Caller"]]:
@@ -125,7 +135,8 @@ class _OneMachine:
             self._session = caller.session
             machine = users_machine(self._applier)
             index, time = self._applier.applied.index + 1, self._now
-            [result] = self._applier.apply(entry_of([body], index, time, getattr(machine, "version", 1)))
+            self._result.log.append(entry_of([body], index, time, machine.version))
+            [result] = self._applier.apply(self._result.log[-1])
             if (problem := self._code.broken_invariant(users_machine(self._applier))) is not None:
                 raise Violation("invariant", problem)
         await asyncio.sleep(chance.choice(_DELAYS))
@@ -140,7 +151,9 @@ class _OneMachine:
             [timer] = first
             self._result.calls.append(f"timer: {call_text(users_machine(applier), timer.call)}")
             due = max(applier.timers.log_time_of(timer), applier.log_time)
-            applier.apply(entry_of([], applier.applied.index + 1, due), [command_to_fire(timer)])
+            payload = encode_commands([command_to_fire(timer)])
+            self._result.log.append(entry_for(applier, applier.applied.index + 1, due, payload))
+            applier.apply(self._result.log[-1])
 
     @property
     def _now(self) -> Micros:

@@ -19,6 +19,7 @@ from jepsen_like.user.user_code import UserCode
 from raftlog.core.ids import META_GROUP, Micros
 from raftlog.machine.calls import CallFailed, CallUnknown, MachineFault
 from raftlog.machine.checking.exceptions import describe
+from raftlog.machine.checking.last_calls import SeenCall
 from raftlog.machine.checking.steps import encoded_state
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.errors import MachineError
@@ -51,6 +52,8 @@ class UserWorkload:
         """False if the search for a linearization was given up, or if the verdict of the check is unknown."""
         self.has_faulted = False
         """Whether a drawn call raised an undeclared exception. It may have left a state that no client can make."""
+        self.failed_after: list[SeenCall] = []
+        """The calls after which the run's failure showed, such as the last ones of a client whose code raised."""
         self._world: World | None = None
 
     @property
@@ -102,6 +105,7 @@ class UserWorkload:
         except BaseException as error:
             if isinstance(error, asyncio.CancelledError) or self._is_ordinary(error):
                 return
+            self.failed_after = self.failed_after or self.recording.last_calls(client.name)
             raise violation_from(error, client.name, "workload") from error
 
     def _is_ordinary(self, error: BaseException) -> bool:
@@ -150,6 +154,7 @@ class UserWorkload:
         except Violation:
             raise
         except Exception as error:
+            self.failed_after = self.failed_after or self.recording.last_calls(name)
             raise violation_from(error, name, "afterwards") from error
 
     def check_run(self, world: "World") -> None:

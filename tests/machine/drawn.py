@@ -301,3 +301,18 @@ def comments_stay(machines: list[Forum]) -> None:
     for machine in machines:
         for number, text in machine.comments.items():
             assert machine.posts.get(number, text) == text
+
+
+class Poll(Machine):
+    votes: list[str]
+
+    def __init__(self) -> None:
+        self.votes = []
+
+    @command
+    def vote(self, choice: str) -> None:
+        self.votes.append(choice)
+
+    @command
+    def close(self) -> str:
+        return max(set(self.votes), key=self.votes.count, default="")

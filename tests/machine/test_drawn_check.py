@@ -10,6 +10,7 @@ from raftlog import Machine, check_machine, encode_call
 from raftlog.machine.checking import drawn_check
 from raftlog.machine.checking import fewest as search
 from raftlog.machine.checking.check import CheckFailed
+from raftlog.machine.checking.drawn.log import DrawnLog, draw_log
 from raftlog.machine.checking.drawn_check import check_drawn
 from raftlog.machine.checking.replicas import Replicas
 from statemachines.bank import Bank
@@ -45,6 +46,19 @@ def test_a_difference_between_hash_seeds_shows_again_when_it_is_pasted() -> None
     message, calls = fewest(m.Sorter)
     assert "another hash seed" in message
     assert len(calls) == 2
+
+
+@pytest.mark.slow
+def test_a_tie_that_the_order_of_a_set_breaks_is_found_without_long_logs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(
+        drawn_check,
+        "draw_log",
+        lambda *given, ties=False, **_: draw_log(*given, ties=True) if ties else DrawnLog(),
+    )
+    message, _ = fewest(m.Poll)
+    assert "uses the order of a set" in message
 
 
 def test_what_doubles_leaves_64_bits() -> None:

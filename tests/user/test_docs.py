@@ -69,7 +69,7 @@ def test_every_bug_of_the_page_is_reported_as_it_says(page: str, tmp_path: Path)
     assert sorted(messages) == [f"test_{each}.py" for each in BUGS[page].split()]
     output = run(tmp_path, {name: files[name] for name in messages})
     assert f"{len(messages)} failed in" in output, output
-    printed = " ".join(re.sub(r"^E +", "", line) for line in output.splitlines())
+    printed = " ".join(re.sub(r"(?m)^E +", "", output).split())
     for name, text in messages.items():
         at = 0
         for piece in " ".join(text.split()).split("..."):

@@ -125,8 +125,43 @@ def test_a_failure_is_shown_in_the_fewest_calls_and_fails_again_when_pasted(
     )
     assert found is not None, str(failed.value)
     assert len(found[1].splitlines()) <= most, found[1]
+    assert re.search(r"what the last calls did:(?s:.*)test_fewest.py:\d+  return .*self\.", str(failed.value))
     with pytest.raises(SimulationFailed, match=f"failed: {oracle}: "):
         eval(found[2], globals())  # noqa: S307 - what a user would paste
+
+
+class Tickets(Machine):
+    """Gives a number again after twenty."""
+
+    holders: dict[int, str]
+    issued: int = 0
+
+    def __init__(self) -> None:
+        self.holders = {}
+
+    @command
+    def issue(self, holder: str) -> int:
+        self.issued += 1
+        self.holders[self.issued % 20] = holder
+        return self.issued % 20
+
+    @query
+    def holder(self, number: int) -> str:
+        return self.holders[number]
+
+
+async def ask_for_the_first(client: SimulatedClient, random: Random) -> None:
+    holder = f"{client.name} {client.time}"
+    number, first = client.shared.setdefault("first", (await client.call(Tickets.issue, holder), holder))
+    assert await client.call(Tickets.holder, number) == first
+
+
+def test_a_failure_that_takes_many_calls_shows_the_statement_that_wrote_the_answer() -> None:
+    with pytest.raises(
+        SimulationFailed,
+        match=r"= holder  # holders\[1\] = 'c.*', was 'c(?s:.*)Tickets.holder\(1\) -> 'c.*\n.* return self.holders",
+    ):
+        simulate(Tickets, ask_for_the_first, seeds=1, **SHORT)
 
 
 class Loops(Machine):

@@ -20,6 +20,7 @@ from raftlog.machine.checking.endless import HOLDS_UP, LONGEST, Endless, run_lim
 from raftlog.machine.checking.exceptions import describe_fault, location_of_declared, location_of_return
 from raftlog.machine.checking.executed import Observer, observe_command
 from raftlog.machine.checking.identity import find_identity
+from raftlog.machine.checking.last_calls import SeenCall
 from raftlog.machine.checking.outside import OutsideData
 from raftlog.machine.checking.reasons import Reasons
 from raftlog.machine.checking.steps import (
@@ -52,6 +53,8 @@ class Defect(NamedTuple):
     cause: BaseException | None = None
     is_halfway: bool = False
     """Whether the command had changed the state before it raised the cause."""
+    after: SeenCall | None = None
+    """The command after which it showed, where the reason may be in any of its lines, or in an earlier command."""
 
 
 def place_in_log(index: int, ordinal: int) -> str:
@@ -171,7 +174,10 @@ class Audit:
             snapshot = b"".join(lived.write(lived.capture()))
             applier.restore([snapshot])
         except Exception as error:  # noqa: BLE001 - any exception of the user's restore is a defect
-            self._report("restore", f"{where} cannot be restored: {error}")
+            place = self.reasons.spoiling(lived.applied.index) if lived.applied.index else None
+            self._report(
+                "restore", f"{where} cannot be restored{f', since {place}' if place else ''}: {error}"
+            )
             return applier
         self._snapshot = snapshot
         if lived.applied.index * 2 <= len(self._log):
@@ -224,7 +230,8 @@ class Audit:
             name, after = type(machine).__name__, entry.index
             self._report(
                 "restore",
-                f"what {name}.capture() gave before entry {after} is changed by entry {after}: return a copy",
+                f"what {name}.capture() gave before entry {after} is changed by entry {after}: return a copy, also of"
+                f" the lists, dicts and objects in it, in {location_of_return(machine.capture)}",
             )
         own = not isinstance(machine, Machine) or type(machine).capture is not Machine.capture
         if own and self._hashes.every == 1:
@@ -272,6 +279,8 @@ class Audit:
             self._report("determinism", f"{text} on another replica with the same state: {reason}")
             return
         why = "something is kept that the snapshot does not hold, or written in no order"
+        if lost := self.reasons.restoring(entry.index - 1):
+            why += f"; {lost}"
         self._report("restore", f"{text} on a replica restored from a snapshot before it: {why}")
 
     def _difference(
@@ -322,6 +331,7 @@ class Audit:
             self._report("slow", f"{what} {failed}: {HOLDS_UP}", failed)
             raise failed  # a replay would not end, either
         state = self._state_hash(machine, what, context)
+        seen = SeenCall(body, at=(context.index, context.ordinal))
         if failed is not None and not self._allow_faults:
             changed = None not in (state, self._before) and state != self._before
             if isinstance(failed, OverflowError) and "serialize" in str(failed):
@@ -329,7 +339,7 @@ class Audit:
                 reason = f"answers with a number of more than 64 bits{place}: limit it, or make it a Decimal or str"
             else:
                 reason = f"raised {describe_fault(failed, changed=changed)}"
-            self._report("fault", f"{what} {reason}", failed, is_halfway=changed)
+            self._report("fault", f"{what} {reason}", failed, is_halfway=changed, after=seen)
         if result.kind in (Kind.ERROR, Kind.BAD_COMMAND) and None not in (state, self._before):
             if state != self._before:
                 raised = result_text(machine, body, kept_result(result))
@@ -341,7 +351,7 @@ class Audit:
         self._check_result(machine, body, result, what, lambda: self._location(context, location_of_return))
         self._before = state
         if self._invariant is not None and (problem := self._invariant(machine)):
-            self._report("invariant", f"after {what}: {problem}")
+            self._report("invariant", f"after {what}: {problem}", after=seen)
         self.steps.append(Step(context.index, context.ordinal, body, kept_result(result), state))
         if failed is not None:
             raise failed
@@ -385,15 +395,23 @@ class Audit:
         try:
             return self._hashes.hash(machine)
         except Exception as error:  # noqa: BLE001 - any exception of the user's capture is a defect
-            place = self._location(context, location_of_return)
+            spoils = self.reasons.spoiling(context.index)
+            line = f", in {spoils.function} ({spoils.file}:{spoils.line})" if spoils else ""
+            place = line or self._location(context, location_of_return)
             self._report("restore", f"after {what} the state cannot be saved: {error}{place}")
             return None
 
     def _report(
-        self, kind: str, problem: str, cause: BaseException | None = None, *, is_halfway: bool = False
+        self,
+        kind: str,
+        problem: str,
+        cause: BaseException | None = None,
+        *,
+        is_halfway: bool = False,
+        after: SeenCall | None = None,
     ) -> None:
         if self.found is None:
-            self.found = Defect(kind, problem, cause, is_halfway)
+            self.found = Defect(kind, problem, cause, is_halfway, after)
 
 
 def _place_in_query(applier: Applier, asked: bytes) -> str:

@@ -9,6 +9,7 @@ from raftlog.machine.applying.readback import check_restorable
 from raftlog.machine.checking.audit import Defect
 from raftlog.machine.checking.command_log import CommandLog
 from raftlog.machine.checking.drawn_check import check_drawn
+from raftlog.machine.checking.growth import find_growing_sort
 from raftlog.machine.checking.other_process import CannotImport
 from raftlog.machine.checking.replicas import Invariant, Replicas
 from raftlog.machine.contract import StateMachine
@@ -56,10 +57,11 @@ def check_machine(
     - A command answered with a declared error or BAD_COMMAND leaves the state as it was.
     - Results and errors decode as the methods' annotations promise.
     - Timers run when they are due, some of them late, and up to 20 after the last command; they are checked alike.
+    - `session_ended` raises nothing and keeps the invariant, for the commands' client and for one that sent none.
     - No integer argument above 2**53 becomes a float and an integer again.
     - Queries, asked after every entry, change nothing.
     - A command that computes for over 1 s causes a `SlowCommandWarning`. One that takes more than `slow` seconds,
-      or does not end, fails.
+      or does not end, fails. A drawn command that sorts more with each call causes the warning, or with `slow` fails.
 
     The fresh processes import the class by its module's name; `hash_seeds=()` leaves them out. `faults` allows
     undeclared exceptions. `invariant(machines)` is called after every command with a list of one machine; it raises, or
@@ -97,6 +99,10 @@ def check_machine(
         warnings.warn(text, SlowCommandWarning, stacklevel=2)
     if found is not None:
         raise CheckFailed(found.problem + fewest) from found.cause
+    if commands is None and issubclass(machine, Machine) and (growing := find_growing_sort(machine)):
+        if slow is not None:
+            raise CheckFailed(growing)
+        warnings.warn(growing, SlowCommandWarning, stacklevel=2)
 
 
 def _check(
@@ -110,8 +116,10 @@ def _check(
         return useless, ""
     log = CommandLog(commands, times)
     found = replicas.check(log) or replicas.check_rounding(log)
-    if found is None or len(commands) <= FEW:
-        return found, ""
+    if found is None:
+        return None, ""
+    if len(commands) <= FEW:
+        return found, replicas.last_calls(log, found)
     return found, replicas.source(replicas.shrink(log, found), found)
 
 

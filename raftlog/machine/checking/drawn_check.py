@@ -19,6 +19,7 @@ def check_drawn(
 ) -> tuple[Defect, CommandLog] | None:
     """Check the logs of these seeds; the second one repeats each command. Returns the first defect, with the fewest
     calls that show it. The drawn logs are added to `logs`. After the `seconds` no third log is drawn, or later one.
+    A short log with many ties follows in any case.
 
     Raises:
         CannotDraw: the arguments of a command cannot be drawn.
@@ -32,12 +33,19 @@ def check_drawn(
         drawn = draw_log(machine, seed, repeats=n == 1)
         if logs is not None:
             logs.append(drawn)
-        if drawn.endless:
-            return _endless(drawn), drawn.log
-        if (defect := replicas.check(drawn.log, drawn.queries)) is not None:
-            fewest = replicas.shrink(drawn.log, defect)
-            return replicas.check(fewest, drawn.queries) or defect, fewest
-    return _check_wide_numbers(replicas, seeds[0])
+        if found := _check_log(replicas, drawn):
+            return found
+    ties = draw_log(machine, seeds[0], ties=True)
+    return _check_log(replicas, ties) or _check_wide_numbers(replicas, seeds[0])
+
+
+def _check_log(replicas: Replicas, drawn: DrawnLog) -> tuple[Defect, CommandLog] | None:
+    if drawn.endless:
+        return _endless(drawn), drawn.log
+    if (defect := replicas.check(drawn.log, drawn.queries)) is None:
+        return None
+    fewest = replicas.shrink(drawn.log, defect)
+    return replicas.check(fewest, drawn.queries) or defect, fewest
 
 
 def _check_wide_numbers(replicas: Replicas, seed: str) -> tuple[Defect, CommandLog] | None:

@@ -1,6 +1,7 @@
 """Finds the line of the user's code in which an exception was raised, for reports about machines."""
 
 import dis
+import sqlite3
 from collections.abc import Callable
 from types import FrameType, TracebackType
 from typing import Any
@@ -37,6 +38,8 @@ def describe_fault(error: BaseException, *, changed: bool) -> str:
     name, text = type(error).__name__, describe(error)
     if "during iteration" in text:
         return f"{text}: go through a copy, as in list(...)"
+    if is_broken_sql(error):
+        return f"{text}: pass values as parameters, with ? in the statement"
     if isinstance(error, MachineError):
         return f"{text}: declare it, as in @command(errors=[{name}])"
     if changed:
@@ -46,6 +49,13 @@ def describe_fault(error: BaseException, *, changed: bool) -> str:
             f"{text}: clients get that as a fault of the machine; raise a MachineError that errors= declares"
         )
     return text
+
+
+def is_broken_sql(error: BaseException) -> bool:
+    """Whether SQLite could not parse a statement."""
+    return isinstance(error, sqlite3.Error) and any(
+        words in str(error) for words in ("syntax error", "unrecognized token")
+    )
 
 
 def was_raised(error: BaseException) -> bool:

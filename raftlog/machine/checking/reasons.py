@@ -3,19 +3,32 @@
 import re
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from types import MappingProxyType
 from typing import Final
 
 from raftlog.core.entry import Entry
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.readback import difference
+from raftlog.machine.checking.effects import EffectDetector
+from raftlog.machine.checking.endless import run_limited
 from raftlog.machine.checking.executed import executed_lines
 from raftlog.machine.checking.first_unlike import Place, RecordedLine, first_change, first_unlike, recording
 from raftlog.machine.checking.outside import OutsideData
-from raftlog.machine.checking.steps import Step, StepTrace, apply_in_steps, encoded_state, stepped_factory
+from raftlog.machine.checking.statement_trace import changes_between, state_leaves, trace_statements
+from raftlog.machine.checking.steps import (
+    Step,
+    StepTrace,
+    apply_in_steps,
+    encoded_state,
+    stepped_factory,
+    users_machine,
+)
 from raftlog.machine.checking.suspects import HARMLESS, OUTSIDE, Known, find_suspect
-from raftlog.machine.checking.text import GENERAL_ADVICE
-from raftlog.machine.contract import StateMachine
+from raftlog.machine.checking.text import GENERAL_ADVICE, cut
+from raftlog.machine.contract import Context, StateMachine
+from raftlog.machine.result import Result
+from raftlog.machine.upgrades.leaves import LENGTH
 
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]{6}")
 _TEXT_OF_OBJECT: Final = (
@@ -65,6 +78,40 @@ class Reasons:
 
         return self._first_change(index - 1, lambda replica: replica.apply(self._log[index - 1]), loses)
 
+    def spoiling(self, index: int) -> Place | None:
+        """The line of an entry after which the state cannot be saved or restored at all."""
+
+        def fails(machine: StateMachine) -> int:
+            try:
+                self._make().restore([encoded_state(machine)], machine.version)
+            except Exception:  # noqa: BLE001 - whatever the user's capture or restore raises
+                return 2
+            return 1
+
+        return self._first_change(index - 1, lambda replica: replica.apply(self._log[index - 1]), fails)
+
+    def restoring(self, index: int) -> str:
+        """What a class's own `restore` makes otherwise of the state after an entry, and in which line; may be empty."""
+        with suppress(Exception):
+            lived, restored = users_machine(self._replay(index)), self._make()
+            restore = partial(restored.restore, list(lived.write(lived.capture())), lived.version)
+            statements = trace_statements(restored, restore)
+            lost = changes_between(state_leaves(lived), state_leaves(restored))
+            for place in sorted(lost, key=lambda each: (each.endswith(LENGTH), lost[each][0] is None))[:1]:
+                was, now = (cut(each or "nothing") for each in lost[place])
+                name = re.split(r"[.\[#]", place)[0]
+                setting = [each for each in statements if re.search(rf"\.{name}\b", each.source)]
+                where = "".join(f", in {each.place}  {each.source}" for each in (setting or statements)[-1:])
+                return f"{place.replace(LENGTH, ' (its length)')} was {was}, and comes back as {now}{where}"
+            return f"see {statements[0].place}"
+        return ""
+
+    def _replay(self, index: int) -> Applier:
+        replica = Applier(stepped_factory(self._make, _run_sealed, self._probes))
+        for entry in self._log[:index]:
+            replica.apply(entry)
+        return replica
+
     def _first_change(
         self,
         index: int,
@@ -73,11 +120,7 @@ class Reasons:
     ) -> Place | None:
         lines: list[RecordedLine] = []
         with suppress(Exception):
-            replica = Applier(
-                stepped_factory(self._make, lambda machine, body, context, run: run(), self._probes)
-            )
-            for entry in self._log[:index]:
-                replica.apply(entry)
+            replica = self._replay(index)
             with recording(lines, state):
                 act(replica)
         return first_change(lines)
@@ -121,3 +164,8 @@ class Reasons:
         names = {name.rpartition(".")[2]: (name, OUTSIDE) for name in self._outside.changed()}
         lines = executed_lines(self._make, self._log, None, None, self._probes)
         return find_suspect(self._make(), lines, names, least=HARMLESS - 1)
+
+
+def _run_sealed(machine: StateMachine, body: bytes, context: Context, run: Callable[[], Result]) -> Result:
+    """No check has seen the commands that follow a defect in its entry: they may do anything."""
+    return run_limited(lambda: EffectDetector().run(run))

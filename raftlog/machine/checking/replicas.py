@@ -13,20 +13,24 @@ from raftlog.machine.checking.audit import Audit, Defect
 from raftlog.machine.checking.command_log import CommandLog
 from raftlog.machine.checking.endless import LONGEST, Endless
 from raftlog.machine.checking.exceptions import describe
+from raftlog.machine.checking.last_calls import last_calls
 from raftlog.machine.checking.other_process import CannotImport, OtherProcess
 from raftlog.machine.checking.outside import OutsideData
 from raftlog.machine.checking.reproduction import Find, as_source, differs_between, shrink
 from raftlog.machine.checking.rounding import find_rounding
 from raftlog.machine.checking.selects import find_open_select
+from raftlog.machine.checking.session_ends import check_session_ends
 from raftlog.machine.checking.source_text import call_source
 from raftlog.machine.checking.timed_log import TimedLog
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.typed import Machine, machine_methods
+from raftlog.worker.fork import run_in_fork
 
 Invariant = Callable[[Sequence[Any]], object]
 """Is called with machines between two commands. It raises, or returns False, if they are wrong."""
 _ALONE: Final = frozenset(("fault", "invariant", "query", "result", "rollback"))
 """Defects that one replica shows."""
+_LONGEST_TRACE: Final = 60.0
 
 
 class Replicas:
@@ -120,8 +124,20 @@ class Replicas:
         finally:
             self._slow, self._longest = before
 
+    def last_calls(self, log: CommandLog, defect: Defect) -> str:
+        """What the last commands of a log with this defect did, as a part of a message; see `last_calls`."""
+        if defect.after is None:
+            return ""
+
+        def describe() -> str:
+            timed = TimedLog(log, self.machine.version)
+            found = self._new_audit(timed, alone=True).run(timed.entries, timed.add_due_timer)
+            return last_calls(self.machine, timed.entries, [found.after]) if found and found.after else ""
+
+        return run_in_fork(describe, str, _LONGEST_TRACE) or ""
+
     def source(self, log: CommandLog, defect: Defect) -> str:
-        """A test with this log, as the end of a message."""
+        """What the last calls did and a test with this log, as the end of a message."""
         if not issubclass(self.machine, Machine):
             return ""
         name = getattr(self._invariant, "__name__", "")
@@ -133,7 +149,7 @@ class Replicas:
         if defect.kind in ("query", "restore") and self._more_queries:
             calls = ", ".join(call_source(self.machine, each) for each in self._more_queries)
             options += f", queries=[{calls}]"
-        return as_source(self.machine, log, options)
+        return self.last_calls(log, defect) + as_source(self.machine, log, options)
 
     def _audit(self, log: CommandLog, other: OtherProcess | None = None) -> Defect | None:
         defect, audit, timed = self._run(log)
@@ -147,12 +163,18 @@ class Replicas:
 
     def _audit_alone(self, log: CommandLog) -> Defect | None:
         timed = TimedLog(log, self.machine.version)
-        return self._new_audit(timed, alone=True).run(timed.entries, timed.add_due_timer)
+        found = self._new_audit(timed, alone=True).run(timed.entries, timed.add_due_timer)
+        return found or self._end_sessions(timed.entries)
 
     def _run(self, log: CommandLog) -> tuple[Defect | None, Audit, TimedLog]:
         timed = TimedLog(log, self.machine.version)
         audit = self._new_audit(timed)
-        return audit.run(timed.entries, timed.add_due_timer) or self._open_select(timed.entries), audit, timed
+        found = audit.run(timed.entries, timed.add_due_timer)
+        return found or self._open_select(timed.entries) or self._end_sessions(timed.entries), audit, timed
+
+    def _end_sessions(self, entries: Sequence[Entry]) -> Defect | None:
+        invariant = self._broken_invariant if self._invariant is not None else None
+        return check_session_ends(self.machine, entries, invariant, allow_faults=self._faults)
 
     def _open_select(self, entries: Sequence[Entry]) -> Defect | None:
         queries = [*self.queries, *self._more_queries]

@@ -125,8 +125,16 @@ def _suspect(
             return Suspect(
                 3 if _order_matters(parents) else HARMLESS, node.lineno, "the order of a set", _SET
             )
+        case ast.BinOp(left=left, right=right) if _is_view(left) or _is_view(right):
+            rank = 3 if _order_matters(parents) else HARMLESS
+            return Suspect(rank, node.lineno, f"the order of the set {ast.unparse(node)}", _SET)
         case _:
             return None
+
+
+def _is_view(node: ast.expr) -> bool:
+    """Whether it is `keys()` or `items()` of a dict, of which an operator makes a set."""
+    return isinstance(node, ast.Call) and getattr(node.func, "attr", "") in ("keys", "items")
 
 
 def _suspect_value(node: ast.expr, name: str, value: Any) -> Suspect | None:

@@ -16,6 +16,7 @@ OUTSIDE_ADVICE = (
     " annotated attribute"
 )
 """The same for a command that differs between replicas of one process."""
+LONG_RESULT = "something long"
 _LONGEST_SHOWN = 120
 """Characters of a value."""
 
@@ -37,7 +38,7 @@ def result_text(machine: StateMachine, body: bytes, kept: bytes) -> str:
     try:
         result = msgspec.msgpack.decode(kept, type=Result)
     except ValueError:
-        return "something long"
+        return LONG_RESULT
     if result.kind is Kind.FAULT:
         return f"with {result.body.decode() or 'an exception'}"
     method = machine.method_in(body) if isinstance(machine, Machine) else None
@@ -62,13 +63,14 @@ def state_difference(machine: StateMachine, here: bytes, there: bytes) -> str:
     alike = next((at for at, (one, other) in enumerate(zip(*texts, strict=False)) if one != other), 0)
     if alike > _LONGEST_SHOWN // 2:  # or what differs would be cut off
         texts = [f"...{text[alike - _LONGEST_SHOWN // 4 :]}" for text in texts]
-    return ": {} is {} here and {} there".format(name, *map(_cut, texts))
+    return ": {} is {} here and {} there".format(name, *map(cut, texts))
 
 
 def short(value: object) -> str:
     """A value as Python writes it, cut if it is long."""
-    return _cut("{...}" if isinstance(value, msgspec.Raw) else repr(value))
+    return cut("{...}" if isinstance(value, msgspec.Raw) else repr(value))
 
 
-def _cut(text: str) -> str:
+def cut(text: str) -> str:
+    """The beginning of a long text."""
     return text if len(text) <= _LONGEST_SHOWN else f"{text[: _LONGEST_SHOWN - 3]}..."

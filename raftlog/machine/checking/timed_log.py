@@ -40,7 +40,7 @@ class TimedLog:
         self._in_all += 1
         self._own_indexes.insert(at, 0)
         rest = [(due, encode_commands([command_to_fire(timer)])), *((e.log_time, e.payload) for e in later)]
-        self.entries[at:] = [_entry(applier, index, *each) for index, each in enumerate(rest, at + 1)]
+        self.entries[at:] = [entry_for(applier, index, *each) for index, each in enumerate(rest, at + 1)]
 
     def place(self, index: int, ordinal: int) -> str:
         """The place of a command, for messages."""
@@ -49,6 +49,7 @@ class TimedLog:
         return f"a timer after {self._log.place_of_last(max(self._own_indexes[:index]))}"
 
 
-def _entry(applier: Applier, index: int, log_time: Micros, payload: bytes) -> Entry:
+def entry_for(applier: Applier, index: int, log_time: Micros, payload: bytes) -> Entry:
+    """An entry with encoded commands, for the log of this replica."""
     at = EntryId(applier.applied.term, index)
     return seal(group=applier.group, at=at, kind=EntryKind.COMMANDS, log_time=log_time, payload=payload)

@@ -1,6 +1,7 @@
 """Says why a changed class may do something else: what its declarations show, and what to write instead."""
 
 from collections.abc import Iterator, Mapping
+from itertools import zip_longest
 
 from raftlog.machine.upgrades.declared import Declared, DeclaredCall, DeclaredType
 from raftlog.machine.upgrades.matching import call_pairs, is_alike, pairs
@@ -16,10 +17,17 @@ def causes(old: Declared, new: Declared, name: str = "") -> list[str]:
         for was, now in call_pairs(one, other):
             found += _of_defaults(now.name, was.defaults, now.defaults)
         if not found and one.code != other.code:
-            found.append(f"{new.name}.{other.name} ({other.place}) does something else now")
+            found.append(f"{new.name}.{other.name} ({_first_changed(one, other)}) does something else now")
         elif not found:
             found += _of_what_it_uses(f"{new.name}.{other.name} ({other.place})", one.uses, other.uses)
     return list(dict.fromkeys(found))
+
+
+def _first_changed(old: DeclaredCall, new: DeclaredCall) -> str:
+    """`shop.py:23`: the first line that is not as it was, or else the beginning of the method."""
+    both = zip_longest(new.lines.items(), old.lines.values()) if old.lines else ()
+    number = next((line[0] for line, was in both if line is not None and line[1] != was), None)
+    return new.place if number is None else f"{new.place.rpartition(':')[0]}:{number}"
 
 
 def _of_what_it_uses(where: str, old: Mapping[str, Used], new: Mapping[str, Used]) -> Iterator[str]:

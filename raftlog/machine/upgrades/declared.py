@@ -14,7 +14,7 @@ from msgspec import inspect as types
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.method import Method
 from raftlog.machine.typed import Machine, machine_methods
-from raftlog.machine.upgrades.used import Used, code_fingerprint, place_of, used_by
+from raftlog.machine.upgrades.used import Used, code_fingerprint, lines_of, place_of, used_by
 
 
 class DeclaredType(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -54,6 +54,8 @@ class DeclaredCall(msgspec.Struct, frozen=True):
     """The defaults of parameters that have one."""
     uses: dict[str, Used] = {}
     """What it uses of its author's code, by name."""
+    lines: dict[int, int] = {}
+    """See `lines_of`."""
 
     @property
     def signature(self) -> str:
@@ -108,6 +110,7 @@ def _call(machine: type[Machine], method: Method[..., ..., Any]) -> DeclaredCall
         place=place_of(function.__code__),
         defaults={field.name: repr(field.default) for field in shape.fields if _has_default(field)},
         uses=used_by(machine, function),
+        lines=lines_of(function.__code__),
     )
 
 

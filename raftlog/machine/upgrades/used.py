@@ -5,6 +5,7 @@
 
 import datetime as dt
 import inspect
+import linecache
 import sys
 from collections.abc import Iterator
 from decimal import Decimal
@@ -76,6 +77,13 @@ def code_fingerprint(code: CodeType) -> int:
         digest.update(repr(inner).encode(errors="surrogatepass"))
     digest.update(repr(code.co_names).encode())
     return digest.intdigest()
+
+
+def lines_of(code: CodeType) -> dict[int, int]:
+    """By number, a fingerprint of each line of a function's body that has code; none without its source."""
+    numbers = sorted({line for _, _, line in code.co_lines() if line and line > code.co_firstlineno})
+    texts = ((number, linecache.getline(code.co_filename, number).strip()) for number in numbers)
+    return {number: xxhash.xxh32_intdigest(text.encode(errors="replace")) for number, text in texts if text}
 
 
 def place_of(code: CodeType) -> str:

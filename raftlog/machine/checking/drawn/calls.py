@@ -38,8 +38,10 @@ class CallGenerator:
     pass on their results with `add_result`: what commands answer, such as ids, is then given to others.
     """
 
-    def __init__(self, machine: type[StateMachine], random: Random, *, wide: bool = False) -> None:
-        """Find the methods of the class. `wide`: see `ValueGenerator`.
+    def __init__(
+        self, machine: type[StateMachine], random: Random, *, wide: bool = False, ties: bool = False
+    ) -> None:
+        """Find the methods of the class. `wide` and `ties`: see `ValueGenerator`.
 
         Raises:
             CannotDraw: it has no command, or one whose arguments cannot be drawn; the sentence names the annotation.
@@ -51,19 +53,20 @@ class CallGenerator:
         self._machine, methods = machine(), list(machine_methods(machine).values())
         self._random = random
         self._known = KnownValues(machine, self._machine)
-        self._values = ValueGenerator(random, self._known, wide=wide)
+        self._values = ValueGenerator(random, self._known, wide=wide, ties=ties)
+        self._repeated = 0 if ties else _REPEATED
         self.commands: list[Method[..., ..., Any]] = [each for each in methods if not each.call.is_query]
         self.queries: list[Method[..., ..., Any]] = [each for each in methods if each.call.is_query]
         if not self.commands:
             raise CannotDraw(f"{machine.__name__} has no command to draw: write @command above a method")
-        self._weights = [random.choice((1, 2, 4, 8)) for _ in self.commands]
+        self._weights = [1 if ties else random.choice((1, 2, 4, 8)) for _ in self.commands]
         self._last: bytes | None = None
         for method in (*self.commands, *self.queries):
             self.draw_call(method)
 
     def draw(self) -> bytes:
         """A command: one of the class's, or the last one again."""
-        if self._last is None or self._random.random() >= _REPEATED:
+        if self._last is None or self._random.random() >= self._repeated:
             self._last = self.draw_call(*self._random.choices(self.commands, self._weights))
         return self._last
 

@@ -4,9 +4,12 @@ from collections.abc import Sequence
 from traceback import walk_tb
 from typing import Final
 
+import msgspec
+
 from raftlog.machine.checking.drawn.known import leaves_of
 from raftlog.machine.checking.effects import OutsideEffect, package_of
 from raftlog.machine.errors import MachineError
+from raftlog.machine.wire import rewritten, split_call
 
 _PARSERS: Final = frozenset(("loads", "match", "search", "fullmatch", "literal_eval", "split", "find"))
 """Names in code that takes text apart: what comes of drawn text may be anything."""
@@ -42,6 +45,12 @@ def finds_nothing(error: Exception) -> bool:
         or "empty" in text
         or text == "index out of range"
     )
+
+
+def without_quotes(body: bytes) -> bytes:
+    """The call with no apostrophe in its texts."""
+    parts = rewritten(split_call(body), lambda part: part.replace("'", "") if isinstance(part, str) else part)
+    return msgspec.msgpack.encode(parts)
 
 
 def may_loop(arguments: Sequence[object]) -> bool:

@@ -13,13 +13,13 @@ from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.checking.command_log import START, CommandLog, entry_of
 from raftlog.machine.checking.drawn.calls import CallGenerator, decode_call
-from raftlog.machine.checking.drawn.excuses import finds_nothing, is_mistake, may_loop
+from raftlog.machine.checking.drawn.excuses import finds_nothing, is_mistake, may_loop, without_quotes
 from raftlog.machine.checking.drawn.expiry import behaviour_of
 from raftlog.machine.checking.drawn.known import LARGEST, leaves_of
 from raftlog.machine.checking.drawn.times import TimeGenerator
 from raftlog.machine.checking.effects import EffectDetector
 from raftlog.machine.checking.endless import Endless, run_limited
-from raftlog.machine.checking.exceptions import describe, location_of, was_raised
+from raftlog.machine.checking.exceptions import describe, is_broken_sql, location_of, was_raised
 from raftlog.machine.checking.steps import encoded_state, outcome_of, stepped_factory, users_machine
 from raftlog.machine.checking.text import call_text
 from raftlog.machine.contract import ApplyStopped, Context, StateMachine
@@ -95,23 +95,26 @@ class DrawnLog(msgspec.Struct):
         return CommandLog(self.commands, self.times)
 
 
-def draw_log(machine: type[Machine], seed: str, *, repeats: bool = False) -> DrawnLog:
+def draw_log(machine: type[Machine], seed: str, *, repeats: bool = False, ties: bool = False) -> DrawnLog:
     """Draw a log. Equal seeds give equal logs, if the machine is deterministic.
 
     Calls that raise an undeclared exception are left out: no client may ever send such arguments. They stay where that
     is no excuse: the command takes none, or the exception is a mistake whatever the arguments are. `repeats`: with each
-    command many times in a row.
+    command many times in a row. `ties`: a short one; see `ValueGenerator`.
     """
-    drawn = run_in_fork(lambda: _Rehearsal(machine, seed).draw(repeats=repeats), DrawnLog, _LONGEST_LOG)
+    length = LENGTH // 4 if repeats or ties else LENGTH
+    drawn = run_in_fork(
+        lambda: _Rehearsal(machine, seed, ties).draw(length, repeats=repeats), DrawnLog, _LONGEST_LOG
+    )
     return drawn or DrawnLog()
 
 
 class _Rehearsal:
     """In the fork: one replica, with the log that it has applied."""
 
-    def __init__(self, machine: type[Machine], seed: str) -> None:
+    def __init__(self, machine: type[Machine], seed: str, ties: bool) -> None:
         self._random = Random(seed)
-        self._calls = CallGenerator(machine, self._random)
+        self._calls = CallGenerator(machine, self._random, ties=ties)
         self._times = TimeGenerator(self._random)
         self._make = stepped_factory(machine, self._run)
         self._applier = Applier(self._make)
@@ -123,9 +126,8 @@ class _Rehearsal:
         self._timed = [each for each in self._calls.commands if each.call.takes_context]
         self._expiries = 0
 
-    def draw(self, *, repeats: bool) -> DrawnLog:
+    def draw(self, length: int, *, repeats: bool) -> DrawnLog:
         """Draw entries until there are enough commands, and then, if asked for, each command many times."""
-        length = LENGTH // 4 if repeats else LENGTH
         try:
             for _ in range(length):
                 if len(self._drawn.commands) < length:
@@ -259,13 +261,21 @@ class _Rehearsal:
             return not arguments or may_loop(decode_call(type(self._machine), body)[1])
         if isinstance(error, OverflowError) and any(type(each) in (int, float) for each in arguments):
             return True  # by compound interest at 250 percent, for example
-        if not arguments or is_mistake(error):
+        if not arguments or is_mistake(error) or self._fails_by_quote(commands, error, again):
             return False
         if was_raised(error) and body in self._answered:
             return False  # it depends on the state, which a client cannot know
         if isinstance(error, LookupError) or was_raised(error):
             return again.state(commands[:-1]) == again.state(commands)
         return not (finds_nothing(error) and self._fails_always(commands, error, again))
+
+    def _fails_by_quote(self, commands: Sequence[bytes], error: Exception, again: "_Again") -> bool:
+        """Whether a name such as O'Neil breaks an SQL statement of the last command, and ONeil does not."""
+        if not is_broken_sql(error) or (plain := without_quotes(commands[-1])) == commands[-1]:
+            return False
+        self._failed.clear()
+        again.state([*commands[:-1], plain])
+        return len(commands) - 1 not in self._failed
 
     def _fails_always(self, commands: Sequence[bytes], error: Exception, again: "_Again") -> bool:
         """Whether the last command fails alike with other arguments."""

@@ -23,7 +23,7 @@ _TEXTS_FOR: Final = {
 """Texts for parameters with such a name, which commands may want to parse."""
 _SMALL: Final = (0, 1, 2, 3, 4, 5, 7, 10)
 _AMOUNTS: Final = (25, 60, 99, 100, 250, 300, 999, 1500)
-_ODD_NUMBERS: Final = (0, -1, 256, 257)
+_ODD_NUMBERS: Final = (0, -1, -1000, 256, 257)
 _MOMENT: Final = dt.datetime(2023, 11, 14, 22, 13, 20, tzinfo=dt.UTC)
 _UNUSUAL: Final = (0.03, 0.06, 0.25)
 """Shares of values at an edge, such as an empty text, zero or a negative number. Each generator has one of them."""
@@ -41,8 +41,12 @@ class CannotDraw(ValueError):
 class ValueGenerator:
     """Draws arguments. Numbers are mostly small and positive; none is so large that a loop over it would take long."""
 
-    def __init__(self, random: Random, known: KnownValues, *, wide: bool = False) -> None:
-        """`wide`: with integers above 2**53, too, where the limit or the name of a parameter says that they occur."""
+    def __init__(self, random: Random, known: KnownValues, *, wide: bool = False, ties: bool = False) -> None:
+        """`wide`: with integers above 2**53, too, where the limit or the name of a parameter says that they occur.
+
+        `ties`: texts hardly ever repeat and numbers nearly always, so that many names have equal counts and sums.
+        """
+        self._ties = ties
         self._wide = wide
         self._random = random
         self._known = known
@@ -77,6 +81,8 @@ class ValueGenerator:
                 return self._number(node, int, lambda: most - random.choice(self._small))
             case types.IntType():
                 return self._number(node, int, self._integer)
+            case types.StrType(pattern=None) if self._ties:
+                return self._sized(node, self._new_text(name), "x")
             case types.FloatType():
                 return self._number(node, float, lambda: self._integer() / random.choice((1, 1, 2, 4, 10)))
             case types.DecimalType():
@@ -126,6 +132,8 @@ class ValueGenerator:
     def _known_or(self, kind: type, other: Callable[[], Any]) -> Any:
         """Now and then a value that means something to the machine."""
         known, random = self._known, self._random
+        if self._ties and kind in (int, float):
+            return other()
         if random.random() < _LATEST and kind in known.answers:
             return known.answers[kind][-1]
         for share, values in ((0.2, known.answers), (0.35, known.keys), (0.15, known.constants)):
@@ -134,6 +142,8 @@ class ValueGenerator:
         return other()
 
     def _integer(self) -> int:
+        if self._ties:
+            return 1
         chance, random = self._random.random(), self._random
         if chance < self._unusual:
             return random.choice(_ODD_NUMBERS)
@@ -153,6 +163,10 @@ class ValueGenerator:
             return self._random.choice(_ODD_TEXTS)
         fitting = next((texts for part, texts in _TEXTS_FOR.items() if part in name.lower()), self._names)
         return self._random.choice(fitting)
+
+    def _new_text(self, name: str) -> str:
+        text = self._text(name)
+        return f"{text}{self._random.randrange(1000)}" if text in self._names else text
 
     def _sized(
         self, node: types.StrType | types.BytesType | types.ByteArrayType, value: Any, fill: Any
