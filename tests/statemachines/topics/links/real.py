@@ -1,0 +1,26 @@
+"""Helps tests of links on real nodes."""
+
+import json
+import time
+
+from tests.cli.running import TIMEOUT, raftlog
+
+
+def until(holds):
+    """What the function gives, once that is true."""
+    end = time.monotonic() + TIMEOUT
+    while not (found := holds()):
+        assert time.monotonic() < end, "it does not come about"
+        time.sleep(0.1)
+    return found
+
+
+def run(cluster, *words):
+    """The JSON that a command prints."""
+    done = raftlog(*words, "--node", cluster.addresses[0], "--timeout", TIMEOUT, "--json")
+    assert done.code == 0, done
+    return json.loads(done.out)
+
+
+def listed(cluster, name):
+    return next(each for each in run(cluster, "topics", "links") if each["name"] == name)
