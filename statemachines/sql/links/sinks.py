@@ -92,7 +92,7 @@ def deliver(db: Database, id: str, delivery: Delivery, now: int) -> int:
         if delivery.alteration:
             db.execute(delivery.alteration)
         refused = list(_write(db, writes))
-    except sqlite3.Error as error:
+    except _ERRORS as error:
         raise SqlError(getattr(error.__cause__, "reason", str(error)), 0) from error
     step = delivery.step + 1
     for number, (write, reason) in enumerate(refused, step * MOST_WRITES):

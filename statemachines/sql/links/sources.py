@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from raftlog import Database
-from statemachines.sql.links.columns import TableColumns
+from statemachines.sql.links.columns import ROW_IDS, TableColumns
 from statemachines.sql.links.tables import LinkError, has_links
 from statemachines.sql.subscribers import DELETE, INSERT, UPDATE, halves, kept_changes, number_of
 from statemachines.sql.values import MOST_BYTES, quoted
@@ -62,6 +62,8 @@ class _Table(NamedTuple):
         return ", ".join(f"{row}.{name} collate {collation}" for name, collation in self.order)
 
     def key(self, row: str) -> str:
+        if len(self.order) == 1:
+            return f"+{row}.{self.order[0][0]}"  # without its column's affinity
         return " || ',' || ".join(f"quote({row}.{name})" for name, _ in self.order)
 
     @property
@@ -81,8 +83,9 @@ class _Table(NamedTuple):
         """Whether the row has yet to be copied."""
         return f"coalesce(({self.ordered(row)}) > ({self.copied}), 1) and {self.is_untouched(row)}"
 
-    def record(self, kind: int, names: str, values: str) -> str:
-        return f"insert into raftlog_changes (layout, kind, {names}) select {self.source.layout}, {kind}, {values}"
+    @staticmethod
+    def insert(names: str) -> str:
+        return f"insert into raftlog_changes (layout, kind, {names})"
 
 
 def find_source(db: Database, id: str) -> Source | None:
@@ -103,8 +106,7 @@ def recorded_sources(db: Database) -> list[Source]:
 def begin_anew(db: Database, source: Source) -> None:
     """Store a source without any records. The next `add_source_triggers` begins a snapshot."""
     last = kept_changes(db)[1]
-    row = msgspec.structs.astuple(msgspec.structs.replace(source, layout=0, confirmed=last))
-    db.execute("insert or replace into raftlog_link_sources values (?, ?, ?, ?, ?, ?, ?, ?)", row)
+    _store(db, msgspec.structs.replace(source, layout=0, confirmed=last))
     tables = msgspec.json.encode([source.id]).decode()
     db.execute("insert or replace into raftlog_subscribers values (?, ?, ?, 0)", (source.id, tables, last))
 
@@ -122,11 +124,14 @@ def add_source_triggers(db: Database, source: Source) -> None:
         (UPDATE, "update", f"{before}, {after}", ["old", "new"]),
         (DELETE, "delete", before, ["old"]),
     ):
-        body = [*_copy_on_write(table, rows), table.record(kind, names, ", ".join(map(table.values, rows)))]
-        db.execute(
-            f"create trigger raftlog_changes_{verb}_{layout} after {verb} on {quoted(source.name)} "
-            f"begin {'; '.join(body)}; end"
-        )
+        change = f"{table.insert(names)} values ({layout}, {kind}, {', '.join(map(table.values, rows))})"
+        for number, (event, condition, body) in enumerate(
+            [(verb, "1", change), *_copy_on_write(table, verb)]
+        ):
+            db.execute(
+                f"create trigger raftlog_changes_{verb}_{layout}_{number} after {event} on {quoted(source.name)} "
+                f"when {condition} begin {body}; end"
+            )
 
 
 def copy_rows(db: Database, source: Source) -> bool:
@@ -169,13 +174,16 @@ def _describe(db: Database, source: Source) -> _Table:
 
 
 def _begin(db: Database, source: Source, layout: int) -> Source:
-    began = _mark(db, layout, BEGIN)
+    source = msgspec.structs.replace(source, layout=layout, began=_mark(db, layout, BEGIN), is_copying=1)
     _forget_progress(db, source)
-    db.execute(
-        "update raftlog_link_sources set layout = ?, began = ?, is_copying = 1 where id = ?",
-        (layout, began, source.id),
-    )
-    return msgspec.structs.replace(source, layout=layout, began=began, is_copying=1)
+    # No update: the position would stay the last inserted id, which later statements of a transaction answer.
+    _store(db, source)
+    return source
+
+
+def _store(db: Database, source: Source) -> None:
+    row = msgspec.structs.astuple(source)
+    db.execute("insert or replace into raftlog_link_sources values (?, ?, ?, ?, ?, ?, ?, ?)", row)
 
 
 def _mark(db: Database, layout: int, kind: int) -> int:
@@ -189,12 +197,22 @@ def _forget_progress(db: Database, source: Source) -> None:
         db.execute(f"delete from raftlog_link_{table} where source = ?", (source.id,))
 
 
-def _copy_on_write(table: _Table, rows: list[str]) -> Iterator[str]:
-    """The statements of a trigger that keep the snapshot as it was; `rows` are `old`, `new` or both."""
-    for row in rows if table.source.is_copying else ():
-        if row == "old":
-            yield f"{table.record(READ, halves(table.layout)[1], table.values(row))} where {table.is_due(row)}"
-        yield f"insert into raftlog_link_touched select {table.id}, {table.key(row)} where {table.is_due(row)}"
+def _copy_on_write(table: _Table, verb: str) -> Iterator[tuple[str, str, str]]:
+    """Event, condition and body of the triggers that keep the snapshot as it was.
+
+    SQLite runs the newest trigger first, so a row's `READ` comes before its change.
+    """
+    if not table.source.is_copying:
+        return
+    old, new = (
+        f"insert into raftlog_link_touched values ({table.id}, {table.key(row)})" for row in ("old", "new")
+    )
+    if verb != "delete":
+        keys = [*ROW_IDS, *(quoted(name[len(KEY) :]) for name in table.layout if name.startswith(KEY))]
+        yield f"update of {', '.join(keys)}" if verb == "update" else verb, table.is_due("new"), new
+    if verb != "insert":
+        values = f"{table.source.layout}, {READ}, {table.values('old')}"
+        yield verb, table.is_due("old"), f"{table.insert(halves(table.layout)[1])} values ({values}); {old}"
 
 
 def _copy_next(db: Database, table: _Table) -> bool:
@@ -213,7 +231,7 @@ def _copy_next(db: Database, table: _Table) -> bool:
     values = ", ".join(f"t.{name} as c{at}" for at, name in enumerate(table.columns))
     names = ", ".join(f"c{at}" for at in range(len(table.columns)))
     db.execute(
-        f"{table.record(READ, halves(table.layout)[1], names)} "
+        f"{table.insert(halves(table.layout)[1])} select {table.source.layout}, {READ}, {names} "
         f"from (select {values}, {table.is_untouched('t')} as is_due {rows} limit {count}) where is_due"
     )
     parts = (

@@ -9,7 +9,7 @@ _CREATE = (
         "is_copying integer, confirmed integer)"
     ),
     "copied (source text, part integer, value, primary key (source, part)) without rowid",
-    "touched (source text, key text, primary key (source, key)) without rowid",
+    "touched (source text, key, primary key (source, key)) without rowid",
     "commits (position integer primary key, time integer, entry integer)",
     "sinks (id text primary key, owner text, step integer, cursor blob)",
     (

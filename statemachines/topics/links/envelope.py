@@ -1,6 +1,7 @@
 """Changes of rows as Debezium's records: JSON without schemas, with the key, `before`, `after`, `op` and `source`."""
 
 import base64
+import hashlib
 import math
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -15,6 +16,8 @@ from statemachines.topics.links.messages import Message
 CONNECTOR = "raftlog"
 EPOCH = 10**13
 """What a restore adds to the positions in records, since the database gives some of its positions again."""
+_LONGEST_KEY = 10_000
+"""Bytes; a longer one is replaced by its hash, since a change may need it three times."""
 Row = dict[str, Any]
 _encode = msgspec.json.Encoder().encode
 
@@ -65,9 +68,10 @@ class Layout:
     def keyed(self, values: Sequence[Value]) -> tuple[bytes, Row]:
         """The key of a row, and the row."""
         plain = [_for_json(each) if type(each) in (Blob, float) else each for each in values]
-        return _encode({name: plain[at] for at, name in self._keys}), dict(
-            zip(self._names, plain, strict=False)
-        )
+        key = _encode({name: plain[at] for at, name in self._keys})
+        if len(key) > _LONGEST_KEY:
+            key = _encode({"sha256": hashlib.sha256(key).hexdigest()})
+        return key, dict(zip(self._names, plain, strict=False))
 
 
 def change(

@@ -38,7 +38,7 @@ class Stored(NamedTuple):
     offset: int
     message: Message
     damage: str = ""
-    """Why its batch cannot be read; it then stands for all of that, which is its value."""
+    """Why it is of no use. One record stands for a whole batch that cannot be read, which is its value."""
 
 
 def encode_batch(messages: Sequence[Message]) -> bytes:

@@ -120,6 +120,8 @@ class TableSink(Worker[FillLink, Cursor]):
             except SqlError as error:  # such as a deferred constraint: halving finds the record
                 most = max(len(some) // 2, 1)
                 if len(some) == 1:
+                    if some[0].damage:
+                        raise
                     records[done] = some[0]._replace(damage=error.reason)
         if self._offsets.next.get(partition, 0) < end:
             await self._send(self._offsets_at(partition, end, 0))

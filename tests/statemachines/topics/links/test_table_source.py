@@ -54,6 +54,7 @@ async def test_a_snapshot_and_then_each_change_as_debezium_has_it():
     [
         "(a integer primary key, b, c)",
         "(a, b, c)",
+        "(a text collate nocase primary key, b, c) without rowid",
         "(a text collate nocase, b, c, primary key (b desc, a collate binary)) without rowid",
         "(rowid, a, b, c, d as (a || b), primary key (a, b))",
     ],
@@ -69,6 +70,7 @@ async def test_the_snapshot_is_of_one_moment_while_the_table_is_written(definiti
         "update t set c = c + 1 where a % 4 = ?1 % 4",
         "update or replace t set a = ?1 where a = (select max(a) from t)",
         "delete from t where a = ?1",
+        *["update or replace t set oid = ?1 + 40 where oid = 30 - ?1 % 9"] * ("without" not in definition),
         "insert or replace into t (a, b, c) values (?1, 1, 9)",
     ]
 
@@ -120,6 +122,16 @@ async def test_values_that_fit_no_record_are_named_and_the_rest_goes_on():
     assert world.rows("select id, length(photo), n from t order by id", "copy") == [[3, 5, 0], [4, 600000, 1]]
     assert world.refusals() == [(1, "the value of photo was too long for the record")]
     assert world.status("out").refused == 3
+
+
+async def test_a_key_that_fills_a_record_holds_up_nothing():
+    world = World()
+    world.sql("create table t (k primary key); insert into t values (hex(zeroblob(300000)))")
+    world.follow()
+    await world.settle()
+    world.sql("update t set k = k || 'x'")
+    await world.settle()
+    assert [list(key) for key, _ in world.changes()] == [["sha256"]] * 4
 
 
 async def test_a_table_that_is_altered_rebuilt_or_dropped():
