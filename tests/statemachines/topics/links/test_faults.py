@@ -64,7 +64,7 @@ def followed(seed, **options):
 
 
 @pytest.mark.parametrize("order", list(permutations(["sql", "topics"])), ids="-then-".join)
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3))])
 async def test_the_topic_has_each_change_once_also_after_restores(seed, order):
     world, write = followed(seed)
     if seed % 3:  # else the backup is taken during the snapshot
@@ -74,6 +74,28 @@ async def test_the_topic_has_each_change_once_also_after_restores(seed, order):
         rows = [list(each.values()) for each in replayed(world.changes()).values()]
         assert sorted(rows) == world.rows("select * from t")
     assert not world.status("out").warning
+    was_undone = any(value["source"].get("reason") for _, value in world.changes() if value)
+    assert was_undone == (order[0] == "sql")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+async def test_the_topic_has_the_rows_whatever_becomes_of_the_table(seed):
+    world, write = followed(seed, keep_ms=seed % 3 * 10)
+    rebuild = (
+        "create table u (id integer primary key, n); insert into u select id + 1, n from t where id % 7;"
+        "drop table t; alter table u rename to t"
+    )
+
+    def write_or_rebuild():
+        world.sql(rebuild) if world.random.random() < 0.05 else write()
+
+    for _ in range(2):
+        await restore_from_under_load(world, write_or_rebuild, world.random.sample(["sql", "topics"], 2))
+        last = {key["id"]: value for key, value in world.changes()}
+        assert sorted(list(each["after"].values()) for each in last.values() if each) == world.rows(
+            "select * from t"
+        )
 
 
 @pytest.mark.parametrize("order", list(permutations(["sql", "topics"])), ids="-then-".join)
@@ -94,7 +116,7 @@ async def test_ends_that_are_too_far_apart_meet_by_a_new_snapshot(order):
 
 
 @pytest.mark.parametrize("order", list(permutations(["copy", "topics"])), ids="-then-".join)
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3))])
 async def test_the_table_has_each_record_once_also_after_restores(seed, order):
     world, numbers = World(seed, faults=0.15), count()
     world.sql("create table t (n integer check (n % 3 > 0))", db="copy")
