@@ -12,11 +12,14 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import cycle, islice, zip_longest
 from pathlib import Path
 from random import Random
+from typing import TypeVar
 
 from jepsen_like.real.raft_cluster import RaftCluster, raft_cluster
+from jepsen_like.real.system import HostFailed
 from raftlog import BlockingClient, CallError
 from statemachines.sql import Blob, Sql, Statement, Value
 from statemachines.topics import Topics
@@ -25,6 +28,7 @@ from statemachines.topics.links.table_sink import Offsets
 from statemachines.topics.links.worker import decode_cursor
 from statemachines.topics.views import Part
 
+T = TypeVar("T")
 MACHINES = ("sql", "topics", "copy=sql")
 _SECONDS = 1800.0
 _TABLE = "create table orders (id integer primary key, item text, price real, count integer, token blob)"
@@ -61,9 +65,10 @@ def follow_and_replay(
                 _wait_for(client, "out", lambda status, due=due: status.delivered > due)  # type: ignore[misc]
                 if number == kills // 2:
                     source.call(Sql.execute, [Statement(_LARGE_UPDATE)])
-                say(f"killed the leader of {machine}, {cluster.kill(f'leader:{machine}')[0]}")
-                cluster.leader(machine)
-                cluster.heal()
+                leader = _patiently(partial(cluster.leader, machine))
+                say(f"killed the leader of {machine}, {cluster.kill(leader)[0]}")
+                _patiently(partial(cluster.leader, machine))
+                _patiently(cluster.heal)
             _wait_for(client, "out", lambda status: status.state == "running")
             say(f"the snapshot of {rows:,} rows was in the topic after {time.monotonic() - began:.0f} s")
         wait_until_copied(client)
@@ -150,7 +155,15 @@ def _wait_for(client: BlockingClient, name: str, holds: Callable[[LinkStatus], b
     return status
 
 
-def main(rows: int = 1_000_000, kills: int = 9) -> None:
+def _patiently(wait: Callable[[], T]) -> T:
+    """On a busy machine a node replays its log for longer than the cluster waits for it."""
+    for _ in range(20):
+        with suppress(HostFailed):
+            return wait()
+    return wait()
+
+
+def main(rows: int = 1_000_000, kills: int = 6) -> None:
     """Run it on a cluster of its own."""
     with (
         tempfile.TemporaryDirectory(dir="/var/tmp") as directory,

@@ -135,6 +135,8 @@ def test_a_documented_command_has_these_flags(line: str) -> None:
     command: click.Command = app
     words = shlex.split(line, comments=True)[1:]
     while isinstance(command, click.Group):
+        if command.invoke_without_command and words[0].startswith("--"):
+            break
         found = command.get_command(click.Context(command), words.pop(0))
         assert found is not None, line
         command = found
