@@ -83,9 +83,12 @@ class Follower(Role):
         return PreCampaign("heard no leader for an election timeout")
 
     def _defers_campaign(self) -> bool:
-        """Whether nodes with better disks should campaign first."""
+        """Whether nodes with better disks should campaign first.
+
+        Not once the timeout has grown: they have had their chances, and this may be the only node that can win.
+        """
         self._deferred += 1
-        return self.state.degraded and self._deferred <= DEFERRED_CAMPAIGNS
+        return self.state.degraded and self._deferred <= DEFERRED_CAMPAIGNS and not self.state.doublings
 
     def step(self, message: Message) -> Transition | None:
         """Follow the leader, and answer candidates."""

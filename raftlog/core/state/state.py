@@ -224,17 +224,12 @@ class State:
         others, because those may have just split the votes. It also follows the promise not to vote, or nodes that
         restarted together would all campaign at its end. Where voters differ in priority, the highest draw from the
         first half of the range and the others from the second.
-
-        Where many groups elect at once, an election may take longer than a timeout, and each new one adds to the work.
-        So among several groups the timeout doubles after two terms without a leader, and again after three.
         """
         if (
             self.term == 0 and self.is_preferred
         ):  # the group is just born: it waits only for the others to hear of that
             return self.now + 2 * self.settings.heartbeat
-        timeout = self.settings.election_timeout
-        if self.slot is not None:
-            timeout <<= min(max(self.term - self.led_term - 1, 0), 2)
+        timeout = self.settings.election_timeout << self.doublings
         drawn, most = self.random.randrange(timeout), timeout
         if leader is not None:
             drawn, most = drawn // 2, timeout // 2
@@ -244,6 +239,14 @@ class State:
             if any(other != own for other in others):
                 drawn = (drawn + most * (max(others) > own)) // 2
         return max(self.now + timeout, self.votes_refused_until) + drawn
+
+    @property
+    def doublings(self) -> int:
+        """How often the election timeout is doubled: among several groups, after two terms without a leader and three.
+
+        Where many groups elect at once, an election may take longer than a timeout, and each new one adds to the work.
+        """
+        return 0 if self.slot is None else min(max(self.term - self.led_term - 1, 0), 2)
 
     @property
     def is_preferred(self) -> bool:
