@@ -169,6 +169,7 @@ class TableSource(Worker[TableLink, Cursor]):
         if not (self.cursor.began or is_lost) and source.began > source.confirmed:
             await self._begin(source.began)
             return
+        await self.advance(self.cursor)  # fails for a deposed worker, which only believes to be behind
         source = await self.other.call(Sql.restart_source, source.id, source.began)
         cause = "the link was too far behind" if is_lost else "the topic and the table were too far apart"
         await self._begin(source.began, warning=f"{cause}: a new snapshot stands for the changes in between")

@@ -10,6 +10,9 @@ from raftlog import MachineError
 from statemachines.sql import following
 from statemachines.sql.links import sources
 from statemachines.topics import Topics
+from statemachines.topics.errors import TopicsError
+from statemachines.topics.links.table_source import TableSource
+from statemachines.topics.links.worker import End
 from tests.statemachines.topics.links.world import World, replayed
 
 pytestmark = pytest.mark.virtual_time
@@ -76,6 +79,21 @@ async def test_the_topic_has_each_change_once_also_after_restores(seed, order):
     assert not world.status("out").warning
     was_undone = any(value["source"].get("reason") for _, value in world.changes() if value)
     assert was_undone == (order[0] == "sql")
+
+
+async def test_a_deposed_worker_whose_position_was_confirmed_long_ago_begins_no_snapshot():
+    world, write = followed(0, keep_ms=0)
+    await world.settle()
+    (stale,) = world.topics.run(Topics.links)
+    for _ in range(5):
+        write()
+    await world.settle()
+    before = world.rows("select * from raftlog_link_sources")
+    world.faults = 0
+    deposed = TableSource(stale.link, stale, End(world.topics), End(world.groups["sql"]), lambda _: None)
+    with pytest.raises(TopicsError, match="another node has gone on"):
+        await deposed.run()
+    assert world.rows("select * from raftlog_link_sources") == before
 
 
 @pytest.mark.slow
