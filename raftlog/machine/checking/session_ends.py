@@ -80,6 +80,6 @@ class _Ends:
                 return None if self._allow_faults else Defect("fault", problem, error)
         if witness.found:
             return Defect("sealed", f"{what}: {witness.found}")
-        if problem := self._invariant(machine):
-            return Defect("invariant", "\n      ".join([f"after {what}: {problem}", *map(str, statements)]))
+        if broken := self._invariant(machine):
+            return Defect("invariant", "\n      ".join([f"after {what}: {broken}", *map(str, statements)]))
         return None
