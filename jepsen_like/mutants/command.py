@@ -48,7 +48,7 @@ TIERS: tuple[Tier, ...] = get_args(Tier)
 @click.option(
     "--harness-seeds",
     type=click.IntRange(1),
-    default=24,
+    default=48,
     show_default=True,
     help="Number for each harness mutant.",
 )

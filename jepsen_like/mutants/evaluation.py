@@ -56,7 +56,7 @@ class Options:
     span: Micros = SPAN
     seconds: int = 120
     """The limit of one run, in seconds of processor time."""
-    harness_seeds: int = 24
+    harness_seeds: int = 48
     """The number of seeds for a harness mutant, after which its campaign is judged."""
     tiers: tuple[Tier, ...] = ("core", "node")
     places: Mapping[Tier, str] = field(default_factory=lambda: SIMULATORS)
