@@ -24,6 +24,7 @@ _LOGIN_SECONDS, _LOGIN_BYTES = 30.0, 64 << 10
 """How long a client without a role may take to log in, and how large its requests may be."""
 _NAMING_BROKERS = ("Metadata", "DescribeCluster")
 """The requests that a node answers while it is cut off."""
+_TO_EVERY_BROKER = ("ListGroups", "ListTransactions")
 
 Handler = Callable[[Message], Awaitable[Message]]
 """Answers a request; besides its fields that has the `version` of the protocol and the `caller`."""
@@ -50,6 +51,7 @@ class Connection:
         self._reader = reader
         self._writer = writer
         self._routing = routing
+        self._departures = routing.departures
         self._login = Login(routing.node)
         self._handlers = {**handlers, **self._login.handlers}
         self._host = host
@@ -135,6 +137,8 @@ class Connection:
         else:
             await self._make_room(MOST_BYTES)
             await send(await handler(request))
+        if api.name in _TO_EVERY_BROKER and self._departures != self._routing.departures:
+            self.end()  # librdkafka waits for a broker that is gone, and asks for Metadata only when it connects
 
     def _admit(self, name: str) -> None:
         """Raises ConnectionError if the client has no role, or had better ask another node."""

@@ -19,15 +19,18 @@ class Presence:
         self._node = routing.node
         self._log = routing.topic_list
         self._silent_since: dict[int, float] = {}
+        self._present: set[int] = set()
 
     async def announce(self) -> bool:
         """Whether the cluster knows where clients reach this node."""
         address = self._node.advertised.host, self._node.advertised.port
-        known = await self._node.call(self._log, Topics.brokers)
-        if any(
-            (each.node, each.host, each.port, each.away) == (self._node.id, *address, False) for each in known
-        ):
-            return True
+        for known in await self._node.call(self._log, Topics.brokers):
+            if known.node != self._node.id:
+                continue
+            if (known.host, known.port) != address:
+                self._routing.moved_at = time.monotonic()
+            elif not known.away:
+                return True
         if self._node.leader(self._log) is not None:
             await self._node.call(self._log, Topics.announce, self._node.id, *address)
         return False
@@ -36,7 +39,10 @@ class Presence:
         """Stop naming dead brokers: clients that list groups ask each, and fail as long as one does not answer."""
         now, silent = time.monotonic(), self._node.silent_members(self._log)
         self._silent_since = {node: self._silent_since.get(node, now) for node in silent}
-        for broker in await self._routing.announced():
+        brokers = await self._routing.announced()
+        before, self._present = self._present, {broker.node for broker in brokers if not broker.away}
+        self._routing.departures += len(before - self._present)
+        for broker in brokers:
             if not broker.away and now - self._silent_since.get(broker.node, now) >= _AWAY_SECONDS:
                 with suppress(CallError):  # such as during an upgrade, while some nodes lack the command
                     await self._node.call(self._log, Topics.withdraw, broker.node)

@@ -19,6 +19,8 @@ Log = NewType("Log", int)
 _ONLY = Log(0)
 _LEADER_SECONDS, _FIRST_LEADER_SECONDS = 2.0, 20.0
 """After how long without a leader a node takes itself for cut off; longer at first, as all may have just started."""
+_MOVED_SECONDS, _MOST_MOVED_SECONDS = 1.0, 5.0
+"""How long a node that has a new address gives the others to announce theirs, after its own and in all."""
 _POLL_SECONDS = 0.05
 
 
@@ -41,6 +43,10 @@ class Routing:
         self._had_leader = False
         """Since this node started."""
         self._leaderless_since: float | None = None
+        self.moved_at = float("-inf")
+        """When the log was last seen to have an earlier address of this node."""
+        self.departures = 0
+        """How often this node has seen brokers withdrawn or removed."""
 
     def log_of_partition(self, topic: str, partition: int) -> Log:
         """The log that has the partition."""
@@ -123,11 +129,21 @@ class Routing:
         while not self.is_cut_off and time.monotonic() < ends:
             if (leader := self._leader_id(log)) is None and self._had_leader:
                 break
+            if leader is not None:
+                await self._wait_for_addresses()
             for broker in await self.brokers():
                 if broker.node == leader:
                     return broker
             await asyncio.sleep(_POLL_SECONDS)
         raise NoLeader
+
+    async def _wait_for_addresses(self) -> None:
+        """If this node has moved, all may have: librdkafka keeps the first address that it hears of a coordinator."""
+        ends = time.monotonic() + _MOST_MOVED_SECONDS
+        while True:  # `moved_at` advances until its announcement is in the log
+            if (left := min(self.moved_at + _MOVED_SECONDS, ends) - time.monotonic()) <= 0:
+                return
+            await asyncio.sleep(left)
 
     def _leader_id(self, log: Log) -> int | None:
         leader = self.node.leader(log)

@@ -10,6 +10,7 @@ from raftlog.server import Address
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka import routing
 from statemachines.topics.kafka.metadata_requests import MetadataRequests
+from statemachines.topics.kafka.presence import Presence
 from statemachines.topics.kafka.routing import NoLeader, Routing
 from statemachines.topics.kafka.topic_list import TopicList
 from statemachines.topics.machine import Topics
@@ -17,7 +18,7 @@ from statemachines.topics.views import Broker, TopicView
 from tests.statemachines.topics.record_batches import batch
 from tests.statemachines.topics.wire import Connection, through_wire
 
-PRODUCE, OFFSETS, METADATA, NEW_PRODUCER, CLUSTER = 0, 2, 3, 22, 60
+PRODUCE, OFFSETS, METADATA, GROUPS, NEW_PRODUCER, CLUSTER = 0, 2, 3, 16, 22, 60
 
 
 class Leaderless:
@@ -114,6 +115,19 @@ async def test_a_node_that_has_moved_sends_no_client_to_addresses_of_before(cut_
     assert [each["port"] for each in (await ask(moved))["brokers"]] == [9092, 9093], "the log is behind"
 
 
+async def test_after_a_move_clients_wait_until_the_others_have_announced_theirs(monkeypatch):
+    monkeypatch.setattr(routing, "_MOST_MOVED_SECONDS", 0.2)
+    node = Leaderless(Broker(1, 7, "127.0.0.1", 1), Broker(2, 8, "127.0.0.1", 2))
+    known = Routing(node)
+    assert not await Presence(known).announce()
+    node.found, known.moved_at = 7, known.moved_at + 3600  # as long as its own announcement takes
+    async with asyncio.TaskGroup() as tasks:
+        asked = tasks.create_task(known.leader(0))
+        await asyncio.sleep(0)
+        node.brokers = BROKERS
+    assert asked.result().port == 9092
+
+
 def ask_until(address, key, version, request, condition):
     """The first answer that meets the condition, each on a new connection."""
     ends = time.monotonic() + 120
@@ -140,6 +154,19 @@ def metadata_with(address, count):
     )
 
 
+def is_sent_away(connection):
+    """List the groups until the node ends the connection."""
+    ends = time.monotonic() + 120
+    connection.socket.settimeout(60)
+    try:
+        while time.monotonic() < ends:
+            connection.ask(GROUPS, 4, {})
+            time.sleep(0.1)
+    except (AssertionError, ConnectionError):
+        return True
+    return False
+
+
 def ports(answer):
     return {f"{each['host']}:{each['port']}" for each in answer["brokers"]}
 
@@ -156,12 +183,13 @@ def test_clients_leave_a_node_that_is_cut_off_until_it_is_back(raft_cluster):
     lost = everyone[raft_cluster.names.index(leader)]
     other, _ = others = [each for each in everyone if each != lost]
     metadata_with(other, 3)
-    with Connection(lost) as idle, Connection(lost) as writing:
+    with Connection(lost) as idle, Connection(lost) as writing, Connection(other) as listing:
         raft_cluster.partition(leader)
         writing.send(PRODUCE, 8, produce(acks=0))  # its command stays in doubt
         for connection in (idle, writing):
             connection.socket.settimeout(60)
             assert connection.ended()
+        assert is_sent_away(listing), "it has heard of a broker that it would wait for"
     assert ports(metadata_with(lost, 2)) == set(others)
     with Connection(lost) as connection:
         connection.send(NEW_PRODUCER, 1, {})
