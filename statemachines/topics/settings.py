@@ -58,11 +58,15 @@ def _text(default: str) -> Setting:
 
 
 def _is_policy(value: str) -> bool:
-    return bool(split_list(value)) and set(split_list(value)) <= {"delete", "compact"}
+    return set(split_list(value)) <= {"delete", "compact"}
 
 
 _OF_VERSION_2 = {
-    "cleanup.policy": Setting("delete", _is_policy, "'delete', 'compact' or 'compact,delete'"),
+    "cleanup.policy": Setting(
+        "delete",
+        lambda value: bool(split_list(value)) and _is_policy(value),
+        "'delete', 'compact' or 'compact,delete'",
+    ),
     "retention.ms": _number(604_800_000, -1),
     "retention.bytes": _number(-1, -1),
     "segment.bytes": _number(64 << 20, SMALLEST_SEGMENT),
@@ -106,6 +110,7 @@ FIXED = {
 """Those that have one value: any other would be a promise that is not kept."""
 SETTINGS = {
     **_OF_VERSION_2,
+    "cleanup.policy": Setting("delete", _is_policy, "'delete', 'compact', 'compact,delete' or empty"),
     "segment.bytes": _number(64 << 20, 14),
     "max.message.bytes": _number(LARGEST_BATCH, 1, _HIGHEST_INT),
     "min.compaction.lag.ms": _number(0, 0),

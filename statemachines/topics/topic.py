@@ -45,7 +45,7 @@ class Topic:
         Not those that are compacted: their segments differ between replicas, and a command that counts them would do
         another thing on each.
         """
-        for part in self.partitions:
+        for part in self.partitions if self._has_policy("delete") else ():
             if part.compacted is None and (count := self._expired(part, now)):
                 yield part, count
 

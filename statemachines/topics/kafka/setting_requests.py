@@ -16,7 +16,9 @@ _TOPIC, _BROKER = 2, 4
 """What has settings."""
 _SET, _RESET, _SUBTRACT = 0, 1, 3
 """What to do with a setting; 2 adds to a list."""
-_BY_TOPIC, _BY_DEFAULT = 1, 5
+_BY_TOPIC, _BY_BROKER, _BY_DEFAULT = 1, 4, 5
+"""Where a value comes from."""
+_BOOLEAN, _STRING, _INT, _LONG, _DOUBLE, _LIST = 1, 2, 3, 5, 6, 7
 _OF_BROKER = {
     "compression.type": "compression.type",
     "log.cleaner.delete.retention.ms": "delete.retention.ms",
@@ -76,9 +78,10 @@ class SettingRequests:
             "delete.topic.enable": "true",
             "node.id": id,
             "num.partitions": str(self._topics.default_partitions),
-            **{name: DEFAULTS[of_topic] for name, of_topic in _OF_BROKER.items()},
         }
-        return [_described(name, value, is_default=True, fixed=True) for name, value in own.items()]
+        described = [_described(name, value, _BY_BROKER, _type(name, value)) for name, value in own.items()]
+        described += [{**_of_topic(of_topic, {}), "name": name} for name, of_topic in _OF_BROKER.items()]
+        return [{**each, "fixed": True} for each in described]
 
     async def replace(self, request: Message) -> Message:
         """Give topics these settings, and the defaults of all others."""
@@ -119,10 +122,7 @@ class SettingRequests:
 
 def topic_settings(given: Mapping[str, str]) -> list[Message]:
     """All settings of a topic that was given these, as they are answered."""
-    return [
-        _described(name, given.get(name, each.default), is_default=name not in given, fixed=name in FIXED)
-        for name, each in SETTINGS.items()
-    ]
+    return [_of_topic(name, given) for name in SETTINGS]
 
 
 def refuse_unkept(routing: Routing, settings: Settings) -> None:
@@ -162,6 +162,24 @@ def _changed_settings(changes: Iterable[Message], present: Mapping[str, str]) ->
     return settings
 
 
-def _described(name: str, value: str, *, is_default: bool, fixed: bool) -> Message:
-    source = _BY_DEFAULT if is_default else _BY_TOPIC
-    return {"name": name, "value": value, "fixed": fixed, "is_default": is_default, "source": source}
+def _of_topic(name: str, given: Mapping[str, str]) -> Message:
+    source, default = _BY_TOPIC if name in given else _BY_DEFAULT, DEFAULTS[name]
+    return {
+        **_described(name, given.get(name, default), source, _type(name, default)),
+        "fixed": name in FIXED,
+    }
+
+
+def _described(name: str, value: str, source: int, type: int) -> Message:
+    return {"name": name, "value": value, "source": source, "is_default": source == _BY_DEFAULT, "type": type}
+
+
+def _type(name: str, default: str) -> int:
+    """The type that Kafka gives a setting."""
+    if name in LISTS:
+        return _LIST
+    if default in ("true", "false"):
+        return _BOOLEAN
+    if default.removeprefix("-").isdecimal():
+        return _LONG if name.endswith((".ms", ".messages", "retention.bytes")) else _INT
+    return _DOUBLE if name.endswith(".ratio") else _STRING

@@ -63,7 +63,6 @@ class TopicRequests:
         """Give topics more partitions."""
 
         async def extend(topic: Message) -> None:
-            await self._check_replicas(topic["assignments"] or ())
             name, count = topic["name"], topic["partitions"]
             await self._topics.change(Topics.extend, name, count, only_check=request["only_check"])
 

@@ -89,8 +89,8 @@ def test_before_version_3_settings_are_refused_in_the_words_of_earlier_nodes():
 
 
 def test_brokers_have_settings_and_groups_and_loggers_have_none(connection):
-    settings = {each["name"]: each["value"] for each in describe(connection, 4, "1")["settings"]}
-    assert (settings["broker.id"], settings["log.retention.ms"]) == ("1", "604800000")
+    found = {each["name"]: (each["value"], each["type"]) for each in describe(connection, 4, "1")["settings"]}
+    assert (found["broker.id"], found["log.retention.ms"]) == (("1", 3), ("604800000", 5))
     assert [describe(connection, kind, "7")["error"] for kind in (4, 8, 32)] == [Code.INVALID_REQUEST] * 3
 
 

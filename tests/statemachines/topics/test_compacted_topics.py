@@ -194,6 +194,14 @@ def test_records_stay_for_the_least_lag_and_no_longer_than_the_most(tmp_path):
     assert times_at(35_000) == [30_000, 40_000]
 
 
+@pytest.mark.parametrize("policy, start", [("", 0), ("delete", 1)])
+def test_without_a_policy_nothing_expires(policy, start):
+    topics = new_topics(**{"cleanup.policy": policy, "retention.ms": "1"})
+    write(topics, b"key")
+    topics.expire(Context(log_time=HOUR))
+    assert read_part(topics, 1).start == start
+
+
 def test_compaction_needs_the_new_version_on_all_nodes():
     topics = Topics()
     topics.reach_version(1)
