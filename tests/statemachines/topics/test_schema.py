@@ -2,11 +2,13 @@
 
 import re
 from itertools import count, product
+from pathlib import Path
 from struct import pack
 from uuid import UUID
 
 import pytest
 
+from statemachines.topics.kafka.absent_features import HANDLERS as REFUSED
 from statemachines.topics.kafka.apis import APIS
 from statemachines.topics.kafka.schema import Malformed, read_message, write_message
 
@@ -132,3 +134,9 @@ def test_messages_are_as_kafka_defines_them(key):
             assert again == data, (kind, version)
             remaining = iter(values(read))  # which has defaults for the fields of other versions between them
             assert all(value in remaining for value in values(message)), (kind, version)
+
+
+def test_the_manual_has_the_versions_of_every_request():
+    manual = (Path(__file__).parents[3] / "docs/kafka-protocol.md").read_text()
+    answered = {f"{api.name} {api.first}-{api.last}" for api in APIS.values() if api.name not in REFUSED}
+    assert set(re.findall(r"[A-Z]\w+ \d+-\d+", manual)) == answered
