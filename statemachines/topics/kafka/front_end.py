@@ -119,7 +119,7 @@ class FrontEnd:
         """Answer one client's requests in their order."""
         host = str((writer.get_extra_info("peername") or ("",))[0])
         connection = Connection(
-            reader, writer, self._handlers | self._transactions.handlers(), host, self._routing
+            reader, writer, self._handlers | self._transactions.handlers(writer.close), host, self._routing
         )
         self._connections.add(connection)
         try:

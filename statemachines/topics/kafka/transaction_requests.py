@@ -1,5 +1,6 @@
 """Answers the requests of Kafka's transactional producers, and aborts transactions whose time is over."""
 
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 
@@ -19,6 +20,8 @@ _FENCED_VERSION, _INIT_FENCED_VERSION = 2, 4
 """From these versions on, a client knows the code PRODUCER_FENCED."""
 _RENEWING_VERSION = 5
 """From this version of EndTxn on, each end begins a new epoch (KIP-890)."""
+_OFFSETS_SECONDS = 1.0
+"""Within which a producer sends the offsets that it has announced, unless it is stuck."""
 _SHORT_SECONDS = 10
 """`raftlog status` says nothing of a transaction that is open for less."""
 _GAUGE = f"Age of the oldest open transaction of topics, from {_SHORT_SECONDS} s on; at the leader"
@@ -33,20 +36,23 @@ class TransactionRequests:
         self._log = routing.topic_list
         self._notifier = notifier
         self._notes = ProducerNotes(lambda: self._node.term(self._log))
+        self._announced: dict[Claim, tuple[float, Callable[[], None]]] = {}
+        """Producers whose offsets are due, since when, and what ends the connection that has announced them."""
 
-    def handlers(self) -> dict[str, Callable[[Message], Awaitable[Message]]]:
-        """For a connection that was opened just now, by the names of their requests."""
+    def handlers(self, end: Callable[[], None]) -> dict[str, Callable[[Message], Awaitable[Message]]]:
+        """For a connection that was opened just now, by the names of their requests; `end` closes it."""
         opened = self._notes.open()
         return {
             "InitProducerId": self._init,
             "AddPartitionsToTxn": partial(self._add_partitions, opened),
-            "AddOffsetsToTxn": partial(self._add_group, opened),
+            "AddOffsetsToTxn": partial(self._add_group, opened, end),
             "TxnOffsetCommit": partial(self._commit_offsets, opened),
             "EndTxn": partial(self._end, opened),
         }
 
     async def watch(self) -> None:
         """Open transactions hold up readers: abort those whose timeout is over, and tell operators of the oldest."""
+        self._wake_stuck_producers()
         now = self._node.log_time(self._log) if await self._routing.leads(self._log) else None
         if now is None:
             self._show(None, 0)
@@ -90,11 +96,14 @@ class TransactionRequests:
         others = Code.OPERATION_NOT_ATTEMPTED if codes else answer.get("error", Code.NONE)
         return with_codes(places, (codes.get(place, others) for place in places))
 
-    async def _add_group(self, opened: Opened, request: Message) -> Message:
+    async def _add_group(self, opened: Opened, end: Callable[[], None], request: Message) -> Message:
         if not self._node.may_write(GROUP + request["group"]):
             return {"error": Code.GROUP_AUTHORIZATION_FAILED}
         adding = self._add(opened, request, [], request["group"])
-        return await _answer_of(adding, knows_fenced=request["version"] >= _FENCED_VERSION)
+        answer = await _answer_of(adding, knows_fenced=request["version"] >= _FENCED_VERSION)
+        if "error" not in answer:
+            self._announced[_claim(request)] = time.monotonic(), end
+        return answer
 
     async def _add(
         self, opened: Opened, request: Message, places: list[Place], group: str | None = None
@@ -109,6 +118,7 @@ class TransactionRequests:
         return {"unknown": unknown}
 
     async def _commit_offsets(self, opened: Opened, request: Message) -> Message:
+        self._announced.pop(_claim(request), None)
         reader = Reader(request["group"], request["member"], request["generation"], request["instance"])
         offsets = [
             Commit(
@@ -159,6 +169,15 @@ class TransactionRequests:
     async def _count(self, id: str) -> int:
         found = await self._node.call(self._log, Topics.transactions, [id])
         return found[0].count if found else 0
+
+    def _wake_stuck_producers(self) -> None:
+        """librdkafka waits for ever to send offsets to a former leader that Metadata has left out for a while.
+
+        It looks for the present one only when any of its connections changes.
+        """
+        before = time.monotonic() - _OFFSETS_SECONDS
+        for claim in [claim for claim, (since, _) in self._announced.items() if since < before]:
+            self._announced.pop(claim)[1]()
 
     def _show(self, oldest: Transaction | None, now: int) -> None:
         ages = {} if oldest is None else {oldest.id: (now - oldest.changed) / 1e6}

@@ -94,7 +94,7 @@ def test_init_producer_id_is_retried_without_a_leader():
         raise CallFailed("new_producer", Refusal("there is no leader"))
 
     node = SimpleNamespace(call=call, term=lambda _: 1)
-    init = TransactionRequests(Routing(node), ChangeNotifier()).handlers()["InitProducerId"]
+    init = TransactionRequests(Routing(node), ChangeNotifier()).handlers(print)["InitProducerId"]
     answer = asyncio.run(init({"transactional_id": None}))
     assert answer["error"] == Code.COORDINATOR_LOAD_IN_PROGRESS
 

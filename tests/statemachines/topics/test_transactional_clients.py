@@ -148,6 +148,17 @@ def test_a_new_reader_waits_for_offsets_in_an_open_transaction(address):
         assert fetched() == (Code.NONE, 7)
 
 
+def test_a_producer_that_announces_offsets_and_sends_none_loses_its_connection(address):
+    """That makes librdkafka look for the group's coordinator again."""
+    with Connection(address) as stuck, Connection(address) as sound:
+        for connection, id in ((sound, "sound"), (stuck, "stuck")):
+            producer = Producer(connection, id)
+            assert not connection.ask(25, 3, {**producer.claim, "group": id})["error"]
+            assert id == "stuck" or not producer.ask(COMMIT, 3, {"offset": 1}, group=id)["error"]
+        assert stuck.ended()
+        assert sound.ask(METADATA, 4, {"topics": []})["brokers"]
+
+
 def test_an_abandoned_transaction_ends_by_its_timeout_or_by_an_operator(address):
     with Connection(address) as connection:
         slow, hanging = Producer(connection, "slow", timeout_ms=1), Producer(connection, "hanging")
