@@ -77,7 +77,8 @@ async def test_restored_cluster_has_all_machines_for_later_nodes_and_backups(
     await change(new, AddLearner(replace(as_member(late), promote_when_ready=True)))
 
     def has_joined(group: int) -> bool:
-        contacts = {each.id for each in node_of(late).peers._all_contacts()}
+        peers = node_of(late).peers
+        contacts = {each.id for each in peers._all_contacts(peers._replicas[0].raft.contacts)}
         assert contacts <= {host.id for host in new.hosts}, "it dials the old cluster"
         return late.node.serves(group) and late.node.status(group).membership.voters == tuple(range(4, 8))
 

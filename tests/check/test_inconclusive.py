@@ -36,6 +36,8 @@ ASKED: dict[str, tuple[str, Any]] = {
     "total-queue": ("drain", None),
     "fenced-lock": ("acquire", None),
     "list-append": ("txn", [["r", "x", None]]),
+    "offset-log": ("read", 0),
+    "transactional-log": ("read", 0),
 }
 
 

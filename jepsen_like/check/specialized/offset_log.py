@@ -7,6 +7,8 @@ from jepsen_like.check.history import Event, EventType, Operation, Value
 from jepsen_like.check.specialized.per_key import each_object
 from jepsen_like.check.verdict import Anomaly, Finding
 
+_OPERATIONS = ("append", "read")
+
 
 class _Seen(NamedTuple):
     """An operation that shows how far the log goes."""
@@ -32,10 +34,11 @@ def check_offset_log(history: Iterable[Event]) -> Finding:
 
     Each `key` is a log of its own. Without an answered append that a read could show, the verdict is UNKNOWN.
     """
-    return each_object(history, ("append", "read"), _check)
+    return each_object(history, _OPERATIONS, _check)
 
 
 def _check(operations: list[Operation]) -> Finding:
+    operations = [each for each in operations if each.f in _OPERATIONS]
     answered = [each for each in operations if each.outcome is EventType.OK]
     anomalies = [*_gaps(answered), *_misplaced(answered), *_unexpected(operations), *_lost(operations)]
     known = {"append", "read"} <= {each.f for each in answered}
