@@ -1,84 +1,139 @@
-"""Measures Kafka's transactions beside plain producing, in turns and with the same client.
+"""`python -m bench.transactions`: one program for SQLAlchemy on three nodes, and on other databases in turn."""
 
-    python -m bench.transactions
-
-Three nodes on this machine, and one producer (confluent-kafka) beside them.
-"""
-
-import asyncio
+import pathlib
 import statistics
-import tempfile
+import threading
 import time
-from pathlib import Path
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
-from confluent_kafka import Producer
-from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined] # it is there, and documented
+import click
+import msgspec
+from sqlalchemy import Connection, Engine, create_engine, text
 
-from raftlog.cluster import LocalCluster, free_ports
-from statemachines.topics.cli import MACHINE
+from bench.cluster import RaftlogNodes
+from bench.command import command, directory_option, json_option, print_result, scratch_directory, table
+from statemachines.sql import dbapi
 
-BYTES, PARTITIONS, ROUNDS = 100, 3, 5
-LOADS = ((10_000, 30), (1, 300))
-"""Messages at a time, and how many times in a round."""
-_SECONDS = 120
-
-
-async def main() -> None:
-    """Start the nodes, measure, and print a table."""
-    with tempfile.TemporaryDirectory() as directory:
-        (port,) = free_ports(1)
-        async with LocalCluster(Path(directory), nodes=3, machine=MACHINE, front_end_port=port) as cluster:
-            await cluster.until_serving()
-            await asyncio.to_thread(measure, ",".join(cluster.front_ends))
+_ROWS = 100
 
 
-def measure(addresses: str) -> None:
-    """Print the medians of each load."""
-    admin = AdminClient({"bootstrap.servers": addresses})
-    admin.create_topics([NewTopic("t", PARTITIONS)])["t"].result(_SECONDS)
-    plain = Producer(
-        {"bootstrap.servers": addresses, "enable.idempotence": True, "queue.buffering.max.messages": 0}
-    )
-    transactional = Producer({"bootstrap.servers": addresses, "transactional.id": "bench"})
-    transactional.init_transactions(_SECONDS)
-    print("messages a second        streamed   flushed  committed   of streamed  of flushed")
-    for size, count in LOADS:
-        rounds = [
-            (stream(plain, size * count, 1), stream(plain, size, count), commit(transactional, size, count))
-            for _ in range(ROUNDS)
-        ]
-        streamed, flushed, committed = (
-            size * count / statistics.median(each) for each in zip(*rounds, strict=True)
+def _write(db: Connection, caller: int) -> None:
+    db.execute(text("update bench set n = n + 1 where id = :id"), {"id": caller})
+
+
+def _read_and_write(db: Connection, caller: int) -> None:
+    for id in (caller, caller + 1, caller + 2):
+        db.execute(text("select n from bench where id = :id"), {"id": id}).one()
+    _write(db, caller)
+    _insert(db, caller)
+
+
+def _insert(db: Connection, caller: int) -> None:
+    db.execute(text("insert into bench_log (n) values (:n)"), {"n": caller})
+
+
+def _write_one_row(db: Connection, _: int) -> None:
+    _write(db, 1)
+
+
+LOADS: dict[str, tuple[int, Callable[[Connection, int], None]]] = {
+    "one write": (1, _write),
+    "three reads, two writes": (1, _read_and_write),
+    "64 callers insert into one table": (64, _insert),
+    "64 callers change one row": (64, _write_one_row),
+}
+"""How many callers run which transaction."""
+
+
+class Row(msgspec.Struct, frozen=True):
+    """One load on one database."""
+
+    load: str
+    database: str
+    rate: float
+    """Transactions per second."""
+    p50_ms: float
+    longest_ms: float
+    refused: int
+    """Transactions that have to be repeated."""
+
+
+def measure(engine: Engine, load: str, seconds: float) -> Row:
+    """Run a load for so long."""
+    callers, work = LOADS[load]
+    times, refused = list[float](), list[Exception]()
+    until = time.monotonic() + seconds
+
+    def call(caller: int) -> None:
+        while (begun := time.monotonic()) < until:
+            try:
+                with engine.begin() as db:
+                    work(db, caller)
+            except Exception as error:
+                if not dbapi.is_conflict(error):
+                    raise
+                refused.append(error)
+            else:
+                times.append(time.monotonic() - begun)
+
+    threads = [threading.Thread(target=call, args=(caller,)) for caller in range(1, callers + 1)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    p50, longest = statistics.median(times) * 1000, max(times) * 1000
+    return Row(load, engine.url.get_backend_name(), len(times) / seconds, p50, longest, len(refused))
+
+
+@contextmanager
+def prepared(url: str) -> Iterator[Engine]:
+    """An engine whose database has the tables."""
+    engine = create_engine(url, pool_size=64)
+    with engine.begin() as db:
+        for name in ("bench", "bench_log"):
+            db.execute(text(f"drop table if exists {name}"))
+        db.execute(text("create table bench (id integer primary key, n integer)"))
+        serial = "serial" if engine.name == "postgresql" else "integer"
+        db.execute(text(f"create table bench_log (id {serial} primary key, n integer)"))
+        for id in range(1, _ROWS + 1):
+            db.execute(text("insert into bench values (:id, 0)"), {"id": id})
+    try:
+        yield engine
+    finally:
+        engine.dispose()
+
+
+@command()
+@click.argument("urls", nargs=-1)
+@click.option("--seconds", type=click.FloatRange(0, min_open=True), default=5.0, show_default=True)
+@directory_option
+@json_option
+def main(urls: tuple[str, ...], seconds: float, place: pathlib.Path | None, wants_json: bool) -> None:
+    """Transactions per second on three nodes, and on the databases at URLS, such as postgresql+psycopg://localhost/test."""
+    rows = list[Row]()
+    with (
+        scratch_directory(place) as directory,
+        RaftlogNodes(directory, flags=("--machine", "statemachines.sql:Sql")) as nodes,
+    ):
+        hosts = "&".join(f"host={address}" for address in nodes.addresses)
+        for load in LOADS:
+            for url in (f"raftlog:///?{hosts}", *urls):
+                with prepared(url) as engine:
+                    rows.append(measure(engine, load, seconds))
+    names = ("load", "database", "per second", "p50 ms", "longest ms", "refused")
+    shown = table("transactions", names[:2], names[2:])
+    for row in rows:
+        shown.add_row(
+            row.load,
+            row.database,
+            f"{row.rate:,.0f}",
+            f"{row.p50_ms:.1f}",
+            f"{row.longest_ms:.0f}",
+            str(row.refused),
         )
-        rates = f"{streamed:12,.0f}{flushed:10,.0f}{committed:11,.0f}"
-        print(f"{size:6,} at a time     {rates}{committed / streamed:14.2f}{committed / flushed:12.2f}")
-
-
-def stream(producer: Producer, size: int, count: int) -> float:
-    """Seconds for so many times so many messages, each time until all are acknowledged."""
-    began = time.perf_counter()
-    for _ in range(count):
-        _produce(producer, size)
-        left = producer.flush(_SECONDS)
-        assert not left, f"{left} messages were not acknowledged"
-    return time.perf_counter() - began
-
-
-def commit(producer: Producer, size: int, count: int) -> float:
-    """Seconds for so many transactions of so many messages."""
-    began = time.perf_counter()
-    for _ in range(count):
-        producer.begin_transaction()
-        _produce(producer, size)
-        producer.commit_transaction(_SECONDS)
-    return time.perf_counter() - began
-
-
-def _produce(producer: Producer, count: int) -> None:
-    value = bytes(BYTES)
-    for _ in range(count):
-        producer.produce("t", value)
+    print_result(rows, [shown], wants_json=wants_json)
 
 
 if __name__ == "__main__":
-    asyncio.run(main())
+    main()
