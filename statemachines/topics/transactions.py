@@ -246,8 +246,9 @@ class Transactions:
         data = marker(found.producer, found.epoch, context.log_time // 1000, commit=commit)
         batch, places = Batch.read(data), found.places()
         for name, at in places:
-            part, setting = self._topics[name].partitions[at], self._topics[name].setting
-            part.append(data, batch, context.log_time, setting("segment.bytes"), setting("segment.ms"))
+            into = self._topics[name]
+            part = into.partitions[at]
+            part.append(data, batch, context.log_time, into.segment_bytes, into.segment_ms)
             part.end_transaction(found.producer, commit=commit)
         for name, offsets in found.offsets.items() if commit else ():
             group = self._groups.setdefault(name, Group())

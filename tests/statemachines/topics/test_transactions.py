@@ -249,6 +249,15 @@ def test_retention_waits_for_an_open_transaction():
     assert (read(topics, offset=part.start), part.aborted) == ([(3, b"a"), (4, b"a")], [])
 
 
+def test_a_marker_ends_a_segment_no_sooner_than_a_batch_does():
+    topics = new_topics(**{"segment.bytes": "14"})
+    producer = Producer(topics)
+    for _ in range(3):
+        producer.write(b"a")
+        producer.end()
+    assert len(topics._topics["t"].partitions[0].segments_from(0)) == 1
+
+
 def test_markers_are_not_found_by_time(topics):
     producer = Producer(topics, time=100 * SECOND)
     producer.write(b"a")
