@@ -5,7 +5,7 @@ get. The log decides every step; the coordinator removes silent members, by a co
 """
 
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from itertools import islice
 
@@ -167,6 +167,11 @@ class Group(msgspec.Struct, array_like=True):
             return Code.NONE
         code = self.check(reader.member, reader.generation, reader.instance)
         return Code.NONE if code is Code.REBALANCE_IN_PROGRESS else code
+
+    def store(self, offsets: Iterable[tuple[tuple[str, int], Committed]]) -> None:
+        """Note how far it has read these partitions."""
+        for (topic, partition), committed in offsets:
+            self.offsets.setdefault(topic, {})[partition] = committed
 
     def forget(self, topic: str, partition: int) -> Code:
         """Forget how far it has read a partition, if it has."""

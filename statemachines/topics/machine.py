@@ -13,7 +13,7 @@ from statemachines.topics.batch import check_batch
 from statemachines.topics.compaction_process import CompactionProcess
 from statemachines.topics.content import Folder
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.groups import Group, Joining, Phase, Reader, Standing
+from statemachines.topics.groups import Committed, Group, Joining, Phase, Reader, Standing
 from statemachines.topics.link_state import Advance, Link, Links, LinkState, LinkStatus
 from statemachines.topics.partition import Partition
 from statemachines.topics.reading import Source, read_sources
@@ -289,11 +289,9 @@ class Topics(Machine):
             raise TopicsError(Code.INVALID_TXN_STATE, "the group was not added since the last abort")
         if code := (self._groups.get(reader.group) or Group()).may_commit_in_transaction(reader):
             return [code] * len(offsets)
-        codes = [self._commit_code(each) for each in offsets]
-        taken = (each for each, code in zip(offsets, codes, strict=True) if not code)
-        held = {(each.topic, each.partition): each.committed for each in taken}
-        self._transactions.hold_offsets(context, found, reader.group, held)
-        return list(codes)
+        codes, valid = self._check_offsets(offsets)
+        self._transactions.hold_offsets(context, found, reader.group, valid)
+        return codes
 
     @command(errors=[TopicsError])
     def end_transaction(
@@ -434,12 +432,10 @@ class Topics(Machine):
         code = found.may_commit(member, generation, instance)
         if code is not Code.NONE:
             return [code] * len(offsets)
-        found, codes = self._use_group(group, context), [self._commit_code(each) for each in offsets]
-        taken = [each for each, code in zip(offsets, codes, strict=True) if not code]
-        for each in taken:
-            found.offsets.setdefault(each.topic, {})[each.partition] = each.committed
-        self._transactions.drop_offsets(group, ((each.topic, each.partition) for each in taken))
-        return list(codes)
+        codes, valid = self._check_offsets(offsets)
+        self._use_group(group, context).store(valid.items())
+        self._transactions.drop_offsets(group, valid)
+        return codes
 
     @command
     def delete_group(self, group: str) -> int:
@@ -614,6 +610,12 @@ class Topics(Machine):
         if not self._has_partition(part.topic, part.partition):
             return Source(Read(Code.UNKNOWN_TOPIC_OR_PARTITION), part)
         return Source.of(self._partition(part.topic, part.partition), part, committed=committed)
+
+    def _check_offsets(self, offsets: list[Commit]) -> tuple[list[int], dict[Place, Committed]]:
+        """One of `Code` for each, and those that can be committed."""
+        codes: list[int] = [self._commit_code(each) for each in offsets]
+        valid = (each for each, code in zip(offsets, codes, strict=True) if not code)
+        return codes, {(each.topic, each.partition): each.committed for each in valid}
 
     def _commit_code(self, each: Commit) -> Code:
         if not self._has_partition(each.topic, each.partition):

@@ -253,8 +253,7 @@ class Transactions:
         for name, offsets in found.offsets.items() if commit else ():
             group = self._groups.setdefault(name, Group())
             group.used = context.log_time
-            for (topic, at), offset in offsets:
-                group.offsets.setdefault(topic, {})[at] = offset
+            group.store(offsets)
         found.partitions, found.offsets = {}, {}
         found.count += 1
         found.needs_adding |= not commit

@@ -7,7 +7,8 @@ from raftlog import Context, command
 from statemachines.topics import Topics
 from statemachines.topics.batch import HEADER_BYTES, Batch, batches, with_records
 from statemachines.topics.errors import TopicsError
-from statemachines.topics.records import encode_varint, records
+from statemachines.topics.links.messages import Message, encode_batch
+from statemachines.topics.records import records
 
 _TRANSACTIONAL = 0x10
 
@@ -33,14 +34,9 @@ def encode_keys(
     keys: Sequence[str], size: int, time: int, sender: tuple[int, int, int], *, transactional: bool = False
 ) -> bytes:
     """A record batch as Kafka's clients encode it, with values of `size`; `sender`: producer, epoch and sequence."""
-    content, padding = b"", bytes(size)
-    for at, text in enumerate(keys):
-        key = text.encode()
-        fields = (b"\0\0", encode_varint(at), encode_varint(len(key)), key, encode_varint(len(padding)))
-        record = b"".join((*fields, padding, b"\0"))
-        content += encode_varint(len(record)) + record
+    plain = encode_batch([Message(key.encode(), bytes(size), time) for key in keys])
     head = Batch(0, 0, _TRANSACTIONAL * transactional, len(keys) - 1, time, time, *sender, len(keys))
-    return with_records(head, content, horizon=False)
+    return with_records(head, plain[HEADER_BYTES:], horizon=False)
 
 
 def decode_keys(data: bytes) -> list[tuple[int, str]]:

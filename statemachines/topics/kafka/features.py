@@ -1,5 +1,7 @@
 """The features that ApiVersions announces: by these, clients choose between ways to use the same requests."""
 
+from functools import cache
+
 from statemachines.topics.kafka.schema import Message, write_message
 
 _TRANSACTIONS = "transaction.version"
@@ -18,6 +20,7 @@ _FIELDS: tuple[tuple[str, Message], ...] = (
 """In the order of their tags."""
 
 
+@cache
 def tagged_features() -> bytes:
     """The tagged fields of the answer."""
     tagged = bytearray([len(_FIELDS)])

@@ -202,11 +202,7 @@ class GroupRequests:
 
     async def commit(self, request: Message) -> Message:
         """Store how far the group has read."""
-        offsets = list[Commit]()
-        for topic in request["topics"]:
-            for part in topic["partitions"]:
-                committed = Committed(part["offset"], part["epoch"], part["metadata"] or "")
-                offsets.append(Commit(topic["name"], part["partition"], committed))
+        offsets = commits_in(request)
 
         async def commit() -> Message:
             group, member = request["group"], request["member"]
@@ -414,6 +410,17 @@ class GroupRequests:
         views = await self._node.call(log, Topics.groups, [group])
         members = [member for view in views for member, _ in view.members]
         return next((member.id for member in members if instance and member.instance == instance), "")
+
+
+def commits_in(request: Message) -> list[Commit]:
+    """The offsets that a request commits, within a transaction or not."""
+    return [
+        Commit(
+            topic["name"], part["partition"], Committed(part["offset"], part["epoch"], part["metadata"] or "")
+        )
+        for topic in request["topics"]
+        for part in topic["partitions"]
+    ]
 
 
 def _passes(word: str, wanted: Sequence[str]) -> bool:

@@ -71,5 +71,5 @@ class ProducerNotes:
         note = self._notes[claim] = self._notes.pop(claim, _Note())
         if len(self._notes) > MOST_IDS:
             forgotten = self._notes.pop(next(iter(self._notes)))
-            self._first = max(self._first, *forgotten.newest.values(), self._first)
+            self._first = max([self._first, *forgotten.newest.values()])
         return note

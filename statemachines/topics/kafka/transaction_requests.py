@@ -5,8 +5,9 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.groups import Committed, Reader
+from statemachines.topics.groups import Reader
 from statemachines.topics.kafka.answers import answer_of, with_codes
+from statemachines.topics.kafka.group_requests import commits_in
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.producer_notes import Opened, ProducerNotes
 from statemachines.topics.kafka.routing import Routing
@@ -14,7 +15,6 @@ from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.roles import GROUP, topic_part
 from statemachines.topics.transactions import Claim, Ended, Place, Transaction
-from statemachines.topics.views import Commit
 
 _FENCED_VERSION, _INIT_FENCED_VERSION = 2, 4
 """From these versions on, a client knows the code PRODUCER_FENCED."""
@@ -120,15 +120,7 @@ class TransactionRequests:
     async def _commit_offsets(self, opened: Opened, request: Message) -> Message:
         self._announced.pop(_claim(request), None)
         reader = Reader(request["group"], request["member"], request["generation"], request["instance"])
-        offsets = [
-            Commit(
-                topic["name"],
-                part["partition"],
-                Committed(part["offset"], part["epoch"], part["metadata"] or ""),
-            )
-            for topic in request["topics"]
-            for part in topic["partitions"]
-        ]
+        offsets = commits_in(request)
 
         async def commit() -> Message:
             if not self._node.may_write(GROUP + reader.group):
@@ -208,8 +200,7 @@ async def _answer_of(call: Awaitable[Message], *, knows_fenced: bool) -> Message
     answer = await answer_of(call, no_answer=Code.NOT_COORDINATOR, forbidden=forbidden)
     if answer.get("error") == Code.PRODUCER_FENCED and not knows_fenced:
         return {"error": Code.INVALID_PRODUCER_EPOCH}
-    if (
-        answer.get("error") == Code.CONCURRENT_TRANSACTIONS
-    ):  # not every client tries every request again after it
+    # Not every client tries every request again after this one.
+    if answer.get("error") == Code.CONCURRENT_TRANSACTIONS:
         return {"error": Code.COORDINATOR_LOAD_IN_PROGRESS}
     return answer
