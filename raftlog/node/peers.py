@@ -110,6 +110,8 @@ class Peers:
         """Returns the replica that has something to do then."""
         frame = decode_frame(encoded)
         if isinstance(frame, Pulses):
+            if META_GROUP in frame.beats[::3]:
+                self._leader_address.leader_message_received(peer)
             self._pulses.receive(peer, frame)
         elif isinstance(frame, GroupList):
             self._on_group_list(frame)

@@ -8,9 +8,13 @@ import pytest
 from raftlog.core.ids import META_GROUP, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.settings import Settings
+from raftlog.failpoints import INERT
 from raftlog.node.membership.leader_address import TRIED_FOR, LeaderAddress
 from raftlog.node.peers import Peers
 from raftlog.storage.directory.new_addresses import NewAddresses, new_addresses
+from raftlog.transport.nodes.codec import encode_frame
+from raftlog.transport.nodes.frames import Pulses
+from raftlog.transport.nodes.port import Lane
 
 N1, N2 = NodeId(1), NodeId(2)
 TIMEOUT = 100
@@ -63,3 +67,29 @@ def test_a_member_that_moves_back_is_dialed_there_once_its_new_address_was_commi
     replica.raft.contacts = (member, Member(N1, "n1", "other:1", "other:1"))
     peers.connect(1)
     assert [addresses[N2] for addresses in dialed] == ["new:1", "old:1"]
+
+
+def test_the_pulses_of_an_idle_leader_count_as_its_messages() -> None:
+    dialed: list[dict[NodeId, str]] = []
+    nothing: Any = SimpleNamespace(connect=lambda addresses: None, receive=lambda peer, frame: None)
+    transport: Any = SimpleNamespace(
+        connect=lambda addresses, joining: dialed.append(addresses), announced_address=lambda peer: "new:1"
+    )
+    replica: Any = SimpleNamespace(raft=SimpleNamespace(contacts=(Member(N1, "n1", "old:1", "old:1"),)))
+    settings = Settings()
+    peers = Peers(
+        SimpleNamespace(bulk=nothing, failpoints=INERT),
+        transport,
+        {META_GROUP: replica},
+        settings=settings,
+        limit=0,
+        pulses=nothing,
+        new_addresses=NewAddresses,
+        draining=lambda: False,
+        on_group_list=lambda listed: None,
+        on_event=lambda text, fields: None,
+    )
+    for beat in range(TRIED_FOR + 1):
+        peers.receive(N1, Lane.URGENT, encode_frame(Pulses(0, (META_GROUP, 1, beat + 1), ())))
+        peers.connect(beat * settings.election_timeout)
+    assert dialed == [{N1: "old:1"}, {N1: "new:1"}]
