@@ -128,6 +128,21 @@ async def test_node_that_has_not_heard_of_a_machine_yet_does_not_refuse_its_subs
 
 
 @cluster_test()
+async def test_lagging_node_does_not_take_a_name_for_that_of_a_removed_machine(world: World) -> None:
+    await add_machine(world, "notes", Purse)
+    leader = leader_of(world)
+    lagging = next(host for host in world.hosts if host is not leader)
+    await until(lambda: node_of(lagging).serves(1))
+    world.network.slow(leader.name, lagging.name, 600_000)
+    await node_of(leader).machines.remove("notes")
+    await node_of(leader).machines.add("notes", f"{Notes.__module__}:Notes", Notes)
+    async with client_of(world, "c") as client, client_of(world, "d", [lagging], follow=False) as reader:
+        subscription = reader.machine("notes").subscribe(Written)
+        event, _ = await asyncio.gather(anext(subscription), client.call(Notes.note, "a"))
+        assert event == Written("a")
+
+
+@cluster_test()
 async def test_node_that_was_cut_off_before_a_machine_came_sends_its_subscribers_on(world: World) -> None:
     alone = next(host for host in world.hosts if host is not leader_of(world))
     world.network.partition([alone.name], [host.name for host in world.hosts if host is not alone])

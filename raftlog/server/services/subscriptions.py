@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from raftlog.core.ids import META_GROUP
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.result import Refusal
@@ -79,14 +80,14 @@ class EventService:
             self.subscribers -= 1
 
     def _knows_machine(self, request: SubscribeFrame) -> bool:
-        """Whether this node's list has what is asked for. If not, the list may lag behind that of the cluster."""
+        """Whether this node's list will do, though it may lag: a further machine's name may be another's by now."""
         if not (request.machine or request.emitter_of):
             return self._node.serves(request.group)
         try:
             found = self._node.machines.directory.of_group(self._with_group(request).group)
         except NoSuchMachine:
             return False
-        return found is not None and found.emits(request.emitter_of)
+        return found is not None and found.group == META_GROUP and found.emits(request.emitter_of)
 
     def _with_group(self, request: SubscribeFrame) -> SubscribeFrame:
         """The same request for the group of the machine that it means. Raises NoSuchMachine."""
