@@ -81,8 +81,7 @@ class GroupContext:
         self.send = node.send
         self.schedule_turn = partial(node.turns.schedule, group)
         """Have the group take a turn soon, for messages, callers and finished writes."""
-        self.scratch = node.scratch / f"group-{group}" if node.scratch and group else node.scratch
-        """See `NodeContext.scratch`. A further group has a folder of its own there."""
+        self.scratch = group_folder(node, group)
 
     @property
     def writer(self) -> LogWriter:
@@ -107,3 +106,8 @@ class GroupContext:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
+
+
+def group_folder(node: NodeContext, group: GroupId) -> Path | None:
+    """Where a group's machine keeps files: `NodeContext.scratch`, and for a further group a folder of its own there."""
+    return node.scratch / f"group-{group}" if node.scratch and group else node.scratch

@@ -18,7 +18,7 @@ from raftlog.machine.directory import MachineDirectory, ServedMachine, class_nam
 from raftlog.machine.groups import Groups, MachineNotChanged
 from raftlog.machine.naming import default_name
 from raftlog.machine.result import Result
-from raftlog.node.context import NodeContext
+from raftlog.node.context import NodeContext, group_folder
 from raftlog.node.machine_changes import NewMachine, add_machines, catch_up, remove_machine
 from raftlog.node.replica import Replica
 from raftlog.node.writer import FULL_RETRY
@@ -288,10 +288,10 @@ class NodeMachines:
         """Why the group cannot run; empty: it does."""
         try:
             self._node.open_group(group, machine)
-        except (OutdatedRelease, LocalFailure) as error:
-            return str(error)
         except (Exception, SystemExit) as error:  # noqa: BLE001 - the machine's own code
-            return describe_error(error)
+            if (folder := group_folder(self._node, group)) is not None:
+                shutil.rmtree(folder, ignore_errors=True)
+            return str(error) if isinstance(error, OutdatedRelease | LocalFailure) else describe_error(error)
         return ""
 
     async def _close(self, group: GroupId) -> None:
