@@ -33,6 +33,8 @@ class ReadyPerformer(Generic[Node]):
     apply: Callable[[Node, IndexRange], None]
     answer: Callable[[Node, Read], None]
     fetch: Callable[[Node, Fetch], None]
+    take_snapshot: Callable[[Node], None]
+    """Of a leader, for a follower that can go on from nothing else."""
     mark: Callable[[Node, Ready], None]
     """Records on disk that the node is healed, fenced or unfenced."""
 
@@ -60,5 +62,7 @@ class ReadyPerformer(Generic[Node]):
             self.answer(node, read)
         if ready.fetch is not None:
             self.fetch(node, ready.fetch)
+        if ready.snapshot_wanted:
+            self.take_snapshot(node)
         if ready.marks:
             self.mark(node, ready)

@@ -342,6 +342,10 @@ class Raft:
         if self.state.may_campaign and not isinstance(self.role, Leader):
             self._transition(PreCampaign("was told to campaign"))
 
+    def set_leaving(self, leaving: bool) -> None:
+        """Whether the cluster has taken this node's vote: the group's leader then hands over to other voters first."""
+        self.state.leaving = leaving
+
     def place(self, slot: int | None, now: Micros) -> None:
         """The group is one of several in its cluster, each with a slot of its own; None: it is the only one.
 

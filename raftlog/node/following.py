@@ -92,13 +92,14 @@ class MembershipFollower:
     def follow(self, now: Micros) -> None:
         """Begin the next step, if one is needed."""
         raft, first = self._replica.raft, self._first.raft.state
+        own, cluster = raft.state.membership, self._cluster
+        is_leaving = not (first.is_member and first.node in cluster.voters)
+        raft.set_leaving(is_leaving and first.node in own.voters)
         if not raft.leads or self._reading or now < self._retry_at:
             return
-        own, cluster = raft.state.membership, self._cluster
         if (first.is_member and (own, cluster) == self._alike) or own.joint or cluster.joint:
             return
         self._retry_at = now + _RETRY
-        is_leaving = not (first.is_member and first.node in cluster.voters)
         if is_leaving and (target := self._successor()) is not None:
             self._replica.transfer.ask(target, lambda end: None, now)
             self._replica.context.schedule_full_turn()

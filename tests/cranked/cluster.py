@@ -87,6 +87,7 @@ class Cluster:
             apply=lambda server, span: server.unapplied.append(span),
             answer=self._answer,
             fetch=self._begin_fetch,
+            take_snapshot=lambda server: None,  # scripts say when
             mark=self._mark,
         )
         for server in self.servers.values():

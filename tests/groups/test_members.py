@@ -67,6 +67,22 @@ async def test_node_is_replaced_in_all_groups(world: World, is_dead: bool) -> No
     await assert_kept(world, staying[1:])
 
 
+@cluster_test(non_members=1)
+async def test_voter_that_stays_only_for_one_that_is_down_is_not_preferred(world: World) -> None:
+    await with_two_machines(world)
+    first, new = node_of(leader_of(world)), world.hosts[3]
+    preferred = {first.status(group).preferred for group in (1, 2)}
+    old = next(host for host in world.founders if host.id in preferred and host.node is not first)
+    world.load_machine = lambda listed: int("it runs no further group")
+    await join(world, new)
+    await asyncio.sleep(5)
+    await change(world, Demote(old.id))
+    await asyncio.sleep(30)
+    terms = [first.term(group) for group in (1, 2)]
+    await asyncio.sleep(60)
+    assert [first.term(group) for group in (1, 2)] == terms
+
+
 @cluster_test(nodes=1, non_members=1)
 async def test_only_node_stays_until_its_successor_has_every_group(world: World) -> None:
     await with_two_machines(world)

@@ -106,6 +106,8 @@ class State:
         """The snapshot that the driver was asked to fetch and has not reported yet."""
         self.installing = False
         """The log's new beginning after a fetched snapshot is not durable yet."""
+        self.leaving = False
+        """It votes in this group and no longer in the cluster, so that it would hand leadership back."""
         self.removed = False
         """It was told that it is not a member any more: it does not campaign until a leader sends it a message."""
         self.outbox = Outbox()
@@ -205,7 +207,16 @@ class State:
     @property
     def unfit(self) -> bool:
         """Whether another node should lead."""
-        return self.degraded or not self._can_lead
+        return self.degraded or self.leaving or not self._can_lead
+
+    @property
+    def lost_whole_log(self) -> bool:
+        """Whether it must go on from a snapshot, and takes no entries.
+
+        No entry says who the first members were, and the members that it goes by are only the newest that it could
+        read. Entries from index 1 on would leave these in force, though they may never have been committed.
+        """
+        return self.impaired and self.log.last.index == 0
 
     @property
     def log_intact(self) -> bool:

@@ -54,6 +54,7 @@ class Driver:
             apply=applying.apply,
             answer=applying.answer,
             fetch=self.snapshots.fetch,
+            take_snapshot=self.snapshots.request,
             mark=self.snapshots.mark,
         )
 

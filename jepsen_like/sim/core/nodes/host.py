@@ -66,6 +66,7 @@ class Process:
     """The last index of the newest snapshot that was restored or begun."""
     capturing: bool = False
     """A snapshot is being written."""
+    snapshot_wanted: bool = False
 
     @property
     def ended(self) -> bool:

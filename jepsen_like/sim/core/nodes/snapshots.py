@@ -39,14 +39,23 @@ class Snapshots:
     def applied(self, process: Process, last: Entry) -> None:
         """Begin a snapshot if one is due now that the host has applied all entries up to `last`."""
         every = self._policy.entries
-        if not every or process.capturing or last.index - process.captured < every:
+        is_due = process.snapshot_wanted or (every and last.index - process.captured >= every)
+        if process.capturing or not is_due:
             return
+        process.snapshot_wanted = False
         membership = process.core.state.membership_at(last.index)
         snapshot = Snapshot(
             SnapshotMeta(last.id, membership, last.log_time), process.machine.digest, process.machine.copy()
         )
         process.capturing, process.captured = True, last.index
         self._timeline.at(self._later(process.host), self._finish_writing, process, snapshot)
+
+    def request(self, process: Process) -> None:
+        """Take a snapshot of what is applied, or else after the next entry."""
+        process.snapshot_wanted = True
+        last = process.host.store.written.at(process.machine.applied)
+        if last is not None and last.index > process.captured:
+            self.applied(process, last)
 
     def _finish_writing(self, process: Process, snapshot: Snapshot) -> None:
         if self._postponed(process, self._finish_writing, snapshot):

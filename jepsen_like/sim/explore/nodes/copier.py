@@ -151,8 +151,8 @@ PLANS: Final[dict[type, CopyPlan]] = {
         CopyPlan(
             State,
             "_unwritten_base _was_member _written applied applying calls committed digest fetching group"
-            " hole impaired installing lacks log_time may_lead node now origin removed restoring settings snapshot"
-            " passed_over slot state_digest synced term versions vote votes_refused_until wall wall_at",
+            " hole impaired installing lacks leaving log_time may_lead node now origin removed restoring settings"
+            " passed_over slot snapshot state_digest synced term versions vote votes_refused_until wall wall_at",
             disk=_PART,
             digests=_PART,
             fence=_PART,

@@ -248,7 +248,8 @@ PERFORMER: Final[ReadyPerformer[Turn]] = ReadyPerformer(
     apply=Turn._apply,
     answer=Turn._answer,
     fetch=Turn._fetch,
-    mark=lambda turn, ready: None,  # nodes are neither impaired nor fenced here
+    take_snapshot=lambda turn: None,  # nodes are neither impaired nor fenced here
+    mark=lambda turn, ready: None,
 )
 
 
