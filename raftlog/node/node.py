@@ -244,15 +244,17 @@ class Node(NodeEntrance):
     ) -> None:
         self._draining = True
         try:
-            await self.bulk.close()
-            await self._transport.close()
-            for task in self._aside:
-                task.cancel()
-            self._pumping.cancel()
-            for replica in self._replicas.values():
-                replica.close()
-            self.writer.close()
-            await self._tasks.__aexit__(kind, error, trace)
+            try:
+                await self.bulk.close()
+                await self._transport.close()
+                for replica in self._replicas.values():
+                    replica.close()
+            finally:  # whatever has failed, the log must not be closed under a write
+                for task in self._aside:
+                    task.cancel()
+                self._pumping.cancel()
+                self.writer.close()
+                await self._tasks.__aexit__(kind, error, trace)
             if self.failpoints.armed:
                 await self.failpoints.hit("node.before_log_close", FailpointError)
         finally:
