@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 
 from jepsen_like.sim.faults import AddGroup, MemberChange, Poison, Readdress
 from jepsen_like.sim.nemesis.quorums import raises_priority
@@ -43,6 +44,7 @@ async def recover(world: World, workload: ClientWorkload) -> None:
     for group in await _settled_groups(world, members):
         await _check_states_replaced(world, world.members(members, group), group)
         await _check_majority(world, hosts if group else members, group)
+        await world.within(_long_timeout(world), partial(_fetch_nothing, members, group))
     await _check_calls(world, workload, members)
     for group in _live(world):
         await _check_equal_states(world, world.members(members, group), group)
@@ -140,6 +142,11 @@ async def _check_states_replaced(world: World, hosts: Sequence[Host], group: Gro
 
 def _needs_state(host: Host, group: GroupId) -> bool:
     return (core := host.core_of(group)) is not None and core.state.fence.takes_state
+
+
+def _fetch_nothing(hosts: Sequence[Host], group: GroupId) -> bool:
+    """A node answers no query while it receives a snapshot, which some runs send very slowly."""
+    return all((core := host.core_of(group)) is None or core.state.fetching is None for host in hosts)
 
 
 async def _check_majority(world: World, hosts: Sequence[Host], group: GroupId) -> None:
