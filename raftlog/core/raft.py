@@ -308,6 +308,11 @@ class Raft:
         if not isinstance(self.role, Follower):
             self._transition(Follow(None, reason))
 
+    def state_rebuilt(self) -> None:
+        """The driver builds the state anew from this disk. Digests of the one before may be wrong, and would fence
+        every node that has the right one."""
+        self.state.digests.clear()
+
     def entries_loaded(
         self, peer: NodeId, first: Index, entries: tuple[Entry, ...] | Missing, now: Micros
     ) -> None:

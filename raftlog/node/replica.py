@@ -293,6 +293,7 @@ class Replica(ReplicaView):
             self._restoring = restoring
             self.raft.state_restoring(restoring, now)
         if self.apply_queue.retry(now):
+            self.raft.state_rebuilt()
             self.restorer.begin()
         self.transfer.note_leader(now)
         self.proposals.check_leadership(now)
@@ -465,7 +466,7 @@ class Replica(ReplicaView):
             self._counts.count_applied(entry.index, len(applied.results), self.context.clock.monotonic())
         if applied.doubtful:
             self.in_doubt.add_doubt(entry.index, now)
-        if entry.index > self.raft.state.applied:
+        if entry.index >= self.raft.state.applied:
             self._report_origin(now)
             self.raft.applied(entry.index, applied.digest, now)
         self.state_digests.on_applied(entry, self.applier, recent=entry.index > self._replay_to)
