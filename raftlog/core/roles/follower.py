@@ -116,7 +116,12 @@ class Follower(Role):
         return None
 
     def delay_campaign(self) -> None:
-        """Wait until the other node has asked for its vote: two candidates at once would split the votes."""
+        """Wait until the other node has asked for its vote: two candidates at once would split the votes.
+
+        Not in a group that is just born: its preferred voter asks so often that a deaf one would hold up all others.
+        """
+        if self.state.term == 0:
+            return
         settings = self.state.settings
         a_campaign = min(3 * settings.heartbeat, settings.election_timeout // 2)
         self._election_deadline = max(self._election_deadline, self.state.now + a_campaign)
