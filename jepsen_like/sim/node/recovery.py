@@ -130,7 +130,7 @@ def _follow_one_leader(world: World, hosts: Sequence[Host], group: GroupId) -> b
 
 
 async def _check_states_replaced(world: World, hosts: Sequence[Host], group: GroupId) -> None:
-    """A node whose state is wrong, or made by other code, gets another one, however slowly this run makes snapshots."""
+    """A node whose state is wrong, lost or made by other code gets another one, however slow snapshots are."""
     timeout = TIMEOUTS * world.plan.settings.election_timeout + SNAPSHOT_STEPS * max(
         world.plan.snapshot.takes
     )
@@ -141,7 +141,8 @@ async def _check_states_replaced(world: World, hosts: Sequence[Host], group: Gro
 
 
 def _needs_state(host: Host, group: GroupId) -> bool:
-    return (core := host.core_of(group)) is not None and core.state.fence.takes_state
+    core = host.core_of(group)
+    return core is not None and (core.state.fence.takes_state or core.state.lost_whole_log)
 
 
 def _fetch_nothing(hosts: Sequence[Host], group: GroupId) -> bool:

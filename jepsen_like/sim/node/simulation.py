@@ -34,6 +34,8 @@ from raftlog.testing.loop import run as run_loop
 
 FEWEST_ACKNOWLEDGED = 10
 """Acknowledged operations that a run must have to be valid."""
+_TRANSACTION_CALLS = 20
+"""No open transaction has more calls. One that was begun in time goes on, each call with a deadline of its own."""
 _MEMORY = Path("/dev/shm")
 """Where files of machines are fast, and always at hand: on a disk, some queries would have to wait for it."""
 
@@ -118,7 +120,8 @@ class Simulation:
         until = plan.span / 1e6
         clients = plan.workload.clients + plan.workload.watchers
         names = [f"c{number}" for number in range(1, clients + 1)]
-        latest = until + plan.workload.deadline / 1e6 + 2 * OUTCOME_GRACE
+        calls = _TRANSACTION_CALLS if plan.workload.open else 1
+        latest = until + calls * plan.workload.deadline / 1e6 + 2 * OUTCOME_GRACE
         try:
             async with asyncio.timeout(latest):
                 await run_on_hosts(world, {name: self._run_client(name, until) for name in names})

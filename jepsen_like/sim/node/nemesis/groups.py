@@ -81,6 +81,7 @@ class GroupChanges:
                 holds = group in [each.id for each in self._named(fault.name)]
             else:
                 group = await node.machines.remove(fault.name)
+                world.list_applied(host.name, node.machines.listed)  # it may be killed before its turn ends
                 holds = world.listed.has_ended(group)
             if not holds:
                 world.fail_run(
