@@ -5,6 +5,7 @@ To write a machine: `Machine`, `SqlMachine`, `command`, `query`, `Context`, `Mac
 For machines with files, times or versions of their own: `KeepsFiles`, `SharesFiles`, `ComparedInParts`, `KeepsTimes`,
 `FollowsVersion`.
 To start a cluster on this machine: `LocalCluster`.
+To look at a cluster's past: `Archive`, `Past`, `ArchiveError` (see docs/history.md).
 To receive the events of machines: `Event`, `Subscription`, `Position`, `Compacted` (see docs/events.md).
 To test a machine: `check_machine`, and after a change `check_upgrade`. To print text from users: `printable`. To read
 their files: `decode_text`, `read_lines`, `SqlScript`. For exceptions of your own that leave a process: `Portable`.
@@ -73,6 +74,7 @@ from raftlog.worker import ParentProcess, Worker, WorkerEnded
 keep_old_paths()
 
 if TYPE_CHECKING:
+    from raftlog.archive import Archive, ArchiveError, Past
     from raftlog.cli.invocation import Invocation
     from raftlog.cli.parameters import Seconds
     from raftlog.cluster.local import LocalCluster
@@ -83,6 +85,9 @@ else:  # few programs need them, and importing what they stand on takes long
     __getattr__ = on_demand(
         __name__,
         {
+            "Archive": "raftlog.archive",
+            "ArchiveError": "raftlog.archive",
+            "Past": "raftlog.archive",
             "FrontEndNode": "raftlog.server.http.front_end",
             "Invocation": "raftlog.cli.invocation",
             "LocalCluster": "raftlog.cluster.local",
@@ -96,6 +101,8 @@ __all__ = [
     "AnswerBeside",
     "AnswerGone",
     "AnswerLater",
+    "Archive",
+    "ArchiveError",
     "BadCommand",
     "BlockingCalls",
     "BlockingClient",
@@ -134,6 +141,7 @@ __all__ = [
     "Outcome",
     "OwnNode",
     "ParentProcess",
+    "Past",
     "Portable",
     "Position",
     "Result",

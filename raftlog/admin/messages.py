@@ -3,6 +3,7 @@
 The client (`Operator`) and the service (`raftlog.server.operators`) share them.
 """
 
+from raftlog.admin.archive_values import ArchiveAnswer, ArchiveReport, LogRead, LogWanted, RunningClass
 from raftlog.admin.values import (
     Invitation,
     LeaderAt,
@@ -23,12 +24,18 @@ from raftlog.transport.protobuf import StructCodec
 
 StatusReply = pb.StatusReply
 GroupStatus = pb.GroupStatus
+ArchiveStatus = pb.ArchiveStatus
 
 
 class UnknownChange(ValueError):
     """A membership change of a kind that this release does not know."""
 
 
+LOG_WANTED = StructCodec(LogWanted, pb.ReadLogRequest)
+LOG_READ = StructCodec(LogRead, pb.ReadLogReply)
+RUNNING_CLASS = StructCodec(RunningClass, pb.ReadClassReply)
+ARCHIVE_REPORT = StructCodec(ArchiveReport, pb.ReportArchiveRequest)
+ARCHIVE_ANSWER = StructCodec(ArchiveAnswer, pb.ReportArchiveReply)
 _members = StructCodec(Member, pb.Member)
 member_message, read_member = _members.message, _members.read
 _snapshots = StructCodec(TakenSnapshot, pb.SnapshotOf)

@@ -12,7 +12,13 @@ import grpc
 import grpc.aio
 from google.protobuf.message import Message
 
+from raftlog.admin.archive_values import ArchiveAnswer, ArchiveReport, LogRead, LogWanted, RunningClass
 from raftlog.admin.messages import (
+    ARCHIVE_ANSWER,
+    ARCHIVE_REPORT,
+    LOG_READ,
+    LOG_WANTED,
+    RUNNING_CLASS,
     StatusReply,
     change_message,
     initialise_message,
@@ -267,6 +273,20 @@ class Operator:
         """Have a node remove a machine with all its data; returns the group that it had. Raises as `add_machine`."""
         answer = await self._call(address, "RemoveMachine", pb.RemoveMachineRequest(name=name), 3 * _TIMEOUT)
         return GroupId(pb.RemoveMachineReply.FromString(answer).group)
+
+    async def read_log(self, address: str, wanted: LogWanted, timeout: float) -> LogRead:
+        """Some of the entries that a node has applied. Raises as `status` does."""
+        return LOG_READ.decode(await self._call(address, "ReadLog", LOG_WANTED.message(wanted), timeout))
+
+    async def read_class(self, address: str, group: GroupId) -> RunningClass:
+        """The class that runs a group on a node. Raises as `status` does."""
+        answer = await self._call(address, "ReadClass", pb.ReadClassRequest(group=group), 5 * _TIMEOUT)
+        return RUNNING_CLASS.decode(answer)
+
+    async def report_archive(self, address: str, report: ArchiveReport, timeout: float) -> ArchiveAnswer:
+        """Tell a node of an archive. Raises as `status` does."""
+        answer = await self._call(address, "ReportArchive", ARCHIVE_REPORT.message(report), timeout)
+        return ARCHIVE_ANSWER.decode(answer)
 
     async def _read(self, address: str, request: pb.ReadSnapshotRequest) -> bytes:
         # The node limits the bytes that it sends per second: a piece may have to wait.

@@ -8,21 +8,17 @@ import sys
 import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from importlib.metadata import EntryPoint, entry_points
 from typing import Any
 
 import click
 
 from raftlog.cli.exits import CommandFailed, Exit, exit_of
-from raftlog.cli.invocation import Invocation, add_connection_flags
+from raftlog.cli.invocation import Invocation
 from raftlog.cli.output import print_json
+from raftlog.cli.plugins import plugin_command, plugins
 from raftlog.cli.targets import DEFAULT, VARIABLE
 from raftlog.machine.errors import MachineError
-from raftlog.server.machine_spec import prefer_ours
 from raftlog.text import printable
-
-PLUGINS = "raftlog.commands"
-"""The entry-point group in which a package names a click command of its own, such as `kv`."""
 
 _OWN_COMMANDS = {
     "init": "Make waiting nodes into a cluster.",
@@ -37,7 +33,10 @@ _OWN_COMMANDS = {
     "timers": "Show pending timers; let those of a restored cluster run.",
     "snapshot": "Have nodes take a snapshot now.",
     "backup": "Take a backup of a live cluster, or check one.",
-    "restore": "Make new nodes from a backup.",
+    "archive": "Keep every moment of a cluster, on disk or in object storage.",
+    "restore": "Make new nodes from a backup, or from a moment of an archive.",
+    "at": "Ask a machine as it was at a moment of an archive.",
+    "history": "List an archive's commands, find one by its effect, run them again.",
     "readdress": "Tell a stopped node that the members have new addresses.",
     "skip": "Take a command that no node can apply out of a stopped node's log.",
     "salvage": "Save what one node has of a cluster that is lost.",
@@ -76,7 +75,7 @@ class Commands(click.Group):
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Every name, our own first."""
-        return [*_OWN_COMMANDS, *sorted(set(_plugins()) - set(_OWN_COMMANDS))]
+        return [*_OWN_COMMANDS, *sorted(set(plugins()) - set(_OWN_COMMANDS))]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import a command; None if there is none of this name."""
@@ -85,14 +84,13 @@ class Commands(click.Group):
             command = getattr(module, "command")  # noqa: B009 - of any module
             assert isinstance(command, click.Command), f"{cmd_name} is no click command"
             return command
-        plugin = _plugins().get(cmd_name)
-        return None if plugin is None else _load(plugin)
+        return plugin_command(cmd_name)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands without importing ours."""
         with formatter.section("Commands"):
             rows = list(_OWN_COMMANDS.items())
-            for name in sorted(set(_plugins()) - set(_OWN_COMMANDS)):
+            for name in sorted(set(plugins()) - set(_OWN_COMMANDS)):
                 command = self.get_command(ctx, name)
                 rows.append((name, command.get_short_help_str() if command is not None else ""))
             formatter.write_dl(rows)
@@ -175,21 +173,3 @@ def _message(error: Exception) -> str:
         return f"{about}: {error.strerror}"
     known = type(error).__module__.partition(".")[0] == "raftlog"
     return text if known and text else f"{type(error).__name__}: {text} (a defect; --debug shows where)"
-
-
-def _plugins() -> dict[str, EntryPoint]:
-    return {plugin.name: plugin for plugin in entry_points(group=PLUGINS)}
-
-
-def _load(plugin: EntryPoint) -> click.Command:
-    try:
-        prefer_ours(plugin.module)
-        command: Any = plugin.load()
-    except Exception as error:
-        raise click.ClickException(
-            f"the command {plugin.name!r} of {plugin.value} cannot be loaded: {error}"
-        ) from error
-    if not isinstance(command, click.Command):
-        raise click.ClickException(f"{plugin.value} is no click command")
-    add_connection_flags(command, calls_machine=True)
-    return command

@@ -6,6 +6,7 @@ from enum import IntEnum
 import click
 
 from raftlog.admin import Unreachable
+from raftlog.archive.errors import ArchiveDamaged
 from raftlog.machine.calls import CallUnknown
 from raftlog.node.membership.removal import EXIT_CODE
 from raftlog.operations.backup.format import BackupDamaged
@@ -29,7 +30,7 @@ class Exit(IntEnum):
     UNREACHABLE = 4
     """No node that could do it answered, and nothing was done."""
     DAMAGED = 5
-    """A log or a backup lost or changed something that had been written for good."""
+    """A log, a backup or an archive lost or changed something that had been written for good."""
     DISK_FAILED = 6
     """A disk failed under a node, which has stopped and promises nothing more."""
     REMOVED = EXIT_CODE
@@ -61,7 +62,7 @@ def exit_of(error: Exception) -> int:
             return Exit.UNREACHABLE
         case CallUnknown() | HalfInitialised() | ChangeUnknown():
             return Exit.UNKNOWN
-        case LogDamaged() | BackupDamaged():
+        case LogDamaged() | BackupDamaged() | ArchiveDamaged():
             return Exit.DAMAGED
         case _:
             return Exit.FAILED

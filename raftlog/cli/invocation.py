@@ -50,6 +50,8 @@ class Invocation:
     tls_name: str | None = None
     tls_mutual: bool = False
     token: str | None = field(default=None, repr=False)
+    past: Callable[[str], Any] | None = None
+    """Under `raftlog at`: gives what stands in for a client, by the name of a class. No node is asked then."""
 
     # For commands of all packages.
 
@@ -63,6 +65,9 @@ class Invocation:
         Raises:
             CommandFailed: no node answers, or the cluster has no such machine, or several; nothing was done.
         """
+        if self.past is not None:
+            yield self.past(machine.name)
+            return
         firsts = self.run(self._first_classes)
         with BlockingClient(
             self.addresses(), tls=self.tls(), deadline=self.timeout, session_ttl=session_ttl
@@ -116,6 +121,8 @@ class Invocation:
 
     def addresses(self) -> list[str]:
         """The addresses that the flags or the environment name. Raises click.UsageError: see `targets`."""
+        if self.past is not None:
+            raise click.UsageError("that needs a running cluster: the past answers single queries")
         return targets(self.nodes, self.directory, os.environ.get(VARIABLE))
 
     def tls(self) -> TlsFiles | None:

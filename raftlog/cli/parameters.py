@@ -95,6 +95,23 @@ class SizeType(click.ParamType[int]):
         return size
 
 
+class GroupWithDefault(click.Group):
+    """A group with one command that need not be named: `raftlog backup ADDR --to FILE`."""
+
+    def __init__(self, *args: Any, default: str, **settings: Any) -> None:
+        super().__init__(*args, **settings)
+        self._default = default
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Any other word is the first argument of that one."""
+        return self.commands.get(cmd_name, self.commands[self._default])
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """See click."""
+        named = bool(args) and (args[0] in self.commands or args[0] in ctx.help_option_names)
+        return super().parse_args(ctx, args if named or not args else [self._default, *args])
+
+
 ADDRESS = AddressType()
 FILE = UserPath(dir_okay=False)
 DIRECTORY = UserPath(file_okay=False)

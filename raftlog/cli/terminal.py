@@ -58,7 +58,7 @@ def read_reporter(bar: Progress, what: str, file: Path) -> Callable[[int], None]
 def remark(text: str) -> None:
     """Print a remark to standard error; if that fails, the command goes on."""
     with suppress(OSError):
-        _error_console().print(printable(text), style="dim")
+        _error_console().print(printable(text), style="dim", soft_wrap=True)
 
 
 def busy(text: str) -> AbstractContextManager[object]:

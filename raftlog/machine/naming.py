@@ -49,6 +49,13 @@ def default_name(machine: str) -> str:
     return {"keyvalue": "kv", "": "machine"}.get(name, name)
 
 
+def spec_of_class(machine: type) -> str:
+    """`module:Class`; for one with a short name, what that stands for."""
+    module, name = machine.__module__, machine.__qualname__
+    short = (each for each in SHORT_NAMES.values() if each.endswith(f":{name}"))
+    return next((each for each in short if module.startswith(each.partition(":")[0])), f"{module}:{name}")
+
+
 def machine_names(listed: GroupList, first: str) -> dict[GroupId, str]:
     """The names of all machines by group, for tools that read files; `first` is the name of group 0's class."""
     return {

@@ -71,6 +71,9 @@ class Machine(StateMachine):
     part_roles: ClassVar[str] = ""
     """`module:function` that says which parts of the machine a call touches, for roles that are limited to parts
     (`raftlog.server.access.permit`). Inherited too."""
+    consistency_check: ClassVar[str] = ""
+    """`module:function` for a machine that exchanges data with others. Given its name and the `Past` of all by name, it
+    yields each pair of which the first has got what the second has not given yet (`raftlog.archive.reading.cut`)."""
 
     _commands: ClassVar[_Table] = _Table(())
     _queries: ClassVar[_Table] = _Table(())

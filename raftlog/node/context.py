@@ -1,13 +1,13 @@
 """The ports that the parts of a node share, and how they ask for turns, start work and send frames."""
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
 from raftlog.clock import Clock
-from raftlog.core.ids import Boot, GroupId, Micros, NodeId
+from raftlog.core.ids import Boot, GroupId, Index, Micros, NodeId
 from raftlog.failpoints import Failpoints
 from raftlog.node.copies import ProcessCopies
 from raftlog.node.offload import Offload
@@ -38,6 +38,8 @@ class NodeContext(Protocol):
     """For work on the state as it stands at one moment; None: there are none, so the state is captured."""
     scratch: Path | None
     """Where machines may keep files as long as their instances live; None: there is no such place."""
+    archived: Callable[[GroupId], Index | None]
+    """The entry after which an archive still needs a group's log; None: none does."""
     failpoints: Failpoints
     turns: Turns
     snapshot_turns: asyncio.Semaphore
@@ -77,6 +79,7 @@ class GroupContext:
         self.snapshot_builder = node.snapshot_builder
         self.snapshot_turns = node.snapshot_turns
         self.copies = node.copies
+        self.archived = node.archived
         self.failpoints = node.failpoints
         self.send = node.send
         self.schedule_turn = partial(node.turns.schedule, group)

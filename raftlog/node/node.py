@@ -106,6 +106,7 @@ class Node(NodeEntrance):
         new_addresses: NewAddresses | None = None,
         level: int = LEVEL,
         skipped: Skipped = (),
+        archived: Callable[[GroupId], Index | None] = lambda group: None,
         load_machine: LoadMachine = load_nothing,
         remove_ended: RemoveEnded | None = None,
         first_name: str = "",
@@ -137,6 +138,7 @@ class Node(NodeEntrance):
             new_addresses: members that are at other addresses than the log says.
             level: the feature level; only tests name one, to act as another release.
             skipped: commands that operators have taken out of the logs, by group; a sequence is of group 0.
+            archived: see `NodeContext.archived`.
             load_machine: finds the classes of the groups that the cluster's list names.
             remove_ended: removes what the program keeps of groups that have ended by a list.
             first_name: of the machine of group 0, unless the list has one; empty: by its class.
@@ -163,6 +165,7 @@ class Node(NodeEntrance):
         self.snapshot_builder = snapshot_builder
         self.copies = copies
         self.scratch = scratch
+        self.archived = archived
         self.writer = LogWriter(
             wal,
             max_bytes=self.limits.write,

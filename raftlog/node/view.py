@@ -12,6 +12,7 @@ from raftlog.node.machines import NodeMachines
 from raftlog.node.measures import NodeMeasures
 from raftlog.node.membership.removal import MembershipWatch
 from raftlog.node.peers import Peers
+from raftlog.node.replica_view import ReplicaView
 from raftlog.node.replicas import Replicas
 from raftlog.node.writer import LogWriter
 from raftlog.storage import Wal
@@ -176,6 +177,10 @@ class NodeView:
     def newest_entries(self, group: GroupId, most: int) -> Sequence[Entry]:
         """See `Replica.newest_entries`."""
         return self._replicas[group].newest_entries(most)
+
+    def replica(self, group: GroupId) -> ReplicaView:
+        """That of a group which this node has."""
+        return self._replicas[group]
 
     def newest_snapshot(self, group: GroupId) -> Manifest | None:
         """The newest durable snapshot of a group; None if its state cannot be trusted."""

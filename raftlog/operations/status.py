@@ -9,9 +9,12 @@ from typing import Protocol
 import msgspec
 
 from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
-from raftlog.admin.messages import read_start
+from raftlog.admin.messages import ArchiveStatus, read_start
 from raftlog.core.ids import META_GROUP
 from raftlog.operations.groups import GroupView, group_views, merge_sentences, name_machines
+
+LAGS = 10.0
+"""Seconds from which on an archive is among the problems."""
 
 Answers = Mapping[str, StatusReply | Unreachable | Refused]
 """The answer of each node, or why there is none, by its address."""
@@ -103,6 +106,9 @@ def remarks(answers: Answers, *, if_unreachable: str = "") -> Iterator[str]:
     """Sentences on single nodes, and on what is under way; `if_unreachable` follows each that a node is not reached."""
     yield from _different_releases(answers)
     yield from _different_runtimes(answers)
+    yield from (
+        archive_sentence(each) for each in known_archives(answers) if each.lag_seconds > LAGS or each.trouble
+    )
     views = group_views(answers.values())
     yield from merge_sentences({view.name: _of_group(view, views[0]) for view in views}, len(views))
     for answer in answers.values():
@@ -110,6 +116,23 @@ def remarks(answers: Answers, *, if_unreachable: str = "") -> Iterator[str]:
             yield from (f"{answer.name}: {impairment}" for impairment in answer.impairments)
         else:
             yield f"{answer}{if_unreachable if isinstance(answer, Unreachable) else ''}"
+
+
+def known_archives(answers: Answers) -> list[ArchiveStatus]:
+    """Each archive as the node knows it that has heard of it last."""
+    known = (
+        each for answer in answers.values() if isinstance(answer, StatusReply) for each in answer.archives
+    )
+    found = {each.archive: each for each in sorted(known, key=lambda each: -each.lag_seconds)}
+    return sorted(found.values(), key=lambda each: each.place)
+
+
+def archive_sentence(archive: ArchiveStatus) -> str:
+    """How far an archive is."""
+    others = f" ({archive.standing_by} standing by)" if archive.standing_by else ""
+    state = f"written from {archive.host}{others}" if archive.host else "no archiver runs"
+    trouble = f": {archive.trouble}" if archive.trouble else ""
+    return f"archive {archive.place}: {archive.lag_seconds:,.1f} s behind, {state}{trouble}"
 
 
 def _different_releases(answers: Answers) -> Iterator[str]:

@@ -19,6 +19,329 @@ else:
 DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
+class ReadLogRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    FIRST_FIELD_NUMBER: _builtins.int
+    LINEARIZABLE_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.int
+    """FAILED_PRECONDITION: the node belongs to another"""
+    group: _builtins.int
+    first: _builtins.int
+    linearizable: _builtins.bool
+    """first apply all that was acknowledged anywhere, if a leader confirms it"""
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.int = ...,
+        group: _builtins.int = ...,
+        first: _builtins.int = ...,
+        linearizable: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "first", b"first", "group", b"group", "linearizable", b"linearizable"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadLogRequest: _TypeAlias = ReadLogRequest  # noqa: Y015
+
+@_typing.final
+class ReadLogReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    FIRST_FIELD_NUMBER: _builtins.int
+    APPLIED_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    CODE_FIELD_NUMBER: _builtins.int
+    LINEAGE_FIELD_NUMBER: _builtins.int
+    COMMAND_VERSION_FIELD_NUMBER: _builtins.int
+    SKIPPED_FIELD_NUMBER: _builtins.int
+    CURRENT_AT_FIELD_NUMBER: _builtins.int
+    BIRTH_FIELD_NUMBER: _builtins.int
+    LEADS_FIELD_NUMBER: _builtins.int
+    entries: _builtins.bytes
+    """a MessagePack array of entries, from the one asked for; empty: the node has not got that"""
+    first: _builtins.int
+    """the first entry of its log"""
+    applied: _builtins.int
+    digest: _builtins.int
+    """after the last of `entries`; 0: it is not known any more, or in doubt"""
+    code: _builtins.int
+    """as in GroupStatus"""
+    lineage: _builtins.int
+    command_version: _builtins.int
+    """in force after `applied`"""
+    skipped: _builtins.bytes
+    """a MessagePack array of the commands that operators have taken out"""
+    current_at: _builtins.int
+    """all that was acknowledged before this time is applied; 0: not known"""
+    birth: _builtins.bytes
+    """the membership before the first entry, if the log begins with that"""
+    leads: _builtins.bool
+    def __init__(
+        self,
+        *,
+        entries: _builtins.bytes = ...,
+        first: _builtins.int = ...,
+        applied: _builtins.int = ...,
+        digest: _builtins.int = ...,
+        code: _builtins.int = ...,
+        lineage: _builtins.int = ...,
+        command_version: _builtins.int = ...,
+        skipped: _builtins.bytes = ...,
+        current_at: _builtins.int = ...,
+        birth: _builtins.bytes = ...,
+        leads: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "birth", b"birth", "code", b"code", "command_version", b"command_version", "current_at", b"current_at", "digest", b"digest", "entries", b"entries", "first", b"first", "leads", b"leads", "lineage", b"lineage", "skipped", b"skipped"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadLogReply: _TypeAlias = ReadLogReply  # noqa: Y015
+
+@_typing.final
+class ReadClassRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadClassRequest: _TypeAlias = ReadClassRequest  # noqa: Y015
+
+@_typing.final
+class ReadClassReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    CLASSES_FIELD_NUMBER: _builtins.int
+    SPEC_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
+    SOURCES_ID_FIELD_NUMBER: _builtins.int
+    SOURCES_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """of the machine"""
+    spec: _builtins.str
+    """module:Class"""
+    release: _builtins.str
+    """of raftlog"""
+    sources_id: _builtins.str
+    """empty: it is no class of the user's, or its sources are not kept"""
+    @_builtins.property
+    def classes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the name of its class, and those of its bases"""
+
+    @_builtins.property
+    def sources(self) -> _containers.RepeatedCompositeFieldContainer[Global___SourceFile]: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        classes: _abc.Iterable[_builtins.str] | None = ...,
+        spec: _builtins.str = ...,
+        release: _builtins.str = ...,
+        sources_id: _builtins.str = ...,
+        sources: _abc.Iterable[Global___SourceFile] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["classes", b"classes", "name", b"name", "release", b"release", "sources", b"sources", "sources_id", b"sources_id", "spec", b"spec"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadClassReply: _TypeAlias = ReadClassReply  # noqa: Y015
+
+@_typing.final
+class SourceFile(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    CONTENT_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    content: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        content: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SourceFile: _TypeAlias = SourceFile  # noqa: Y015
+
+@_typing.final
+class ReportArchiveRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    ARCHIVE_FIELD_NUMBER: _builtins.int
+    PLACE_FIELD_NUMBER: _builtins.int
+    ARCHIVER_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    RUNS_FIELD_NUMBER: _builtins.int
+    CANNOT_WRITE_FIELD_NUMBER: _builtins.int
+    TROUBLE_FIELD_NUMBER: _builtins.int
+    LAG_SECONDS_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    ENDED_FIELD_NUMBER: _builtins.int
+    cluster: _builtins.int
+    archive: _builtins.int
+    place: _builtins.str
+    """for people"""
+    archiver: _builtins.int
+    """drawn when the process starts"""
+    host: _builtins.str
+    runs: _builtins.bool
+    """false: it stands by"""
+    cannot_write: _builtins.bool
+    trouble: _builtins.str
+    lag_seconds: _builtins.float
+    """absent: not known yet"""
+    ended: _builtins.bool
+    """the node is to forget the archive"""
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchivedGroup]: ...
+    def __init__(
+        self,
+        *,
+        cluster: _builtins.int = ...,
+        archive: _builtins.int = ...,
+        place: _builtins.str = ...,
+        archiver: _builtins.int = ...,
+        host: _builtins.str = ...,
+        runs: _builtins.bool = ...,
+        cannot_write: _builtins.bool = ...,
+        trouble: _builtins.str = ...,
+        lag_seconds: _builtins.float | None = ...,
+        groups: _abc.Iterable[Global___ArchivedGroup] | None = ...,
+        ended: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "lag_seconds", b"lag_seconds"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "archive", b"archive", "archiver", b"archiver", "cannot_write", b"cannot_write", "cluster", b"cluster", "ended", b"ended", "groups", b"groups", "host", b"host", "lag_seconds", b"lag_seconds", "place", b"place", "runs", b"runs", "trouble", b"trouble"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__lag_seconds: _TypeAlias = _typing.Literal["lag_seconds"]  # noqa: Y015
+    _WhichOneofArgType__lag_seconds: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__lag_seconds) -> _WhichOneofReturnType__lag_seconds | None: ...
+
+Global___ReportArchiveRequest: _TypeAlias = ReportArchiveRequest  # noqa: Y015
+
+@_typing.final
+class ArchivedGroup(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    index: _builtins.int
+    """the log is kept after it, as far as its limit allows"""
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        index: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "index", b"index"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ArchivedGroup: _TypeAlias = ArchivedGroup  # noqa: Y015
+
+@_typing.final
+class ReportArchiveReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHOSEN_FIELD_NUMBER: _builtins.int
+    MEMBERS_FIELD_NUMBER: _builtins.int
+    MEMBERSHIP_INDEX_FIELD_NUMBER: _builtins.int
+    GROUPS_FIELD_NUMBER: _builtins.int
+    GROUP_CHANGES_FIELD_NUMBER: _builtins.int
+    chosen: _builtins.int
+    """the archiver that should run"""
+    membership_index: _builtins.int
+    group_changes: _builtins.int
+    """of two lists of groups, the later has more"""
+    @_builtins.property
+    def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """client addresses"""
+
+    @_builtins.property
+    def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        chosen: _builtins.int = ...,
+        members: _abc.Iterable[_builtins.str] | None = ...,
+        membership_index: _builtins.int = ...,
+        groups: _abc.Iterable[_builtins.int] | None = ...,
+        group_changes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chosen", b"chosen", "group_changes", b"group_changes", "groups", b"groups", "members", b"members", "membership_index", b"membership_index"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportArchiveReply: _TypeAlias = ReportArchiveReply  # noqa: Y015
+
+@_typing.final
+class ArchiveStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ARCHIVE_FIELD_NUMBER: _builtins.int
+    PLACE_FIELD_NUMBER: _builtins.int
+    LAG_SECONDS_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    STANDING_BY_FIELD_NUMBER: _builtins.int
+    TROUBLE_FIELD_NUMBER: _builtins.int
+    archive: _builtins.int
+    place: _builtins.str
+    lag_seconds: _builtins.float
+    """all that was acknowledged longer ago is in it"""
+    host: _builtins.str
+    """of the archiver that runs; empty: none does"""
+    standing_by: _builtins.int
+    trouble: _builtins.str
+    def __init__(
+        self,
+        *,
+        archive: _builtins.int = ...,
+        place: _builtins.str = ...,
+        lag_seconds: _builtins.float = ...,
+        host: _builtins.str = ...,
+        standing_by: _builtins.int = ...,
+        trouble: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "host", b"host", "lag_seconds", b"lag_seconds", "place", b"place", "standing_by", b"standing_by", "trouble", b"trouble"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ArchiveStatus: _TypeAlias = ArchiveStatus  # noqa: Y015
+
+@_typing.final
 class ListedMachine(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -267,6 +590,7 @@ class StatusReply(_message.Message):
     BUILD_FIELD_NUMBER: _builtins.int
     START_FIELD_NUMBER: _builtins.int
     MACHINES_FIELD_NUMBER: _builtins.int
+    ARCHIVES_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     boot: _builtins.int
     cluster_id: _builtins.int
@@ -317,6 +641,10 @@ class StatusReply(_message.Message):
     def machines(self) -> _containers.RepeatedCompositeFieldContainer[Global___ListedMachine]:
         """all that the cluster has, also those that this node cannot run"""
 
+    @_builtins.property
+    def archives(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchiveStatus]:
+        """that archivers have told this node of"""
+
     def __init__(
         self,
         *,
@@ -342,10 +670,11 @@ class StatusReply(_message.Message):
         build: _builtins.str = ...,
         start: Global___StartProgress | None = ...,
         machines: _abc.Iterable[Global___ListedMachine] | None = ...,
+        archives: _abc.Iterable[Global___ArchiveStatus] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["can", b"can", "load", b"load", "restored", b"restored", "retention", b"retention", "start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "groups", b"groups", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "start", b"start", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "groups", b"groups", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "start", b"start", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

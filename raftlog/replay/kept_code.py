@@ -66,7 +66,7 @@ class KeptCode:
 
     def __init__(self, directory: Path, machine: type[StateMachine], group: GroupId = META_GROUP) -> None:
         """`directory` is that of the node."""
-        self._folder = directory / (FOLDER if group == META_GROUP else f"{FOLDER}-{group}")
+        self._folder = _folder_of(directory, group)
         self._machine = machine
         self._sources = _users_sources(machine)
         texts = [(module.__name__, source) for module, source in self._sources]
@@ -75,7 +75,7 @@ class KeptCode:
 
     def before(self) -> Path | None:
         """The class that ran last; None if there is none, or this one has run here already, or has no sources."""
-        found = self._by_age()
+        found = _by_age(self._folder)
         return found[-1] if found and self.name and not (self._folder / self.name).exists() else None
 
     def changes_since(self, before: Path) -> list[str]:
@@ -101,7 +101,7 @@ class KeptCode:
         if not kept.exists():
             self._write(kept)
         os.utime(kept)
-        for old in self._by_age()[:-_MOST]:
+        for old in _by_age(self._folder)[:-_MOST]:
             shutil.rmtree(old, ignore_errors=True)
 
     def forget(self) -> None:
@@ -124,14 +124,31 @@ class KeptCode:
             _write_file(unfinished / f"{module.__name__}.py", source.encode(errors="surrogatepass"), mode)
         unfinished.rename(kept)
 
-    def _by_age(self) -> list[Path]:
-        """The folders, the one that was used last at the end."""
-        with suppress(OSError):
-            return sorted(
-                (each for each in self._folder.iterdir() if each.name != _UNFINISHED),
-                key=lambda each: each.stat().st_mtime_ns,
-            )
-        return []
+
+def _folder_of(directory: Path, group: GroupId) -> Path:
+    return directory / (FOLDER if group == META_GROUP else f"{FOLDER}-{group}")
+
+
+def read_kept(directory: Path, machine: type[StateMachine], group: GroupId) -> tuple[str, dict[str, bytes]]:
+    """The fingerprint and the files of the class that runs; nothing if it was not kept, or cannot be read."""
+    with suppress(OSError, ValueError):
+        newest = _by_age(_folder_of(directory, group))[-1:]
+        files = {
+            each.name: each.read_bytes() for folder in newest for each in folder.iterdir() if each.is_file()
+        }
+        if msgspec.json.decode(files.get(_INDEX, b""), type=KeptClass).module == machine.__module__:
+            return newest[0].name, files
+    return "", {}
+
+
+def _by_age(folder: Path) -> list[Path]:
+    """The folders of the classes, the one that was used last at the end."""
+    with suppress(OSError):
+        return sorted(
+            (each for each in folder.iterdir() if each.name != _UNFINISHED),
+            key=lambda each: each.stat().st_mtime_ns,
+        )
+    return []
 
 
 def remove_ended_code(directory: Path, listed: GroupList) -> None:

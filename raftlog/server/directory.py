@@ -10,6 +10,7 @@ from raftlog.clock import Clock
 from raftlog.core.ids import META_GROUP, ClusterId, NodeId
 from raftlog.core.membership import Membership
 from raftlog.replay import ReplaySnapshotBuilder, SnapshotBuilder
+from raftlog.server.archives import Archives
 from raftlog.server.errors import CannotServe
 from raftlog.server.options import ServeOptions
 from raftlog.storage import DirectoryIdentity, Disk, LocalDisk, Wal, check_machine_name, load_or_create
@@ -38,6 +39,7 @@ class DataDirectory:
         self.identity: DirectoryIdentity
         self.new_addresses = NewAddresses()
         self.skipped: Skipped = ()
+        self.archives = Archives(self.disk, clock)
         self.restored: Restored | None = None
         """The state from a backup that the node will begin with, until it belongs to a cluster."""
 
@@ -50,6 +52,7 @@ class DataDirectory:
         self.identity = await load_or_create(self.disk, self._clock)
         self.new_addresses = await load_new_addresses(self.disk)
         self.skipped = await load_all_skipped(self.disk)
+        await self.archives.load()
         if self.waiting:
             self.restored = await load_restored(self.disk)
         if not self.waiting or self.identity.machine:  # a restored node has a machine before it has a cluster

@@ -113,6 +113,7 @@ class NodeRunner:
             failpoints=options.failpoints,
             new_addresses=directory.new_addresses,
             skipped=directory.skipped,
+            archived=directory.archives.needed_after,
             level=options.level,
         )
 

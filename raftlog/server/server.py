@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
@@ -12,6 +13,7 @@ from raftlog.core.membership import Membership
 from raftlog.node import Node
 from raftlog.node.applying.runner import Runner, ThreadRunner
 from raftlog.server.address import Address
+from raftlog.server.archives import Archives
 from raftlog.server.context import ServerContext
 from raftlog.server.directory import open_directory
 from raftlog.server.enrolment import Enrolment
@@ -209,6 +211,16 @@ class Server:
             f"{self._context.described} waits to be initialised and belongs to no cluster: run `raftlog init` with the "
             "addresses of all its nodes, or `raftlog member add` to have a running cluster take it"
         )
+
+    @property
+    def archives(self) -> Archives:
+        """What the node knows of the cluster's archives."""
+        return self._context.directory.archives
+
+    @property
+    def folder(self) -> Path | None:
+        """The data directory; None: a test's disk holds the files."""
+        return self._context.directory.folder
 
     async def initialise(self, cluster_id: ClusterId, membership: Membership) -> NodeId:
         """Make the waiting node a voter of a new cluster; see `Enrolment.initialise`."""

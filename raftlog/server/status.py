@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 import msgspec
 
 from raftlog import __version__
+from raftlog.admin.archive_values import ArchiveStatus
 from raftlog.admin.values import StartProgress, TakenSnapshot
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, NodeId
 from raftlog.core.status import Status
@@ -69,6 +70,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """None while it waits to be initialised."""
     free_bytes: int | None
     """On the disk; None: not known yet."""
+    archives: tuple[ArchiveStatus, ...] = ()
 
 
 def node_status(
@@ -112,6 +114,7 @@ def node_status(
         calls=known_calls(options.machine),
         measures=None if node is None else node.measures(),
         free_bytes=None if space is None else space.free,
+        archives=tuple(directory.archives.statuses()),
     )
 
 

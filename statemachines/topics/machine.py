@@ -39,6 +39,7 @@ class Topics(Machine):
     version = 3
     tcp_front_end = "statemachines.topics.kafka:FrontEnd"
     part_roles = "statemachines.topics.roles:part_roles"
+    consistency_check = "statemachines.topics.links.fitting:ends_ahead"
 
     def __init__(self) -> None:
         self._folder: Folder | None = None

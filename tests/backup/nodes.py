@@ -66,7 +66,14 @@ class SimNodes:
         if host.node is None:
             raise Unreachable(address, "connection refused")
         answering = asyncio.get_running_loop().create_task(call(operator_service(host.node)))
-        await asyncio.wait((answering,), timeout=3)
+        answering.add_done_callback(
+            lambda task: task.cancelled() or task.exception()
+        )  # its caller may be gone
+        try:
+            await asyncio.wait((answering,), timeout=3)
+        except asyncio.CancelledError:
+            answering.cancel()
+            raise
         if not answering.done() or host.node is None:
             answering.cancel()
             raise Unreachable(address, "no answer in time")

@@ -6,14 +6,16 @@ from importlib.metadata import EntryPoint
 
 import pytest
 
-from raftlog.cli import app
+from raftlog.cli import plugins
 from tests.cli.running import ROOT
 
 
 @pytest.fixture(scope="session", autouse=True)
 def declared_commands() -> Iterator[None]:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    declared = [EntryPoint(*each, app.PLUGINS) for each in project["entry-points"][app.PLUGINS].items()]
+    declared = [
+        EntryPoint(*each, plugins.PLUGINS) for each in project["entry-points"][plugins.PLUGINS].items()
+    ]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(app, "entry_points", lambda group: declared)
+        patch.setattr(plugins, "entry_points", lambda group: declared)
         yield

@@ -15,11 +15,11 @@ import click
 import pytest
 
 from raftlog import __version__
-from raftlog.cli import app as frame
 from raftlog.cli.app import app, run
 from raftlog.cli.commands.cluster import commands_to_try
 from raftlog.cli.exits import Exit, exit_of
 from raftlog.cli.output import typed_command
+from raftlog.cli.plugins import PLUGINS
 from raftlog.machine.calls import CallUnknown
 from raftlog.machine.result import Refusal
 from tests.cli.running import ROOT, TIMEOUT, raftlog, serving_node
@@ -39,8 +39,8 @@ def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--help"]) == 0
     listed = re.findall(r"^  (\w+) ", capsys.readouterr().out.partition("Commands:")[2], re.MULTILINE)
     assert " ".join(listed) == (
-        "init serve cluster demo status member machine transfer compare timers snapshot backup restore readdress "
-        "skip salvage cert token log version kv lock sql topics"
+        "init serve cluster demo status member machine transfer compare timers snapshot backup archive restore "
+        "at history readdress skip salvage cert token log version kv lock sql topics"
     )
 
 
@@ -48,10 +48,10 @@ def test_a_broken_command_of_another_package_breaks_only_itself(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     plugins = {
-        "gone": EntryPoint("gone", "not_installed_anywhere:command", frame.PLUGINS),
-        "number": EntryPoint("number", "math:pi", frame.PLUGINS),
+        "gone": EntryPoint("gone", "not_installed_anywhere:command", PLUGINS),
+        "number": EntryPoint("number", "math:pi", PLUGINS),
     }
-    monkeypatch.setattr(frame, "_plugins", lambda: plugins)
+    monkeypatch.setattr("raftlog.cli.plugins.entry_points", lambda group: plugins.values())
     assert run(["gone"]) == Exit.FAILED
     assert "the command 'gone' of not_installed_anywhere:command cannot be loaded" in capsys.readouterr().err
     assert run(["number"]) == Exit.FAILED

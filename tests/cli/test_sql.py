@@ -174,11 +174,7 @@ def test_an_interrupted_import_says_which_rows_are_in_the_table(
 
 def test_the_shell_goes_on_after_an_error(address: str, tmp_path: Path) -> None:
     """On a pseudo-terminal, as it is typed."""
-    code = (
-        "import pty, sys; from raftlog.cli import app; from statemachines.sql.cli import sql;"
-        "app._plugins = lambda: {'sql': 1}; app._load = lambda _: app.add_connection_flags(sql) or sql;"
-        "app.main(sys.argv[1:])"
-    )
+    code = "import sys; from raftlog.cli import app; app.main(sys.argv[1:])"
     typed = "selec;\nselect 6\n* 7;\n.tables x\n.quit\n"
     done = subprocess.run(
         [sys.executable, "-c", TERMINAL, sys.executable, "-c", code, "sql", "--node", address],

@@ -1,5 +1,6 @@
 """Every field of a node's status is written to the protobuf reply, also after one is renamed."""
 
+from raftlog.admin.archive_values import ArchiveStatus
 from raftlog.admin.values import StartProgress
 from raftlog.core.digests import Difference, Finding, Origin
 from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId
@@ -72,6 +73,9 @@ NODE = NodeStatus(
     calls=b"c",
     measures=None,
     free_bytes=None,
+    archives=(
+        ArchiveStatus(archive=1, place="/a", lag_seconds=1.5, host="h", standing_by=1, trouble="full"),
+    ),
 )
 
 
@@ -85,6 +89,7 @@ def test_every_field_of_a_status_is_written() -> None:
         group.members[2],
         *group.peers,
         *reply.machines,
+        *reply.archives,
         reply.start,
         reply.retention,
     ):

@@ -18,6 +18,7 @@ from raftlog.node import Node
 from raftlog.node.snapshots.retention import Retention
 from raftlog.replay import SnapshotBuilder
 from raftlog.server import load_machine
+from raftlog.server.archives import Archives
 from raftlog.server.services import EventService, Service
 from raftlog.storage import DirectoryIdentity, DiskError, Wal
 from raftlog.storage.directory.restored import load_restored
@@ -54,6 +55,8 @@ class Host:
         """Whether it has still to join the cluster, according to its disk."""
         self.repair = False
         """Whether its next start repairs a damaged log."""
+        self.archives: Archives | None = None
+        """What it knows of archives, in tests of those."""
         self._world = world
         self._life: asyncio.Task[None] | None = None
         self._up = asyncio.Event()
@@ -134,6 +137,7 @@ class Host:
             on_joined=self._joined,
             failpoints=self.failpoints,
             level=world.level,
+            archived=lambda group: self.archives and self.archives.needed_after(group),
             load_machine=world.load_machine,
         )
         service, events = Service(node), EventService(node)

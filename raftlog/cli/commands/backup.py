@@ -15,7 +15,7 @@ from raftlog.cli.failpoints import failpoints_from_environment
 from raftlog.cli.invocation import Invocation, json_option, node_arguments, tls_options
 from raftlog.cli.machine import find_machine
 from raftlog.cli.output import utc_date
-from raftlog.cli.parameters import DIRECTORY, FILE, TIMEOUT, Seconds
+from raftlog.cli.parameters import DIRECTORY, FILE, TIMEOUT, GroupWithDefault, Seconds
 from raftlog.cli.terminal import busy, bytes_bar, read_reporter, remark
 from raftlog.clock import SystemClock
 from raftlog.core.ids import Micros
@@ -42,20 +42,7 @@ _REFRESH_SECONDS = 60.0
 """Between two requests for the present members."""
 
 
-class _TakeByDefault(click.Group):
-    """A group whose `take` need not be named: `raftlog backup ADDR --to FILE`."""
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Any other word is the first argument of `take`."""
-        return self.commands.get(cmd_name, self.commands["take"])
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """See click."""
-        named = bool(args) and (args[0] in self.commands or args[0] in ctx.help_option_names)
-        return super().parse_args(ctx, args if named or not args else ["take", *args])
-
-
-@click.group("backup", cls=_TakeByDefault)
+@click.group("backup", cls=GroupWithDefault, default="take")
 def command() -> None:
     """Take a backup (`raftlog backup ADDR... --to FILE`), keep some in a folder by schedule, or verify one.
 

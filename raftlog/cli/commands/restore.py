@@ -1,19 +1,26 @@
-"""`raftlog restore`: makes the nodes of a new cluster from a backup."""
+"""`raftlog restore`: makes the nodes of a new cluster from a backup, or from a moment of an archive."""
 
 import asyncio
 import shlex
+import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
+from typing import Any, TypeAlias
 
 import click
 
+from raftlog.archive.moments import LATEST, CommandRef, Moment
+from raftlog.archive.stored.store import is_url
 from raftlog.cli.exits import CommandFailed
 from raftlog.cli.failpoints import failpoints_from_environment
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.machine import DEFAULT_MACHINE, find_machine, listed_machine_loader
 from raftlog.cli.output import typed_command, utc_date
 from raftlog.cli.parameters import DIRECTORY, FILE
+from raftlog.cli.past.options import MOMENT, reading_options, without_option
+from raftlog.cli.past.restoring import machine_lines, machine_values, room_beside, write_moment
 from raftlog.cli.terminal import bytes_bar, read_reporter
 from raftlog.clock import SystemClock
 from raftlog.cluster import FILE as CLUSTER_FILE
@@ -26,9 +33,12 @@ from raftlog.storage import DirectoryIdentity, LocalDisk
 from raftlog.storage.directory.folder import directory_contents
 from raftlog.storage.directory.identity import INTERRUPTED_RESTORE, RESTORING
 
+_Report: TypeAlias = tuple[dict[str, object], list[str]]
+"""For scripts, and for people."""
+
 
 @click.command("restore")
-@click.argument("file", metavar="FILE", type=FILE)
+@click.argument("source", metavar="FILE|ARCHIVE")
 @click.option("--data-dir", type=DIRECTORY, help="The directory of one new node, for `raftlog serve`.")
 @click.option(
     "--dir", "directory", type=DIRECTORY, help="The directory of a new cluster here, for `raftlog cluster`."
@@ -40,29 +50,83 @@ from raftlog.storage.directory.identity import INTERRUPTED_RESTORE, RESTORING
     help="With --dir: the first machine, as `raftlog cluster` takes it; then others whose class has moved, each as "
     "NAME=module:Class.  [default: the key-value store]",
 )
+@click.option(
+    "--at", type=MOMENT, help='Of an archive: a time, "before sql:1234.0", "after ..." or "latest".'
+)
+@without_option
+@click.option("--to", type=FILE, help="Of an archive: write a backup file, and make no node.")
+@reading_options
 @json_option
 @click.pass_obj
 def command(
     invocation: Invocation,
-    file: Path,
+    /,
+    source: str,
     data_dir: Path | None,
     directory: Path | None,
     nodes: int | None,
     machine: tuple[str, ...],
+    **of_archive: Any,
 ) -> None:
-    """Make the directory of a new node from the backup FILE (--data-dir; once on each machine of the new cluster, with
-    the same FILE), or those of all nodes of a new cluster on this machine (--dir).
+    """Make the directory of a new node (--data-dir; once on each machine of the new cluster), or those of all nodes of
+    a new cluster on this machine (--dir): from a backup FILE, or from an ARCHIVE as it was --at a moment.
 
-    The nodes wait for `raftlog init`, as empty ones do, and begin with the state in the backup. The old cluster, if it
-    still lives, is another one. Nothing is written before the whole file was found sound, nor into a directory that is
-    not empty.
+    The nodes wait for `raftlog init`, as empty ones do, and begin with that state. The old cluster, if it still lives,
+    is another one. Nothing is written before all of the state was found sound, nor into a directory that is not empty.
     """
-    if (data_dir is None) == (directory is None):
+    targets = [each for each in (data_dir, directory, of_archive["to"]) if each is not None]
+    if len(targets) != 1:
         raise click.UsageError(
             "say where to: --data-dir for one node, or --dir for a cluster on this machine"
         )
     if directory is None and (nodes is not None or machine):
         raise click.UsageError("--nodes and --machine go with --dir: each run with --data-dir makes one node")
+    make_nodes = partial(_make_nodes, data_dir=data_dir, directory=directory, nodes=nodes)
+    if is_url(source) or Path(source).expanduser().is_dir():
+        value, lines = _from_archive(source, targets[0], make_nodes, machine, **of_archive)
+    elif any(of_archive.values()):
+        raise click.UsageError(f"{source} is no directory of an archive, and a backup has one moment only")
+    else:
+        value, lines = make_nodes(FILE.convert(source, None, None), machine)
+    invocation.report(value, *lines)
+
+
+def _from_archive(
+    place: str,
+    target: Path,
+    make_nodes: Callable[[Path, tuple[str, ...]], _Report],
+    machine: tuple[str, ...],
+    *,
+    at: Moment | None,
+    without: Sequence[CommandRef],
+    to: Path | None,
+    **options: Any,
+) -> _Report:
+    if at is None and not without:
+        raise click.UsageError(
+            'say to which moment: --at "2026-05-01 14:04", --at "before sql:1234.0" or --at latest'
+        )
+    if to is not None:
+        machines = write_moment(place, to, at or LATEST, without, **options)
+        return {"file": str(to), "machines": machine_values(machines)}, [
+            *machine_lines(machines),
+            f"wrote {to}",
+        ]
+    _refuse_full(target)
+    options["classes"] += machine
+    with tempfile.TemporaryDirectory(prefix=".raftlog-", dir=room_beside(target)) as aside:
+        file = Path(aside) / "moment.backup"
+        machines = write_moment(place, file, at or LATEST, without, **options)
+        first = machines[0]
+        is_named = first.name != default_name(first.spec.rpartition(":")[2])
+        value, lines = make_nodes(file, machine or (str(MachineFlag(first.name * is_named, first.spec)),))
+    value |= {"file": place, "machines": machine_values(machines)}
+    return value, [lines[0], *machine_lines(machines), lines[-1]]
+
+
+def _make_nodes(
+    file: Path, machine: tuple[str, ...], *, data_dir: Path | None, directory: Path | None, nodes: int | None
+) -> _Report:
     with bytes_bar() as bar:
         found = check_backup(file, read_reporter(bar, "verifying", file))
         name = machine_of(found)
@@ -89,24 +153,21 @@ def command(
         next_step += f". The backup has pending timers: none runs until `{typed_command()} timers resume`"
     header, what = found.header, "a node that waits" if len(made) == 1 else f"{len(made)} nodes that wait"
     listed = found.listed
-    invocation.report(
-        {
-            "file": str(file),
-            "source": f"{header.cluster:016x}",
-            "taken_at": utc_date(header.taken_at),
-            "machine": name,
-            "timers_held": timers_held,
-            "nodes": [f"{each.node:016x}" for each in made],
-            "groups": [
-                {"group": each.group, "index": each.last.index, "term": each.last.term}
-                | ({"name": listed.name_of(each.group), "machine": each.machine} if listed.changes else {})
-                for each in found.groups
-            ],
-        },
-        f"made {what} with the state of cluster {header.cluster:016x} of {utc_date(header.taken_at)}",
-        *found.lines(),
-        next_step,
-    )
+    value: dict[str, object] = {
+        "file": str(file),
+        "source": f"{header.cluster:016x}",
+        "taken_at": utc_date(header.taken_at),
+        "machine": name,
+        "timers_held": timers_held,
+        "nodes": [f"{each.node:016x}" for each in made],
+        "groups": [
+            {"group": each.group, "index": each.last.index, "term": each.last.term}
+            | ({"name": listed.name_of(each.group), "machine": each.machine} if listed.changes else {})
+            for each in found.groups
+        ],
+    }
+    said = f"made {what} with the state of cluster {header.cluster:016x} of {utc_date(header.taken_at)}"
+    return value, [said, *found.lines(), next_step]
 
 
 def _further(listed: GroupList, first: str) -> str:

@@ -22,8 +22,10 @@ from raftlog.client.cluster_file import FILE, ClusterFile
 from raftlog.cluster.process import NodeProcess
 from raftlog.operations.status import (
     Answers,
+    archive_sentence,
     as_values,
     ask_cluster,
+    known_archives,
     machine_values,
     member_addresses,
     remarks,
@@ -131,9 +133,21 @@ async def _watch(operator: Operator, addresses: list[str]) -> None:
 
 
 def as_document(answers: Answers) -> dict[str, object]:
-    """The nodes for scripts, and the machines if there are several."""
+    """The nodes for scripts, the machines if there are several, and the archives if there are any."""
     machines = machine_values(answers)
-    return {"nodes": list(as_values(answers)), **({"machines": machines} if machines else {})}
+    archives = [
+        {
+            "id": f"{each.archive:016x}",
+            "place": each.place,
+            "lag_seconds": each.lag_seconds,
+            "host": each.host or None,
+            "standing_by": each.standing_by,
+            "trouble": each.trouble or None,
+        }
+        for each in known_archives(answers)
+    ]
+    further = {"machines": machines, "archives": archives}
+    return {"nodes": list(as_values(answers)), **{name: each for name, each in further.items() if each}}
 
 
 def as_table(answers: Answers) -> RenderableType:
@@ -144,9 +158,11 @@ def as_table(answers: Answers) -> RenderableType:
         if machines
         else [_table(_COLUMNS, nodes)]
     )
-    return Group(
-        *tables, *(Text(printable(remark)) for remark in remarks(answers, if_unreachable=_IF_UNREACHABLE))
-    )
+    lines = [
+        *map(archive_sentence, known_archives(answers)),
+        *remarks(answers, if_unreachable=_IF_UNREACHABLE),
+    ]
+    return Group(*tables, *(Text(printable(line)) for line in dict.fromkeys(lines)))
 
 
 def _node_row(node: Mapping[str, Any]) -> Mapping[str, object]:

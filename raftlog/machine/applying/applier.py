@@ -327,6 +327,29 @@ class Applier:
         """
         return self._isolation.run(self._run_slice, deadline)
 
+    def advance_to(self, ordinal: int) -> list[Result]:
+        """Run the commands of the entry begun that come before this one, and leave the entry half applied.
+
+        Returns the results so far.
+
+        Raises:
+            ApplyStopped: this node cannot go on; see there.
+        """
+        runner = self._runner
+        whole, runner.commands = runner.commands, runner.commands[:ordinal]
+        try:
+            self._isolation.run(runner.run, self._applied.index + 1, None)
+        finally:
+            runner.commands = whole
+        return list(runner.results)
+
+    def cut_short(self) -> list[Result]:
+        """End the entry begun as if it had no further commands. The state is then no replica's: one for a restore."""
+        self._runner.commands = self._runner.commands[: len(self._runner.results)]
+        results = self.advance()
+        assert results is not None, "without a deadline an entry is applied to its end"
+        return results
+
     def _run_slice(self, deadline: Micros | None) -> list[Result] | None:
         entry = self._entry
         assert entry is not None, f"no entry is begun after {self._applied}"

@@ -74,6 +74,11 @@ class Declared(msgspec.Struct, frozen=True):
     """Those that snapshots save by name."""
     events: dict[str, DeclaredType] = {}
 
+    @property
+    def typed_dicts(self) -> frozenset[frozenset[str]]:
+        """The fields of each type whose values are dicts."""
+        return frozenset(frozenset(each.parts) for each in self.types() if each.is_dict)
+
     def types(self) -> Iterator[DeclaredType]:
         """All types, with those inside them."""
         yield from _with_parts((*self.attributes.values(), *self.events.values()))

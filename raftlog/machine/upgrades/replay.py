@@ -74,7 +74,7 @@ class Answer(msgspec.Struct, frozen=True):
             case Kind.ERROR:
                 return f"the error {self.leaves['']}"
             case Kind.FAULT:
-                return f"a fault ({self.fault})"
+                return f"a fault ({self.fault})" if self.fault else "a fault"
             case _:
                 return f"a refusal ({self.fault or 'there is no such command'})"
 
@@ -117,7 +117,7 @@ class Replayer:
     def declared(self) -> Declared:
         """What the class declares."""
         found = declared(type(self._make()))
-        self._typed_dicts = frozenset(frozenset(each.parts) for each in found.types() if each.is_dict)
+        self._typed_dicts = found.typed_dicts
         return found
 
     def replay(self, request: Replay) -> Recording:
@@ -181,37 +181,13 @@ class Replayer:
         result, *_ = applier.apply(
             entry, (command, *due)
         )  # in one entry, so that indexes stay those of the other class
-        found = dict(self._result(applier.machine, recorded.body, result))
-        for emitted in applier.emitted:
-            if emitted.ordinal == 0:
-                found.update(self._event(emitted))
+        events = [each for each in applier.emitted if each.ordinal == 0]
+        found = answer_of(applier.machine, recorded.body, result, events, self._typed_dicts).leaves
         found.update(changed_timers(applier))
         fault = self._faults[0] if result.kind is Kind.FAULT and self._faults else ""
         if result.kind is Kind.BAD_COMMAND:
             fault = applier.machine.check(recorded.body) or ""
         return Answer(result.kind, found, fault)
-
-    def _result(self, machine: StateMachine, body: bytes, result: Result) -> Iterator[tuple[str, str]]:
-        if result.kind not in (Kind.OK, Kind.ERROR):
-            return
-        method = machine.method_in(body) if isinstance(machine, Machine) else None
-        if method is None:
-            yield "", repr(result.body)
-            return
-        try:
-            yield from leaves(decode_result(method, result), "", self._typed_dicts)
-        except MachineError as error:
-            yield "", type(error).__name__
-            for name, value in zip(error._fields, error.values, strict=True):
-                yield from leaves(value, f".{name}", self._typed_dicts)
-        except ValueError as error:
-            yield "", f"what its annotation does not allow: {error}"
-
-    def _event(self, emitted: Emitted) -> Iterator[tuple[str, str]]:
-        """As subscribers get it: the fields by their positions."""
-        place = f"event[{emitted.n}] {emitted.kind}"
-        yield f"{place} with key", repr(emitted.key)
-        yield from leaves(msgspec.msgpack.decode(emitted.body), place, self._typed_dicts)
 
     def _state(self, applier: Applier, queries: Sequence[bytes]) -> Leaves:
         found = dict(islice(content(applier.machine, self._typed_dicts), _MOST_LEAVES))
@@ -228,8 +204,43 @@ class Replayer:
         except AnswerBeside as beside:
             result = beside.work()
         yield f"{place}: ", result.kind.name
-        for inner, text in self._result(applier.machine, body, result):
+        for inner, text in _result_leaves(applier.machine, body, result, self._typed_dicts):
             yield f"{place}{inner}", text
+
+
+def answer_of(
+    machine: StateMachine,
+    body: bytes,
+    result: Result,
+    events: Iterable[Emitted],
+    typed_dicts: frozenset[frozenset[str]],
+) -> Answer:
+    """What came of a command, by name. Events are as subscribers get them: the fields by their positions."""
+    found = dict(_result_leaves(machine, body, result, typed_dicts))
+    for each in events:
+        place = f"event[{each.n}] {each.kind}"
+        found[f"{place} with key"] = repr(each.key)
+        found.update(leaves(msgspec.msgpack.decode(each.body), place, typed_dicts))
+    return Answer(result.kind, found)
+
+
+def _result_leaves(
+    machine: StateMachine, body: bytes, result: Result, typed_dicts: frozenset[frozenset[str]]
+) -> Iterator[tuple[str, str]]:
+    if result.kind not in (Kind.OK, Kind.ERROR):
+        return
+    method = machine.method_in(body) if isinstance(machine, Machine) else None
+    if method is None:
+        yield "", repr(result.body)
+        return
+    try:
+        yield from leaves(decode_result(method, result), "", typed_dicts)
+    except MachineError as error:
+        yield "", type(error).__name__
+        for name, value in zip(error._fields, error.values, strict=True):
+            yield from leaves(value, f".{name}", typed_dicts)
+    except ValueError as error:
+        yield "", f"what its annotation does not allow: {error}"
 
 
 def membership_with(versions: Versions) -> bytes:

@@ -11,8 +11,9 @@ class Retention(msgspec.Struct, frozen=True, kw_only=True):
 
     Behind the newest snapshot entries are kept for followers that were away, as long as each of `keep_entries`,
     `keep_bytes` and `keep_age` allows, and always back to the snapshot before it: should the newest be damaged, that
-    one and the log still give the state. A follower in contact that needs more is waited for. Neither holds once the
-    log has `most_bytes`. A group without new entries lets go of its old ones after `age`, for other groups' sake.
+    one and the log still give the state. A follower in contact that needs more is waited for, and so is an archive.
+    None of this holds once the log has `most_bytes`. A group without new entries lets go of its old ones after `age`,
+    for other groups' sake.
     """
 
     entries: int = 100_000

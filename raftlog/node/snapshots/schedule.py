@@ -421,6 +421,8 @@ class SnapshotSchedule:
             if target < before:
                 target = await self._last_expired(max(base, target), before)
             target = min(target, before, self._raft.role.needed_from - 1)
+            if (archived := self._context.archived(group)) is not None:
+                target = min(target, archived)
         else:
             target = before
         return target if target > base else None

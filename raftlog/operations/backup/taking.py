@@ -4,7 +4,7 @@
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import aclosing
 from functools import partial
 from itertools import count
@@ -22,15 +22,12 @@ from raftlog.failpoints import INERT, Failpoints
 from raftlog.machine.saving.snapshot import SnapshotRefused, StreamReader
 from raftlog.operations.backup.format import Header
 from raftlog.operations.backup.writing import BackupWriter
-from raftlog.operations.snapshot import NoSnapshot, Snapshotter, take_snapshot
+from raftlog.operations.snapshot import NoSnapshot, take_snapshot
+from raftlog.operations.snapshot_fetching import SentDamaged, SnapshotReader, fetch_manifest, fetch_parts
 from raftlog.operations.status import Answers, StatusSource, ask_cluster
-from raftlog.storage.damage import LogDamaged, StorageRefused
 from raftlog.storage.snapshots import Manifest
-from raftlog.storage.snapshots.manifest import decode_manifest
-from raftlog.transport.nodes.bulk import PieceSize
 
 _PAUSE = 0.5
-_PIECE_TRIES = 5
 _BROKEN_TRANSFERS = 10
 """How many transfers of a group may break after they had begun, until the backup is given up."""
 _LONGEST_HEAD = 8 << 20
@@ -42,18 +39,8 @@ class CannotBackUp(Exception):
     """No backup was made and no file was left; the sentence says why, node by node."""
 
 
-class BackupSource(StatusSource, Snapshotter, Protocol):
-    """Reads snapshots of nodes: an `Operator`, or its twin in simulations."""
-
-    async def manifest(self, address: str, group: GroupId) -> bytes:
-        """See `Operator.manifest`."""
-        ...
-
-    async def piece(
-        self, address: str, group: GroupId, snapshot: int, part: int, offset: int, length: int
-    ) -> bytes:
-        """See `Operator.piece`."""
-        ...
+class BackupSource(StatusSource, SnapshotReader, Protocol):
+    """Reads statuses and snapshots of nodes: an `Operator`, or its twin in simulations."""
 
 
 class BackupProgress(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,10 +88,6 @@ class BackupOptions(msgspec.Struct, frozen=True, kw_only=True):
     """An existing file may be replaced."""
     stall_timeout: float = 30.0
     """Seconds without progress after which the backup gives up."""
-
-
-class _Damaged(Exception):
-    """A node sent a wrong or damaged snapshot."""
 
 
 class _MachinesChanged(Exception):
@@ -254,9 +237,9 @@ class _GroupCopy:
             for address, status in self._candidates():
                 try:
                     return await self._copy_from(address, status)
-                except (Unreachable, Refused, NoSnapshot, _Damaged) as error:
+                except (Unreachable, Refused, NoSnapshot, SentDamaged) as error:
                     self._errors[address] = error
-                    self._broken_transfers += isinstance(error, NoSnapshot | _Damaged)
+                    self._broken_transfers += isinstance(error, NoSnapshot | SentDamaged)
                     denied |= isinstance(error, Forbidden)
                     if self._group != META_GROUP:  # that begins the file anew
                         self._writer.rewind(start)
@@ -311,7 +294,7 @@ class _GroupCopy:
                 on_progress=lambda reply: self._report(status.name, fetching=False, done=reply.written),
             )
             least = snapshot.index
-        manifest = self._decode_manifest(address, await self._operator.manifest(address, self._group), least)
+        manifest = await fetch_manifest(self._operator, address, self._cluster.id, self._group, least)
         try:
             await self._copy_parts(address, status.name, manifest)
         except (Unreachable, Refused):
@@ -326,20 +309,11 @@ class _GroupCopy:
             name=self._cluster.listed.name_of(self._group),
         )
 
-    def _decode_manifest(self, address: str, content: bytes, least: Index) -> Manifest:
-        """The manifest, if it is of this group and reaches the entry `least`. Raises _Damaged."""
-        try:
-            manifest = decode_manifest(content, f"the manifest of {address}")
-        except (LogDamaged, StorageRefused) as error:
-            raise _Damaged(str(error)) from None
-        if (manifest.cluster, manifest.group) != (self._cluster.id, self._group):
-            raise _Damaged(f"{address} gave {manifest} of another cluster or group")
-        if manifest.meta.last.index < least:
-            raise _Damaged(f"{address} gave {manifest}, which does not reach {least}")
-        return manifest
-
     async def _copy_parts(self, address: str, node: str, manifest: Manifest) -> None:
-        async with aclosing(self._fetch_parts(address, node, manifest)) as parts:
+        def report(done: int) -> None:
+            self._report(node, fetching=True, done=done, total=manifest.size)
+
+        async with aclosing(fetch_parts(self._operator, address, manifest, on_bytes=report)) as parts:
             fetched = await self._begin_file(address, manifest, parts) if self._group == META_GROUP else []
             self._writer.add_manifest(manifest)
             numbers = count(1)
@@ -359,42 +333,6 @@ class _GroupCopy:
         self._writer.restart(msgspec.structs.replace(self._writer.header, groups=cluster.groups()))
         return fetched
 
-    async def _fetch_parts(self, address: str, node: str, manifest: Manifest) -> AsyncGenerator[bytes, None]:
-        done, size = 0, PieceSize()
-        for number, part in enumerate(manifest.parts, start=1):
-            content = bytearray()
-            while len(content) < part.length:
-                piece = await self._fetch_piece(address, manifest, number, len(content), size)
-                if not piece:
-                    break  # the part will not fit its checksum
-                content += piece
-                done += len(piece)
-                self._report(node, fetching=True, done=done, total=manifest.size)
-            whole = bytes(content)
-            if not part.fits(whole):
-                raise _Damaged(f"{address} gave part {number} of {manifest} damaged")
-            yield whole
-
-    async def _fetch_piece(
-        self, address: str, manifest: Manifest, number: int, offset: int, size: PieceSize
-    ) -> bytes:
-        rest = manifest.parts[number - 1].length - offset
-        for tries_left in reversed(range(_PIECE_TRIES)):
-            length, begun = min(size.bytes, rest), self._loop.time()
-            try:
-                piece = await self._operator.piece(
-                    address, self._group, manifest.id.value, number, offset, length
-                )
-            except Unreachable:
-                size.note_failure()
-                if not tries_left:
-                    raise
-                await asyncio.sleep(_PAUSE)
-            else:
-                size.note_arrival(len(piece), self._loop.time() - begun)
-                return piece
-        raise AssertionError("the last try returns or raises")
-
     def _report(self, node: str, *, fetching: bool, done: int, total: int | None = None) -> None:
         if fetching or done:
             self._progress_at = self._loop.time()
@@ -402,7 +340,7 @@ class _GroupCopy:
 
 
 async def _read_list(address: str, parts: AsyncIterator[bytes]) -> tuple[GroupList, list[bytes]]:
-    """The list in a snapshot of group 0, and the parts up to the end of its head: usually one. Raises _Damaged."""
+    """The list in a snapshot of group 0, and the parts up to the end of its head: usually one. Raises SentDamaged."""
     fetched: list[bytes] = []
     problem = "it is empty"
     async for part in parts:
@@ -413,4 +351,4 @@ async def _read_list(address: str, parts: AsyncIterator[bytes]) -> tuple[GroupLi
             problem = str(error)
             if sum(map(len, fetched)) > _LONGEST_HEAD:
                 break
-    raise _Damaged(f"{address} gave a snapshot of group {META_GROUP} that cannot be read: {problem}")
+    raise SentDamaged(f"{address} gave a snapshot of group {META_GROUP} that cannot be read: {problem}")

@@ -13,6 +13,7 @@ from prometheus_client.metrics_core import (
     Metric,
 )
 
+from raftlog.admin.archive_values import ArchiveStatus
 from raftlog.core.ids import NodeId
 from raftlog.core.membership import Membership
 from raftlog.machine.result import Kind
@@ -48,6 +49,7 @@ class ServerMeasures:
     disk_size: int | None = None
     certificate_end: float | None = None
     """When the node's certificate ends, in seconds since the Unix epoch."""
+    archives: Sequence[ArchiveStatus] = ()
 
 
 Labelled: TypeAlias = Mapping[Any, float]
@@ -140,6 +142,9 @@ def families(now: ServerMeasures) -> Iterator[Metric]:
     for name, (text, label, values) in now.front_end_gauges.items():
         yield _gauge(name, text, (label,), {(key,): each for key, each in values.items()})
     yield _machines(now.node)
+    text = "Seconds of acknowledged commands that an archive may lack; it grows while no archiver runs."
+    lags = {(f"{each.archive:016x}", each.place): each.lag_seconds for each in now.archives}
+    yield _gauge("archive_lag_seconds", text, ("archive", "place"), lags)
     groups = () if now.node is None else now.node.groups
     for name, text, of_group in _OF_GROUP:
         yield _gauge(name, text, ("group",), {_label(group): of_group(group) for group in groups})

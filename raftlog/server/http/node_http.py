@@ -124,6 +124,7 @@ class NodeHttp:
             serving=node is not None and node.serving,
             node=None if node is None else node.measures(),
             start_left=0.0 if start is None else start.seconds_left,
+            archives=tuple(context.directory.archives.statuses()),
             connected=grpc.transport.connected,
             unsent=grpc.transport.queued_bytes(),
             subscribers=grpc.log.subscribers,

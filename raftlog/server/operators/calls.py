@@ -6,6 +6,11 @@ from typing import Any
 from google.protobuf.message import DecodeError, Message
 
 from raftlog.admin.messages import (
+    ARCHIVE_ANSWER,
+    ARCHIVE_REPORT,
+    LOG_READ,
+    LOG_WANTED,
+    RUNNING_CLASS,
     UnknownChange,
     comparison_message,
     invitation_message,
@@ -111,6 +116,18 @@ async def _remove_machine(service: OperatorService, asked: pb.RemoveMachineReque
     return pb.RemoveMachineReply(group=await service.remove_machine(asked.name))
 
 
+async def _read_log(service: OperatorService, asked: pb.ReadLogRequest) -> Any:
+    return LOG_READ.message(await service.archiving.read_log(LOG_WANTED.read(asked)))
+
+
+async def _read_class(service: OperatorService, asked: pb.ReadClassRequest) -> Any:
+    return RUNNING_CLASS.message(await service.archiving.read_class(GroupId(asked.group)))
+
+
+async def _report_archive(service: OperatorService, asked: pb.ReportArchiveRequest) -> Any:
+    return ARCHIVE_ANSWER.message(service.archiving.report(ARCHIVE_REPORT.read(asked)))
+
+
 CALLS: Mapping[str, tuple[type[Message], Callable[[OperatorService, Any], Awaitable[Message]]]] = {
     "Status": (pb.StatusRequest, _status),
     "Initialise": (pb.InitialiseRequest, _initialise),
@@ -123,4 +140,7 @@ CALLS: Mapping[str, tuple[type[Message], Callable[[OperatorService, Any], Awaita
     "CompareStates": (pb.CompareStatesRequest, _compare_states),
     "Snapshot": (pb.SnapshotRequest, _snapshot),
     "ReadSnapshot": (pb.ReadSnapshotRequest, _read_snapshot),
+    "ReadLog": (pb.ReadLogRequest, _read_log),
+    "ReadClass": (pb.ReadClassRequest, _read_class),
+    "ReportArchive": (pb.ReportArchiveRequest, _report_archive),
 }

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 from typing import Protocol
 
 import msgspec
@@ -30,7 +31,9 @@ from raftlog.machine.result import Refusal, Result
 from raftlog.node import Node
 from raftlog.node.answer import future_of_callback
 from raftlog.node.membership.transfer import AskLeader, Leads, LeadsOn
+from raftlog.server.archives import Archives
 from raftlog.server.machine_spec import BadMachine, load_further_machine
+from raftlog.server.operators.archiving import ArchiveService
 from raftlog.server.runtime import runtime
 from raftlog.server.services.unary import CallRefused, Code
 from raftlog.server.status import NodeStatus, taken_snapshot
@@ -60,6 +63,16 @@ class Administration(Protocol):
         """The answer to calls that need a running node, while there is none."""
         ...
 
+    @property
+    def archives(self) -> Archives:
+        """What the node knows of the cluster's archives."""
+        ...
+
+    @property
+    def folder(self) -> Path | None:
+        """The data directory; None: a test's disk holds the files."""
+        ...
+
     def status(self) -> NodeStatus:
         """The present status; cheap enough to be polled."""
         ...
@@ -85,6 +98,11 @@ class OperatorService:
         """`read_piece` reads a piece of a snapshot, within the node's limit of bytes per second."""
         self._server = server
         self._read_piece = read_piece
+
+    @property
+    def archiving(self) -> ArchiveService:
+        """The calls of archivers."""
+        return ArchiveService(self._node, self._server.archives, self._server.folder)
 
     # -- also while the node waits to be initialised
 

@@ -91,7 +91,7 @@ tests:
               description: Free some space, or keep less of the log.
       - {eval_time: 8m, alertname: RaftlogNodeImpaired, exp_alerts: []}
 
-  - name: a slow follower, slow commits, many leaders, refused calls and an old certificate
+  - name: a slow follower, slow commits, many leaders, refused calls, an old certificate and a late archive
     interval: 15s
     input_series:
       - {series: 'raftlog_follower_lag_entries{job="raftlog", instance="n1", group="0", member="n2"}', values: '5000x80'}
@@ -102,6 +102,7 @@ tests:
       - {series: 'raftlog_leader_changes_total{job="raftlog", instance="n1", group="0"}', values: '0+1x80'}
       - {series: 'raftlog_refused_calls_total{job="raftlog", instance="n1", call="command", reason="busy"}', values: '0+15x80'}
       - {series: 'raftlog_certificate_expiry_timestamp_seconds{job="raftlog", instance="n1"}', values: '90000x80'}
+      - {series: 'raftlog_archive_lag_seconds{job="raftlog", instance="n1", archive="1", place="/a"}', values: '0+15x80'}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 15m
@@ -111,6 +112,7 @@ tests:
           - {labels: '{alertname="RaftlogLeaderChanges"}', value: 1}
           - {labels: '{alertname="RaftlogBusy"}', value: 1}
           - {labels: '{alertname="RaftlogCertificateEnds"}', value: 1}
+          - {labels: '{alertname="RaftlogArchiveLags"}', value: 1}
 
   - name: of three machines, one is missing on a node and has no leader, and one is slow beside a busy one
     interval: 15s
@@ -151,3 +153,15 @@ tests:
         eval_time: 2m
         exp_samples:
           - {labels: '{alertname="RaftlogNoLeader"}', value: 1}
+
+  - name: an archive lags, and another only in the eyes of a node that is cut off
+    interval: 15s
+    input_series:
+      - {series: 'raftlog_archive_lag_seconds{job="raftlog", instance="n1", archive="1", place="/a"}', values: '1+15x20'}
+      - {series: 'raftlog_archive_lag_seconds{job="raftlog", instance="n1", archive="2", place="/b"}', values: '1+15x20'}
+      - {series: 'raftlog_archive_lag_seconds{job="raftlog", instance="n2", archive="2", place="/b"}', values: '1x20'}
+    promql_expr_test:
+      - expr: count by (place) (ALERTS{alertstate="firing", alertname="RaftlogArchiveLags"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{place="/a"}', value: 1}

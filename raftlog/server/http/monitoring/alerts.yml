@@ -167,6 +167,15 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has the problem {{ $labels.problem }}."
           description: "`raftlog status` says what was found and what to do."
 
+      - alert: RaftlogArchiveLags
+        expr: min by (job, archive, place) (raftlog_archive_lag_seconds) > 60
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive {{ $labels.place }} of {{ $labels.job }} lacks the last {{ $value | humanizeDuration }}."
+          description: "`raftlog status` says whether an archiver runs, and what stops it; see docs/archive.md."
+
       - alert: RaftlogCertificateEnds
         expr: raftlog_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         labels:

@@ -1,0 +1,92 @@
+"""What archivers and nodes tell each other, as plain values. `admin.proto` explains each field."""
+
+import msgspec
+
+from raftlog.core.digests import Origin
+from raftlog.core.ids import ClusterId, GroupId, Index, Micros
+
+
+class LogWanted(msgspec.Struct, frozen=True):
+    """A request for the entries of a group, from one on."""
+
+    cluster: ClusterId
+    group: GroupId
+    first: Index
+    linearizable: bool
+
+
+class LogRead(msgspec.Struct, frozen=True, kw_only=True):
+    """Some entries, and how far the node is."""
+
+    entries: bytes
+    first: Index
+    applied: Index
+    digest: int
+    origin: Origin
+    command_version: int
+    skipped: bytes
+    current_at: Micros
+    birth: bytes
+    leads: bool
+
+
+class SourceFile(msgspec.Struct, frozen=True):
+    """A file of a kept class; see `raftlog.replay.kept_code`."""
+
+    name: str
+    content: bytes
+
+
+class RunningClass(msgspec.Struct, frozen=True, kw_only=True):
+    """The class that runs a group on a node."""
+
+    name: str
+    classes: tuple[str, ...]
+    spec: str
+    release: str
+    sources_id: str = ""
+    sources: tuple[SourceFile, ...] = ()
+
+
+class ArchivedGroup(msgspec.Struct, frozen=True):
+    """The last entry of a group that an archive needs no more."""
+
+    group: GroupId
+    index: Index
+
+
+class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
+    """What an archiver tells every member, each second."""
+
+    cluster: ClusterId
+    archive: int
+    place: str = ""
+    archiver: int = 0
+    host: str = ""
+    runs: bool = False
+    cannot_write: bool = False
+    trouble: str = ""
+    lag_seconds: float | None = None
+    groups: tuple[ArchivedGroup, ...] = ()
+    ended: bool = False
+
+
+class ArchiveAnswer(msgspec.Struct, frozen=True, kw_only=True):
+    """A node's answer to a report."""
+
+    chosen: int
+    members: tuple[str, ...]
+    membership_index: Index
+    groups: tuple[GroupId, ...]
+    group_changes: int
+
+
+class ArchiveStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """An archive, as a node knows it."""
+
+    archive: int
+    place: str
+    lag_seconds: float
+    host: str
+    standing_by: int
+    trouble: str

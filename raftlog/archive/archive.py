@@ -1,0 +1,335 @@
+"""`Archive`: the past of a cluster, for programs."""
+
+import heapq
+import os
+import warnings
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing
+from datetime import datetime
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeAlias, TypeVar, overload
+
+import msgspec
+
+from raftlog.archive.errors import ArchiveError, NotArchived
+from raftlog.archive.moments import LATEST, CommandRef, Moment, as_datetime, moment_of, time_text
+from raftlog.archive.reading.classes import Classes
+from raftlog.archive.reading.commands import CommandFilter, PastCommand, describe, list_commands
+from raftlog.archive.reading.cut import Cut
+from raftlog.archive.reading.differences import Differences, compare
+from raftlog.archive.reading.history import History, MachineHistory
+from raftlog.archive.reading.past import Past
+from raftlog.archive.reading.reference import LocalRun, archived_run
+from raftlog.archive.reading.restoring import write_cut
+from raftlog.archive.reading.search import Search
+from raftlog.archive.stored.files import ArchiveFiles
+from raftlog.archive.stored.format import SnapshotInfo
+from raftlog.archive.stored.keys import Keys
+from raftlog.archive.stored.store import open_store
+from raftlog.core.entry import CommandId
+from raftlog.machine.applying.code import fingerprint
+from raftlog.machine.contract import StateMachine
+from raftlog.machine.event import Position
+from raftlog.machine.naming import spec_of_class
+
+M = TypeVar("M", bound=StateMachine)
+When: TypeAlias = datetime | str | Moment
+"""A time, or text such as `yesterday 14:04`, `10min ago`, `before sql:1234.0` and `latest`."""
+Which: TypeAlias = type[StateMachine] | str
+"""A machine by its class, which then runs it, or by its name; empty: the only one."""
+
+
+class RestoredMachine(msgspec.Struct, frozen=True, kw_only=True):
+    """One machine in a backup that was made of the past."""
+
+    name: str
+    spec: str
+    """`module:Class`."""
+    before: str
+    """The first command that it lacks; empty: the archive does not have the machine, so it begins empty."""
+    time: datetime | None
+    """Of the last entry that it has."""
+    differences: Differences | None = None
+    """If commands were taken out."""
+
+
+class Archive:
+    """Reads what `raftlog archive` has written; no cluster is needed, and nothing is changed.
+
+        with Archive("/backups/shop").at("yesterday 14:04", Shop) as past:
+            print(past.state.stock)
+
+    It sees the files that were there when it was made. Its methods block, and raise ArchiveError; ValueError for text
+    that is no moment.
+    """
+
+    def __init__(
+        self,
+        place: str | os.PathLike[str],
+        *,
+        key: str | os.PathLike[str] | None = None,
+        classes: Iterable[type[StateMachine]] = (),
+        archived_code: bool = False,
+        checked: bool = True,
+        scratch: Path | None = None,
+        on_note: Callable[[str], None] = lambda text: warnings.warn(text, stacklevel=2),
+        on_progress: Callable[[str, int, int], None] = lambda what, done, total: None,
+    ) -> None:
+        """Open it.
+
+        Args:
+            place: a directory, or a URL such as `s3://bucket/shop`.
+            key: the file with the secret key, if it is encrypted.
+            classes: run the machines whose classes had the same names; others are imported as the nodes did.
+            archived_code: import those others from the sources in the archive.
+            checked: fail if a replay answers otherwise than the cluster did.
+            scratch: where machines keep their files meanwhile; None: the system's place for that.
+            on_note: is told of what could not be had as asked.
+            on_progress: is told what is being done, and how much of it.
+        """
+        files = ArchiveFiles.open(open_store(place), Keys() if key is None else Keys.of_file(Path(key)))
+        self.history = History(files, on_note, on_progress)
+        self._given = tuple(classes)
+        self._classes = Classes(files, self._given, archived=archived_code)
+        self._checked = checked
+        self._scratch = scratch
+
+    @overload
+    def at(self, moment: When, machine: type[M], *, name: str = "") -> Past[M]: ...
+    @overload
+    def at(self, moment: When, machine: str = "") -> Past[Any]: ...
+    def at(self, moment: When, machine: Which = "", *, name: str = "") -> Past[Any]:
+        """A machine as it was then; enter it with `with`. `name`: where several have the class."""
+        moment = moment_of(moment)
+        history = self._choose(moment, machine, name)
+        position = history.locate(moment)
+        if position.index == 1 and moment.time is not None:
+            raise NotArchived(f"{history.name} had no entry yet at {moment}")
+        return self.open(history, position, machine)
+
+    def commands(
+        self,
+        start: When | None = None,
+        until: When = LATEST,
+        machine: Which = "",
+        *,
+        name: str = "",
+        method: str = "",
+        session: int | None = None,
+        text: str = "",
+        answers: bool = True,
+        internal: bool = False,
+    ) -> Iterator[PastCommand]:
+        """The commands between two moments, by time; without `machine`, those of all.
+
+        Args:
+            start: None: the first moment from which the entries lead to `until`.
+            method, session, text: only commands of this method, of this session, with this among their arguments.
+            answers: run them again for their answers, which takes a snapshot and the class.
+            internal: also the commands that keep sessions alive.
+        """
+        wanted, end = (
+            CommandFilter(method=method, session=session, text=text, internal=internal),
+            moment_of(until),
+        )
+        is_one = bool(machine or name)
+        chosen = [self._choose(end, machine, name)] if is_one else self.history.at(end)
+        with ExitStack() as stack:
+            lists = []
+            for each in (each for each in chosen if is_one or each.found.snapshots):
+                first, last = self._range(each, start, until, clamp=True)
+                if first < last:
+                    past = (
+                        stack.enter_context(self.open(each, first, machine, code_at=last))
+                        if answers
+                        else None
+                    )
+                    lists.append(list_commands(each, first, last, wanted, past))
+            yield from heapq.merge(*lists, key=lambda each: each.time)
+
+    def find(
+        self,
+        machine: Which,
+        holds: Callable[[Past[Any]], object],
+        start: When | None = None,
+        until: When = LATEST,
+        *,
+        name: str = "",
+    ) -> PastCommand | None:
+        """The command since which a condition holds, by a search by halves. It must hold at `until`.
+
+        If it has changed several times, that is one of the late changes. None: it holds at every moment that was tried.
+        """
+        history = self._choose(moment_of(until), machine, name)
+        first, last = self._range(history, start, until, clamp=True)
+        if start is None:
+            first = Position(history.found.spans()[0].first + 1)
+        open_at = partial(self.open, history, machine=machine)
+        with open_at(last) as past:
+            if not holds(past):
+                raise ArchiveError(
+                    f"the condition does not hold at {moment_of(until)}: name a moment at which it does"
+                )
+        if first >= last or (found := Search(history, open_at, holds).since(first, last)) is None:
+            return None
+        with open_at(found) as past:
+            entry = history.entry(found.index)
+            if not history.commands(entry):
+                return describe(history.name, entry, 0, None, None, None)
+            after = Position(found.index, found.ordinal + 1)
+            return next(list_commands(history, found, after, CommandFilter(internal=True), past))
+
+    def replay(
+        self,
+        machine: Which = "",
+        start: When | None = None,
+        until: When = LATEST,
+        *,
+        name: str = "",
+        without: Iterable[str] = (),
+    ) -> Differences:
+        """Run the commands between two moments again, with today's class or `without` some, and list what differs.
+
+        What they answered then comes from the sources in the archive, which run in a process of their own.
+        """
+        commands, end = [CommandRef.parse(each) for each in without], moment_of(until)
+        history = self._choose(end, machine, name or next((each.machine for each in commands), ""))
+        first, last = self._range(history, start, until, clamp=False)
+        taken_out = self._taken_out(history, commands, last)
+        if taken_out:
+            earliest = Position(taken_out[0].entry.index)
+            first = earliest if start is None else min(first, earliest)
+        with self.open(history, first, machine, code_at=last, checked=False) as past:
+            return self._compare(past, first, last, taken_out, use_archived=True)
+
+    def write_backup(
+        self,
+        file: str | os.PathLike[str],
+        moment: When = LATEST,
+        *,
+        without: Iterable[str] = (),
+        replace: bool = False,
+    ) -> list[RestoredMachine]:
+        """Write all machines as they were then to a file for `raftlog restore`; `without` these commands."""
+        commands = [CommandRef.parse(each) for each in without]
+        with closing(Cut(self.history, moment_of(moment), self.open)) as cut:
+            cut.open()
+            found = {group: self._restored(past) for group, past in cut.pasts.items()}
+            for history in {self.history.choose(Moment(command=each)) for each in commands}:
+                if history.group not in cut.pasts:
+                    raise NotArchived(f"the cluster had no machine {history.name} at that moment")
+                last = cut.pasts[history.group].position
+                taken_out = self._taken_out(
+                    history, [each for each in commands if each.machine in ("", history.name)], last
+                )
+                first = Position(taken_out[0].entry.index)
+                cut.pasts.pop(history.group).close()
+                past = cut.pasts[history.group] = self.open(history, first, code_at=last).__enter__()
+                differences = self._compare(past, first, last, taken_out, use_archived=False)
+                found[history.group] = msgspec.structs.replace(found[history.group], differences=differences)
+            write_cut(cut, Path(file), self._given, replace=replace)
+            found |= {
+                each.id: RestoredMachine(name=each.name, spec=each.spec, before="", time=None)
+                for each in cut.empty
+            }
+        return [found[group] for group in sorted(found)]
+
+    # -- for the command line
+
+    def open(
+        self,
+        history: MachineHistory,
+        position: Position,
+        machine: Which = "",
+        *,
+        code_at: Position | None = None,
+        checked: bool = True,
+    ) -> Past[Any]:
+        """A machine at a position. `code_at`: it is to go on to there, and needs the class of that time."""
+
+        def find_class(info: SnapshotInfo) -> type[StateMachine]:
+            if not isinstance(machine, str) and machine.name == info.machine:
+                return machine
+            return self._classes.find(info if code_at is None else history.info_at(code_at))
+
+        return Past(history, position, find_class, checked=checked and self._checked, scratch=self._scratch)
+
+    def _choose(self, moment: Moment, machine: Which, name: str) -> MachineHistory:
+        if isinstance(machine, str):
+            return self.history.choose(moment, name or machine)
+        return self.history.choose(moment, name, machine.name)
+
+    def _range(
+        self, history: MachineHistory, start: When | None, until: When, *, clamp: bool
+    ) -> tuple[Position, Position]:
+        """`clamp`: a time outside of what the archive has of the machine stands for its first or last moment."""
+        spans = history.found.spans()
+
+        def locate(given: When) -> Position:
+            moment = moment_of(given)
+            is_own = moment.command is not None and moment.command.machine in ("", history.name)
+            time = None if is_own or not (clamp and spans) else self.history.as_time(moment).time
+            if time is not None and not spans[0].start <= time <= spans[-1].end:
+                return Position(spans[0].first + 1 if time < spans[0].start else spans[-1].last + 1)
+            return history.locate(moment)
+
+        last = locate(until)
+        first = history.earliest_before(last) if start is None else locate(start)
+        if first > last:
+            raise ArchiveError(f"{moment_of(start or '')} is later than {moment_of(until)}")
+        return first, last
+
+    @staticmethod
+    def _taken_out(
+        history: MachineHistory, commands: Sequence[CommandRef], last: Position
+    ) -> list[CommandId]:
+        found = []
+        for each in sorted(commands, key=lambda each: each[1:]):
+            if each.machine not in ("", history.name):
+                raise ArchiveError(f"{each} is no command of {history.name}: replay one machine at a time")
+            entry = history.command_entry(each)
+            if not history.commands(entry) or Position(each.entry, each.ordinal) >= last:
+                raise ArchiveError(
+                    f"{each} is no command from before that moment; its entry is of {time_text(entry.log_time)}"
+                )
+            found.append(CommandId(entry.id, each.ordinal))
+        return found
+
+    def _compare(
+        self,
+        past: Past[Any],
+        first: Position,
+        last: Position,
+        without: Sequence[CommandId],
+        *,
+        use_archived: bool,
+    ) -> Differences:
+        history, info = past.history, past.history.info_at(last)
+        past.take_out(without)
+        with ExitStack() as stack:
+            if (
+                use_archived
+                and info.sources
+                and fingerprint(past.applier.generations.newest) != info.origin.code
+            ):
+                run = archived_run(
+                    history.files, history.group, first, last, checked=self._checked, scratch=self._scratch
+                )
+                return compare(stack.enter_context(run), past, last)
+            is_ours = use_archived and info.spec.startswith(
+                "statemachines."
+            )  # it has no sources, and is installed
+            kind = Classes(history.files).find(info) if is_ours else past.applier.generations.newest
+            return compare(LocalRun(stack.enter_context(self.open(history, first, kind)), last), past, last)
+
+    @staticmethod
+    def _restored(past: Past[Any]) -> RestoredMachine:
+        before = CommandRef(past.history.name, past.position.index, past.position.ordinal)
+        time = as_datetime(past.log_time) if past.log_time else None
+        return RestoredMachine(
+            name=past.history.name,
+            spec=spec_of_class(past.applier.generations.newest),
+            before=str(before),
+            time=time,
+        )

@@ -1,0 +1,142 @@
+"""`PastCommand`: a command of the past in plain values, with its answer; and the list of those of some time."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import datetime
+from typing import Any
+
+import msgspec
+
+from raftlog.archive.moments import CommandRef, as_datetime
+from raftlog.archive.reading.history import MachineHistory
+from raftlog.archive.reading.past import Past, Step
+from raftlog.core.entry import Command, Entry
+from raftlog.machine.calls import decode_result, fields_of, plain_value
+from raftlog.machine.contract import GROUPS, MACHINE, SESSIONS, TIMERS, StateMachine
+from raftlog.machine.errors import MachineError
+from raftlog.machine.event import Position
+from raftlog.machine.method import Method
+from raftlog.machine.result import Kind, Result
+from raftlog.machine.timer_table import describe_timer_command
+from raftlog.machine.typed import Machine, name_in
+from raftlog.machine.wire import split_call
+
+_PREFIXES = {SESSIONS: "session ", GROUPS: "machine "}
+
+
+class PastCommand(msgspec.Struct, frozen=True, kw_only=True):
+    """A command as it stands in the log. One that a client has retried may stand there twice, and has run once."""
+
+    id: str
+    """Such as `sql:1234.0`: the machine, the entry, and its place in that."""
+    time: datetime
+    session: int
+    """The client's; 0: it had none."""
+    method: str
+    """Empty: the machine takes bytes, or the entry has no commands."""
+    arguments: dict[str, Any] | list[Any]
+    """By name, where the class is at hand and still takes them."""
+    outcome: str = ""
+    """`ok`, `error` for a declared one, `fault`, `skipped` and so on; empty: it was not run."""
+    answer: Any = None
+    """The value, or a declared error as `{"error": name, ...}`."""
+
+
+class CommandFilter(msgspec.Struct, frozen=True, kw_only=True):
+    """Which commands are wanted."""
+
+    method: str = ""
+    session: int | None = None
+    text: str = ""
+    """Is among its arguments, in any letter case."""
+    internal: bool = False
+    """Also those that keep sessions alive."""
+
+    def takes(self, command: Command) -> bool:
+        """Whether it is one of them."""
+        if (command.machine == SESSIONS and not self.internal) or self.session not in (
+            None,
+            command.client_id,
+        ):
+            return False
+        if self.method and self.method.rpartition(".")[2].lower() not in method_name(command).lower().split():
+            return False
+        return not self.text or self.text.casefold() in command.body.decode(errors="replace").casefold()
+
+
+def list_commands(
+    history: MachineHistory, start: Position, end: Position, wanted: CommandFilter, past: Past[Any] | None
+) -> Iterator[PastCommand]:
+    """Those from `start` on and before `end`. With a `past` that stands at `start`, they have their answers."""
+    for step in _unanswered(history, start, end) if past is None else past.steps(end):
+        index = step.entry.index
+        first = start.ordinal if index == start.index else 0
+        for ordinal in range(first, end.ordinal if index == end.index else len(step.commands)):
+            if wanted.takes(command := step.commands[ordinal]):
+                result, machine = (None, None) if past is None else (step.results[ordinal], past.state)
+                yield describe(history.name, step.entry, ordinal, command, result, machine)
+
+
+def _unanswered(history: MachineHistory, start: Position, end: Position) -> Iterator[Step]:
+    last = end.index - (not end.ordinal)
+    for batch in history.batches(start.index, last):
+        yield from (Step(each, history.commands(each), ()) for each in batch.entries if each.index <= last)
+
+
+def method_name(command: Command) -> str:
+    """`sell`, `close (timer)`, `session open`."""
+    if command.machine == TIMERS:
+        return describe_timer_command("", command.body).lstrip(". ")
+    return _PREFIXES.get(command.machine, "") + name_in(command.body)
+
+
+def describe(
+    name: str,
+    entry: Entry,
+    ordinal: int,
+    command: Command | None,
+    result: Result | None,
+    machine: StateMachine | None,
+) -> PastCommand:
+    """One command of the machine of this name; None: the entry has none."""
+    id, time = str(CommandRef(name, entry.index, ordinal)), as_datetime(entry.log_time)
+    if command is None:
+        return PastCommand(id=id, time=time, session=0, method="", arguments=[])
+    method = (
+        machine.method_in(command.body)
+        if isinstance(machine, Machine) and command.machine == MACHINE
+        else None
+    )
+    return PastCommand(
+        id=id,
+        time=time,
+        session=command.client_id,
+        method=method_name(command),
+        arguments=_arguments(command.body, method),
+        outcome="" if result is None else result.kind.name.lower(),
+        answer=None if result is None else _answer(result, method),
+    )
+
+
+def _arguments(body: bytes, method: Method[..., ..., Any] | None) -> dict[str, Any] | list[Any]:
+    with suppress(ValueError, RecursionError):
+        if method is not None:
+            return msgspec.structs.asdict(method.call.decode(body))
+    try:
+        return [bytes(each) if isinstance(each, msgspec.Raw) else each for each in split_call(body)[1:]]
+    except (ValueError, RecursionError):
+        return [body]
+
+
+def _answer(result: Result, method: Method[..., ..., Any] | None) -> object:
+    if method is not None and result.kind in (Kind.OK, Kind.ERROR):
+        try:
+            return plain_value(method, decode_result(method, result))
+        except MachineError as error:
+            return {"error": type(error).__name__} | fields_of(error)
+        except ValueError:
+            pass
+    try:
+        return msgspec.msgpack.decode(result.body) if result.body else None
+    except (ValueError, RecursionError):
+        return result.body

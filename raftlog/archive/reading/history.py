@@ -1,0 +1,288 @@
+"""`History`: the machines that an archive has, and the entries and moments of each."""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import cached_property
+
+from msgspec.structs import replace
+
+from raftlog.archive.errors import ArchiveDamaged, ArchiveError, FileMissing, NotArchived
+from raftlog.archive.moments import CommandRef, Moment, time_text
+from raftlog.archive.stored.catalog import GroupFiles
+from raftlog.archive.stored.files import ArchiveFiles
+from raftlog.archive.stored.format import (
+    FOREVER,
+    Batch,
+    Gap,
+    GroupMark,
+    Mark,
+    SnapshotFile,
+    SnapshotInfo,
+    folder,
+)
+from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
+from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine
+from raftlog.machine.event import Position
+from raftlog.machine.naming import default_name
+
+_SHOWN_SPANS = 3
+
+
+class History:
+    """An archive as it was listed once. Its methods raise ArchiveError."""
+
+    def __init__(
+        self,
+        files: ArchiveFiles,
+        on_note: Callable[[str], None] = lambda text: None,
+        on_progress: Callable[[str, int, int], None] = lambda what, done, total: None,
+    ) -> None:
+        """`on_note` gets what people should know; `on_progress` how much of some work is done."""
+        self.files = files
+        self._on_note = on_note
+        self.on_progress = on_progress
+        self._noted: set[str] = set()
+        try:
+            self.mark = files.newest_mark()[1]
+        except ArchiveDamaged as error:
+            on_note(f"{error}; how far the archive goes is known from its entries alone")
+            self.mark = Mark()
+        self.forgotten = files.forgotten()
+        names: dict[GroupId, list[str]] = {group: [] for group in self.mark.groups}
+        for name in files.store.names("groups/"):
+            if len(parts := name.split("/")) == 4 and parts[1].isdecimal():
+                names.setdefault(GroupId(int(parts[1])), []).append(name)
+        self.machines = {
+            group: MachineHistory(
+                self, GroupFiles(group, self.mark.groups.get(group, GroupMark()), names[group])
+            )
+            for group in sorted(names)
+        }
+        for each in (
+            self.machines.values()
+        ):  # a listing that meets a merge may have neither the old files nor the new
+            if not all(each.explains(*hole) for hole in each.found.holes()):
+                each.found = GroupFiles.load(files, each.group, each.found.mark)
+
+    def note_once(self, text: str) -> None:
+        """Say what people should know."""
+        if text not in self._noted:
+            self._noted.add(text)
+            self._on_note(text)
+
+    def at(self, moment: Moment) -> list["MachineHistory"]:
+        """A machine for each name. A name may have been given again: the one that had it then, or else the last."""
+        found: dict[str, MachineHistory] = {}
+        for each in self.machines.values():
+            earlier = found.get(each.name)
+            if earlier is None or moment.time is None or moment.time > earlier.found.mark.complete_until:
+                found[each.name] = each
+        return list(found.values())
+
+    def choose(self, moment: Moment, name: str = "", kind: str = "") -> "MachineHistory":
+        """The machine of this name, or with this class, or that of the moment's command, or the only one."""
+        machines = self.at(moment)
+        if not (name or kind) and moment.command is not None:
+            name = moment.command.machine
+        if not name:
+            if not (machines := [each for each in machines if each.found.snapshots]):
+                raise NotArchived(f"{self.files.store.place} has no snapshot yet")
+            machines = [each for each in machines if not kind or kind in each.served.classes] or machines
+            machines = [each for each in machines if not each.has_ended_by(moment)] or machines
+        if not (name or kind):
+            if len(machines) > 1:
+                raise NotArchived(
+                    f"name a machine: the archive has {', '.join(each.name for each in machines)}"
+                )
+            return machines[0]
+        directory = MachineDirectory(tuple(each.served for each in machines), changes=1)
+        try:
+            found = directory.named(name) if name else directory.of_class(kind)
+        except NoSuchMachine as error:
+            raise NotArchived(
+                str(error).replace("the cluster", "the archive").partition(". `raftlog")[0]
+            ) from None
+        if kind and self.machines[found.group].found.snapshots and kind not in found.classes:
+            raise NotArchived(f"the machine {found.name} ran {found.classes[0]}, not {kind}")
+        return self.machines[found.group]
+
+    def as_time(self, moment: Moment) -> Moment:
+        """The moment of a command, for the other machines."""
+        if moment.command is None:
+            return moment
+        return Moment(self.choose(moment).entry(moment.command.entry).log_time - (not moment.after))
+
+
+class MachineHistory:
+    """What an archive has of one machine. A `Position` stands for the state before its command."""
+
+    def __init__(self, whole: History, found: GroupFiles) -> None:
+        self.whole = whole
+        self.files = whole.files
+        self.found = found
+        self.group = found.group
+
+    @cached_property
+    def name(self) -> str:
+        """Of the machine."""
+        return self.found.mark.name or (self._newest.name if self._newest else f"group-{self.group}")
+
+    @property
+    def served(self) -> ServedMachine:
+        """As a directory lists it."""
+        classes = ("?",) if self._newest is None else self._newest.classes
+        is_default = self.name == default_name(classes[0])
+        return ServedMachine(group=self.group, name=self.name, classes=classes, has_default_name=is_default)
+
+    @cached_property
+    def _newest(self) -> SnapshotInfo | None:
+        for each in reversed(self.found.snapshots):
+            with suppress(ArchiveDamaged):
+                return self.info(each)
+        return None
+
+    def has_ended_by(self, moment: Moment) -> bool:
+        """Whether the machine was removed from the cluster by then."""
+        return self.found.mark.ended and (moment.time is None or moment.time > self.found.mark.complete_until)
+
+    def is_left_out_at(self, moment: Moment) -> bool:
+        """Whether the archive is meant not to have the machine then: it is forgotten from an earlier time on, or the
+        archiver had ceased to follow it."""
+        time = self.whole.as_time(moment).time or FOREVER
+        if any(
+            each.machine == self.name and each.start <= time and each.end == FOREVER
+            for each in self.whole.forgotten
+        ):
+            return True
+        return self.found.mark.left_out and (
+            time > self.found.mark.complete_until or not self.found.snapshots
+        )
+
+    def info(self, snapshot: SnapshotFile) -> SnapshotInfo:
+        """Read what a snapshot is."""
+        return self.files.read_json(self.files.snapshot_name(self.group, snapshot), SnapshotInfo)
+
+    def info_at(self, position: Position) -> SnapshotInfo:
+        """That of the snapshot from which the state there is reached."""
+        return self.info(self.bases(position)[0])
+
+    # -- moments
+
+    def locate(self, moment: Moment) -> Position:
+        """Where the machine was at a moment."""
+        if (command := moment.command) is not None and command.machine in ("", self.name):
+            count = len(self.commands(self.command_entry(command)))
+            ordinal = command.ordinal + moment.after
+            return (
+                Position(command.entry, ordinal) if ordinal < max(count, 1) else Position(command.entry + 1)
+            )
+        if (time := self.whole.as_time(moment).time) is None:
+            return self._latest()
+        if (bounds := self.found.bounds(time)) is None:
+            raise self._absent(time_text(time), self._hole_at(time))
+        low, high = bounds
+        later = (
+            each.index
+            for batch in self.batches(low + 1, high)
+            for each in batch.entries
+            if each.log_time > time
+        )
+        return Position(next(later, high + 1))
+
+    def _latest(self) -> Position:
+        if not (spans := self.found.spans()):
+            raise self._absent("any moment", None)
+        if hole := next((each for each in self.found.holes() if each[0].last > spans[-1].last), None):
+            if not self.explains(*hole):
+                raise self._absent("the latest moment", hole)
+            self.whole.note_once(
+                f"{self.name} is had up to {time_text(spans[-1].end)} only: {self.explains(*hole)}"
+            )
+        return Position(spans[-1].last + 1)
+
+    def earliest_before(self, position: Position) -> Position:
+        """The first moment from which the entries lead to this one."""
+        return Position(self.bases(position)[-1].last + 1)
+
+    def bases(self, position: Position) -> list[SnapshotFile]:
+        """The snapshots from which the state there can be reached, the nearest first."""
+        if found := list(self.found.bases(position.index - 1)):
+            return found
+        holes = [each for each in self.found.holes() if each[0].first < position.index]
+        raise self._absent(f"the state before entry {position.index}", holes[-1] if holes else None)
+
+    # -- entries
+
+    def entry(self, index: Index) -> Entry:
+        """One of them."""
+        return next(self.batches(index, index)).entries[0]
+
+    def command_entry(self, command: CommandRef) -> Entry:
+        """The entry that has a command."""
+        entry = self.entry(command.entry)
+        if command.ordinal >= max(count := len(self.commands(entry)), 1):
+            raise NotArchived(f"there is no command {command}: that entry has {count}, counted from 0")
+        return entry
+
+    @staticmethod
+    def commands(entry: Entry) -> tuple[Command, ...]:
+        """Those in an entry."""
+        return decode_commands(entry.payload) if entry.kind is EntryKind.COMMANDS else ()
+
+    def batches(self, first: Index, last: Index) -> Iterator[Batch]:
+        """Those with these entries, without the entries before; the last one may have more."""
+        while first <= last:
+            if (file := self.found.file_with(first)) is None:
+                hole = next(
+                    (each for each in self.found.holes() if each[0].first <= first <= each[0].last), None
+                )
+                raise self._absent(f"entry {first}", hole)
+            try:
+                for batch in self.files.batches(self.group, file):
+                    if (skipped := first - batch.entries[0].index) < len(batch.entries):
+                        yield replace(batch, entries=batch.entries[skipped:]) if skipped else batch
+                        first = batch.entries[-1].index + 1
+                    if first > last:
+                        return
+            except FileMissing:  # it was merged, or removed
+                self.found = GroupFiles.load(self.files, self.group, self.found.mark)
+                if self.found.file_with(first) == file:
+                    raise
+
+    # -- what is not there
+
+    def explains(self, hole: Gap, start: Micros, end: Micros) -> str:
+        """Why the entries between these times are not there; empty: they should be."""
+        if any(each.first <= hole.last and hole.first <= each.last for each in self.found.gaps):
+            return f"no archiver got the entries {hole.first} to {hole.last} before the nodes dropped them"
+        if any(each.touches(self.name, start, end) for each in self.whole.forgotten):
+            return f"the entries {hole.first} to {hole.last} were forgotten"
+        if start < self.whole.mark.thinned_until:
+            return f"what is older than {time_text(self.whole.mark.thinned_until)} was thinned out"
+        return ""
+
+    def missing(self, hole: Gap, start: Micros, end: Micros) -> str:
+        """Which files are missing, if nothing explains a hole."""
+        return (
+            f"the files with the entries {hole.first} to {hole.last} of {self.name} are missing from "
+            f"{self.files.store.place}/{folder(self.group, 'entries')}, before {time_text(end)}"
+        )
+
+    def _hole_at(self, time: Micros) -> tuple[Gap, Micros, Micros] | None:
+        return next((each for each in self.found.holes() if each[1] <= time <= each[2]), None)
+
+    def _absent(self, what: str, hole: tuple[Gap, Micros, Micros] | None) -> ArchiveError:
+        spans = [f"{time_text(each.start, up=True)} to {time_text(each.end)}" for each in self.found.spans()]
+        more = ", and earlier ones (`raftlog archive show`)" if len(spans) > _SHOWN_SPANS else ""
+        has = f"It has {'; '.join(spans[-_SHOWN_SPANS:])}{more}" if spans else "It has no snapshot of it"
+        if hole is not None and not self.explains(*hole):
+            return ArchiveDamaged(f"{self.missing(*hole)}. {has}")
+        why = (
+            ": the machine is left out"
+            if self.found.mark.left_out
+            else f": {self.explains(*hole)}"
+            if hole
+            else ""
+        )
+        return NotArchived(f"the archive does not have {what} of {self.name}{why}. {has}")

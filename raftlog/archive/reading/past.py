@@ -1,0 +1,307 @@
+"""`Past`: a machine as it was at one moment, made from a snapshot and the entries after it."""
+
+import gc
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from datetime import datetime
+from pathlib import Path
+from types import TracebackType
+from typing import Generic, NamedTuple, ParamSpec, Self, TypeVar, cast
+
+from raftlog.archive.errors import ArchiveDamaged, ArchiveError, ReplayFailed
+from raftlog.archive.moments import as_datetime
+from raftlog.archive.reading.classes import ARCHIVED_CODE
+from raftlog.archive.reading.history import MachineHistory
+from raftlog.archive.stored.format import Batch, SnapshotFile, SnapshotInfo
+from raftlog.core.entry import Command, CommandId, Entry, EntryKind
+from raftlog.core.ids import Index
+from raftlog.core.membership import MembershipAt, decode_membership
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.faults import LocalFailure
+from raftlog.machine.calls import CallFailed, decode_result, encode_call, is_query
+from raftlog.machine.contract import AnswerBeside, AnswerLater, ApplyStopped, StateMachine
+from raftlog.machine.event import Position
+from raftlog.machine.method import Method
+from raftlog.machine.protocols import KeepsFiles
+from raftlog.machine.result import Refusal, Result
+from raftlog.machine.saving.shared import SharedFile
+from raftlog.machine.saving.snapshot import SnapshotRefused
+from raftlog.storage.damage import LogDamaged, StorageRefused
+from raftlog.storage.snapshots import Manifest
+from raftlog.storage.snapshots.manifest import decode_manifest
+
+M = TypeVar("M", bound=StateMachine)
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_MOST_UNLIKE = 5
+"""Checkpoints in a row that may differ: the node that gave them may have been wrong, and was mended since."""
+_LARGE_BYTES, _LARGE_ENTRIES = 1 << 20, 1000
+_TO_THE_END: Index = 1 << 64
+
+
+class Step(NamedTuple):
+    """An entry that was applied, or its beginning."""
+
+    entry: Entry
+    commands: Sequence[Command]
+    results: Sequence[Result]
+    """Of the first commands, or of all."""
+
+
+class Past(Generic[M]):
+    """A copy of a machine's state for this process alone; entered with `with`. It can only go forward in time.
+
+    Its answers are compared with the digests that the nodes had, unless it is meant to differ.
+    """
+
+    applier: Applier
+    info: SnapshotInfo
+    """Of the snapshot that it began with."""
+    membership: MembershipAt
+    """That in force."""
+
+    def __init__(
+        self,
+        history: MachineHistory,
+        position: Position,
+        find_class: Callable[[SnapshotInfo], type[StateMachine]],
+        *,
+        checked: bool = True,
+        scratch: Path | None = None,
+    ) -> None:
+        """Nothing is read before the `with`. `scratch` is where a folder for the machine's files is made."""
+        self.history = history
+        self._checked = checked
+        self._without: Sequence[CommandId] = ()
+        self._start = position
+        self._find_class = find_class
+        self._scratch = scratch
+        self._begun: Entry | None = None
+        self._commands: Sequence[Command] = ()
+        self._batch = Batch([])
+        self._entries: Iterator[Entry] = iter(())
+        self._batches: Iterator[Batch] = iter(())
+        self._base: Index = 0
+        self._unlike: list[Index] = []
+        self._alike: Index = 0
+
+    def __enter__(self) -> Self:
+        """Raises ArchiveError."""
+        self._folder = tempfile.TemporaryDirectory(
+            prefix="raftlog-", dir=self._scratch, ignore_cleanup_errors=True
+        )
+        try:
+            self._begin()
+            self.go_to(self._start)
+            if self._checked and self._other_code and self.info.sources and self._has_unchecked_commands:
+                self.history.whole.note_once(
+                    f"the last answers of {self.history.name} could not be checked{self._other_code}"
+                )
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Give up the state, and remove its files."""
+        if (applier := vars(self).pop("applier", None)) is not None:
+            if isinstance(applier.machine, KeepsFiles):
+                applier.machine.remove_scratch_files()
+            is_large = self.info.size > _LARGE_BYTES or applier.applied.index - self._base > _LARGE_ENTRIES
+            del applier
+            if is_large:  # an applier has cycles, and the next state may be as large
+                gc.collect()
+        self._folder.cleanup()
+
+    # -- for programs
+
+    @property
+    def state(self) -> M:
+        """The instance. What is done to it reaches neither the archive nor a cluster."""
+        return cast(M, self.applier.machine)
+
+    @property
+    def position(self) -> Position:
+        """The command that comes next."""
+        return self.applier.position
+
+    @property
+    def time(self) -> datetime:
+        """The log time of the last entry that has run, wholly or in part."""
+        return as_datetime(self.log_time)
+
+    @property
+    def log_time(self) -> int:
+        """The same in microseconds since 1970."""
+        return self.applier.log_time if self._begun is None else self._begun.log_time
+
+    @property
+    def cluster(self) -> int:
+        """The id of the cluster whose past it is."""
+        return self.history.files.identity.cluster_id
+
+    def call(self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Ask a query, as a client would have. Raises what `Client.call` raises; CallFailed for a command."""
+        body = encode_call(query, *args, **kwargs)
+        if not is_query(query):
+            raise CallFailed(query.call.where, Refusal("the past can be read, and not changed"))
+        return decode_result(query, self.read(body))
+
+    def read(self, body: bytes) -> Result:
+        """The same for an encoded query."""
+        try:
+            return self.applier.query(body)
+        except AnswerBeside as beside:
+            return beside.work()
+        except AnswerLater:
+            raise CallFailed(
+                "the query", Refusal("it waits for something, and in the past nothing comes")
+            ) from None
+
+    # -- going forward
+
+    def go_to(self, stop: Position) -> None:
+        """Run the commands before this one. Raises ArchiveError."""
+        for _ in self.steps(stop):
+            pass
+
+    def steps(self, stop: Position) -> Iterator[Step]:
+        """The same, an entry at a time."""
+        assert self.position <= stop, f"the past is at {self.position}, and cannot go back to {stop}"
+        try:
+            while (index := self.applier.applied.index + 1) < stop.index:
+                entry = self._begun or self._begin_next(stop.index - index)
+                results = self.applier.advance()
+                assert results is not None, "without a deadline an entry is applied to its end"
+                self._end(entry)
+                yield Step(entry, self._commands, results)
+            if stop.ordinal > self.position.ordinal:
+                entry = self._begun or self._begin_next(1)
+                yield Step(entry, self._commands, self.applier.advance_to(stop.ordinal))
+        except ApplyStopped as error:
+            raise ReplayFailed(f"{self.history.name}: {error}{self._other_code}") from error
+        if self._unlike:
+            raise self._differs()
+
+    def take_out(self, commands: Sequence[CommandId]) -> None:
+        """Pass over these commands when they come. It must not have begun an entry that has one."""
+        assert self._begun is None or all(each.entry != self._begun.id for each in commands), (
+            "the entry is begun"
+        )
+        self._without, self._checked = commands, self._checked and not commands
+
+    def cut_short(self) -> None:
+        """End an entry of which some commands have run, without the others. It cannot go forward any more."""
+        if self._begun is not None:
+            self.applier.cut_short()
+            self._begun = None
+
+    def _begin_next(self, left: int) -> Entry:
+        if (entry := next(self._entries, None)) is None:
+            self._batch = next(self._batches)
+            self._entries = iter(self._batch.entries)
+            entry, done = next(self._entries), self.applier.applied.index - self._base
+            self.history.whole.on_progress(f"replaying {self.history.name}", done, done + left)
+        self.applier.skipped = (*self._batch.skipped, *self._without)
+        self._begun, self._commands = entry, self.history.commands(entry)
+        self.applier.begin(entry, self._commands)
+        return entry
+
+    def _end(self, entry: Entry) -> None:
+        self._begun = None
+        if entry.kind is EntryKind.MEMBERSHIP:
+            self.membership = MembershipAt(entry.index, decode_membership(entry.payload))
+        if (checkpoint := self._batch.checkpoint) is None or entry is not self._batch.entries[-1]:
+            return
+        if checkpoint.digest == self.applier.digest:
+            self._unlike, self._alike = [], entry.index
+        elif self._checked and checkpoint.origin == self.info.origin:
+            self._unlike.append(entry.index)
+            if len(self._unlike) >= _MOST_UNLIKE:
+                raise self._differs()
+
+    def _differs(self) -> ReplayFailed:
+        cause = (
+            self._other_code
+            or ". It is the same code, so the machine is not deterministic, or a package has changed"
+        )
+        return ReplayFailed(
+            f"{self.history.name} answers otherwise than it did in the cluster, somewhere in the entries "
+            f"{max(self._alike, self._base) + 1} to {self._unlike[0]}{cause}; --unchecked goes on all the same"
+        )
+
+    @property
+    def _has_unchecked_commands(self) -> bool:
+        return self.position > Position(max(self._alike, self._base) + 1)
+
+    @property
+    def _other_code(self) -> str:
+        if self.applier.generations.code == self.info.origin.code:
+            return ""
+        way = ARCHIVED_CODE if self.info.sources else f"the nodes ran raftlog {self.info.release}"
+        return f". The class has changed since: {way}"
+
+    # -- the snapshot
+
+    def _begin(self) -> None:
+        """From the nearest snapshot that is not damaged."""
+        *nearer, first = self.history.bases(self._start)
+        for snapshot in nearer:
+            try:
+                return self._begin_with(snapshot)
+            except ArchiveDamaged as error:
+                self.history.whole.note_once(f"{error}; it begins with an earlier snapshot")
+        return self._begin_with(first)
+
+    def _begin_with(self, snapshot: SnapshotFile) -> None:
+        history, folder = self.history, Path(tempfile.mkdtemp(dir=self._folder.name))
+        info = self.info = history.info(snapshot)
+        (folder / "files").mkdir()
+        self._base, self._batches = snapshot.last, history.batches(snapshot.last + 1, _TO_THE_END)
+        versions = None if info.birth is None else info.birth.versions
+        self.applier = Applier(
+            self._find_class(info), group=history.group, versions=versions, folder=folder / "files"
+        )
+        if info.birth is not None:
+            self.membership = MembershipAt(0, info.birth)
+            return
+        manifest = self._manifest(info)
+        self.membership = manifest.meta.membership
+        try:
+            self.applier.restore(self._stream(manifest, folder))
+        except SnapshotRefused as error:
+            if isinstance(error.__cause__, ArchiveError):
+                raise error.__cause__ from None
+            raise ReplayFailed(f"{history.name}: {error}{self._other_code}") from error
+        except (OSError, LocalFailure) as error:
+            raise ReplayFailed(
+                f"the state of {history.name} needs space in {folder.parent.parent}: {error}"
+            ) from error
+
+    def _manifest(self, info: SnapshotInfo) -> Manifest:
+        name = self.history.files.part_name(self.history.group, info.parts[0])
+        try:
+            return decode_manifest(self.history.files.read(name), name)
+        except (LogDamaged, StorageRefused) as error:
+            raise self.history.files.damaged(name, str(error)) from None
+
+    def _stream(self, manifest: Manifest, folder: Path) -> Iterator[bytes | SharedFile]:
+        """The shared parts as files there, and then the others."""
+        files, done = self.history.files, 0
+        for part_name, part in sorted(manifest.files, key=lambda each: not each[1].is_shared):
+            self.history.whole.on_progress(f"reading a snapshot of {self.history.name}", done, manifest.size)
+            name = files.part_name(manifest.group, part_name)
+            if not part.fits(content := files.read(name)):
+                raise files.damaged(name, "it does not fit its snapshot")
+            done += part.length
+            if isinstance(part.checksum, bytes):
+                (folder / part_name).write_bytes(content)
+                yield SharedFile(folder / part_name, part.length, part.checksum)
+            else:
+                yield content

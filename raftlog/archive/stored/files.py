@@ -1,0 +1,211 @@
+"""`ArchiveFiles`: writes and reads the files of one archive, compressed, encrypted and checked. Its methods block."""
+
+from collections.abc import Iterator
+from typing import Self, TypeVar
+
+import msgspec
+import zstandard
+
+from raftlog.archive.errors import ArchiveDamaged, ArchiveError, FileMissing, StoreFailed
+from raftlog.archive.stored.format import (
+    CODE,
+    FORGOTTEN,
+    FORMAT,
+    IDENTITY,
+    MARKS,
+    Batch,
+    EntriesFile,
+    Forgotten,
+    Identity,
+    Mark,
+    SnapshotFile,
+    folder,
+    numbered,
+    numbers_in,
+)
+from raftlog.archive.stored.keys import Keys, WrongKey
+from raftlog.archive.stored.store import Store
+from raftlog.core.ids import ClusterId, GroupId
+
+T = TypeVar("T")
+
+_LEVEL = 1
+"""Of Zstandard. Higher ones take twice the time for a tenth less."""
+_FED = 1 << 16
+"""Bytes that a decompressor gets at a time: it copies all that follows the end of its frame."""
+_TRIES = 3
+_decode_batch = msgspec.msgpack.Decoder(Batch).decode
+
+
+def compress(content: bytes) -> bytes:
+    """One frame."""
+    return zstandard.ZstdCompressor(_LEVEL, write_checksum=True).compress(content)
+
+
+class ArchiveFiles:
+    """Every method raises StoreFailed; those that read raise ArchiveDamaged and WrongKey too."""
+
+    def __init__(self, store: Store, identity: Identity, keys: Keys) -> None:
+        """See `open` and `open_to_write`."""
+        self.store = store
+        self.identity = identity
+        self.keys = keys
+        self._suffix = ".zst.age" if identity.encrypted else ".zst"
+
+    @classmethod
+    def open(cls, store: Store, keys: Keys) -> Self:
+        """An archive that is there. Raises ArchiveError."""
+        try:
+            content = store.read(IDENTITY)
+        except FileMissing:
+            if store.names(MARKS):
+                raise
+            raise ArchiveError(f"{store.place} is no archive: it has no {IDENTITY}") from None
+        try:
+            if (version := msgspec.json.decode(content)["format"]) != FORMAT:
+                raise ArchiveError(
+                    f"{store.place} has format version {version}, this program reads {FORMAT}: upgrade it"
+                )
+            identity = msgspec.json.decode(content, type=Identity)
+            int(identity.id + identity.cluster, 16)
+        except (ValueError, KeyError, TypeError) as error:
+            raise ArchiveDamaged(f"{store.place}/{IDENTITY} is damaged: {error}") from None
+        return cls(store, identity, keys)
+
+    @classmethod
+    def open_to_write(cls, store: Store, keys: Keys, cluster: ClusterId, id: int) -> Self:
+        """The archive of a cluster; a new one with this id, if the place is empty. Raises ArchiveError."""
+        try:
+            store.read(IDENTITY)
+        except FileMissing:
+            if (others := store.names("")) and IDENTITY not in others:
+                raise ArchiveError(
+                    f"{store.place} has other files ({others[0]}): name a place that is empty"
+                ) from None
+            new = Identity(
+                format=FORMAT, id=f"{id:016x}", cluster=f"{cluster:016x}", encrypted=keys.can_write
+            )
+            store.create(IDENTITY, msgspec.json.format(msgspec.json.encode(new)) + b"\n")
+        files = cls.open(store, keys)
+        if files.identity.cluster_id != cluster:
+            raise ArchiveError(
+                f"{store.place} is the archive of cluster {files.identity.cluster}, and this is {cluster:016x}: "
+                "each cluster needs a place of its own, also one that was restored"
+            )
+        if files.identity.encrypted != keys.can_write:
+            advice = (
+                "give its public key" if files.identity.encrypted else "an encrypted one needs a new place"
+            )
+            raise ArchiveError(
+                f"{store.place} is {'' if files.identity.encrypted else 'not '}encrypted: {advice}"
+            )
+        return files
+
+    # -- names
+
+    def entries_name(self, group: GroupId, file: EntriesFile) -> str:
+        """See `format`."""
+        return folder(group, "entries") + numbered(*file) + self._suffix
+
+    def snapshot_name(self, group: GroupId, file: SnapshotFile) -> str:
+        """See `format`."""
+        return f"{folder(group, 'snapshots')}{numbered(*file)}.json.zst"
+
+    def part_name(self, group: GroupId, part: str) -> str:
+        """See `format`."""
+        return folder(group, "parts") + part + self._suffix
+
+    def code_name(self, sources: str) -> str:
+        """See `format`."""
+        return CODE + sources + self._suffix
+
+    # -- writing
+
+    def write(self, name: str, frames: bytes) -> None:
+        """Write what was compressed, and read it back."""
+        content = self.keys.encrypt(frames) if name.endswith(".age") else frames
+        try:
+            is_wrong = self.store.create(name, content) and self.store.read(name) != content
+        except FileMissing:
+            is_wrong = True
+        if is_wrong:
+            self.store.remove([name])
+            raise StoreFailed(f"{self.store.place}/{name} did not read back as it was written")
+
+    def write_json(self, name: str, value: msgspec.Struct) -> None:
+        """Write one of the files that are never encrypted."""
+        self.write(name, compress(msgspec.json.encode(value)))
+
+    # -- reading
+
+    def read(self, name: str) -> bytes:
+        """The content of a file."""
+        return b"".join(self._frames(name))
+
+    def read_json(self, name: str, kind: type[T]) -> T:
+        """What `write_json` wrote."""
+        try:
+            return msgspec.json.decode(self.read(name), type=kind)
+        except ValueError as error:
+            raise self.damaged(name, str(error)) from None
+
+    def batches(self, group: GroupId, file: EntriesFile) -> Iterator[Batch]:
+        """The entries of a file, each checked against its checksum and its place."""
+        name, index = self.entries_name(group, file), file.first
+        for frame in self._frames(name):
+            try:
+                batch = _decode_batch(frame)
+            except ValueError as error:
+                raise self.damaged(name, str(error)) from None
+            for entry in batch.entries:
+                if (entry.index, entry.group) != (index, group) or not entry.intact():
+                    raise self.damaged(name, f"entry {index} is not as it was written")
+                index += 1
+            yield batch
+        if index != file.last + 1:
+            raise self.damaged(name, f"it ends with entry {index - 1}")
+
+    def newest_mark(self) -> tuple[int, Mark]:
+        """With its number; 0: there is none."""
+        for tries_left in reversed(range(_TRIES)):
+            if not (names := [each for each in self.store.names(MARKS) if numbers_in(each)]):
+                break
+            try:
+                return numbers_in(names[-1])[0], self.read_json(names[-1], Mark)
+            except FileMissing:  # the archiver has just written the next one
+                if not tries_left:
+                    raise
+        return 0, Mark()
+
+    def forgotten(self) -> tuple[Forgotten, ...]:
+        """The times of which nothing is to be kept."""
+        return tuple(filter(None, map(Forgotten.of_file, self.store.names(FORGOTTEN))))
+
+    def damaged(self, name: str, reason: str) -> ArchiveDamaged:
+        """The error for a file."""
+        return ArchiveDamaged(f"{self.store.place}/{name} is damaged: {reason}")
+
+    def _frames(self, name: str) -> Iterator[bytes]:
+        content = self.store.read(name)
+        try:
+            yield from _decompress(self.keys.decrypt(content) if name.endswith(".age") else content)
+        except (ValueError, zstandard.ZstdError) as error:
+            raise self.damaged(name, str(error)) from None
+        except WrongKey as error:
+            raise (WrongKey(f"{self.store.place}/{name} {error}") if self.keys.secrets else error) from None
+
+
+def _decompress(content: bytes) -> Iterator[bytes]:
+    """Each frame. Raises ValueError or ZstdError."""
+    decompressor, at = zstandard.ZstdDecompressor(), 0
+    while True:
+        frame, pieces = decompressor.decompressobj(), list[bytes]()
+        while not frame.eof:
+            if not (fed := content[at : at + _FED]):
+                raise ValueError("it is cut off")
+            pieces.append(frame.decompress(fed))
+            at += len(fed)
+        at -= len(frame.unused_data)
+        yield b"".join(pieces)
+        if at == len(content):
+            return

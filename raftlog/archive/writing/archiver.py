@@ -1,0 +1,155 @@
+"""`run_archiver`: keeps the archive of a cluster up to date, or stands by while another archiver does."""
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+from raftlog.admin import Forbidden, StatusReply
+from raftlog.admin.archive_values import ArchivedGroup, ArchiveReport
+from raftlog.archive.errors import ArchiveError, StoreFailed
+from raftlog.archive.stored.files import ArchiveFiles
+from raftlog.archive.stored.format import Mark
+from raftlog.archive.stored.keys import Keys
+from raftlog.archive.stored.store import Store
+from raftlog.archive.writing.context import ArchiverContext, ArchiverOptions, ArchiveSource, now
+from raftlog.archive.writing.presence import Presence
+from raftlog.archive.writing.shift import Shift
+from raftlog.clock import Clock
+from raftlog.core.ids import META_GROUP, ClusterId
+from raftlog.operations.status import ask_cluster, member_addresses, verdict
+
+ONCE_SECONDS = 30.0
+"""For how long one thing may fail before a single run gives up."""
+_YIELDS_SECONDS = 10.0
+"""After a failure of the store, another archiver comes first for so long."""
+_POLL_SECONDS = 0.1
+
+
+async def run_archiver(
+    nodes: ArchiveSource,
+    addresses: Sequence[str],
+    store: Store,
+    *,
+    clock: Clock,
+    keys: Keys | None = None,
+    options: ArchiverOptions | None = None,
+    on_event: Callable[[str], None] = lambda text: None,
+    offload: Callable[..., Awaitable[Any]] = asyncio.to_thread,
+) -> Mark:
+    """Archive the cluster at these addresses until cancelled; with the option `once`, return how far that has come.
+
+    It outlasts failures of nodes and of the store, and tells of them, once it has begun.
+
+    Raises:
+        ArchiveError: there is no cluster, the place is not for it, or the cluster has gone back in time.
+        Forbidden: the nodes do not take it for an administrator.
+    """
+    options = options or ArchiverOptions()
+    cluster, members = await _find_cluster(nodes, addresses, options)
+    files = await offload(ArchiveFiles.open_to_write, store, keys or Keys(), cluster, clock.entropy())
+    context = ArchiverContext(
+        nodes=nodes, files=files, options=options, members=members, offload=offload, on_event=on_event
+    )
+    try:
+        return await _Archiver(context, clock).run()
+    except* (ArchiveError, Forbidden) as failed:
+        error: BaseException = failed
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+    raise error
+
+
+async def _find_cluster(
+    nodes: ArchiveSource, addresses: Sequence[str], options: ArchiverOptions
+) -> tuple[ClusterId, tuple[str, ...]]:
+    answers = await ask_cluster(nodes, addresses)
+    replies = [each for each in answers.values() if isinstance(each, StatusReply) and each.groups]
+    if len({each.cluster_id for each in replies}) != 1:
+        raise ArchiveError(f"there is no cluster to archive: {verdict(answers) or 'its nodes are starting'}")
+    names = {each.name: each.group for reply in replies for each in reply.machines}
+    for name in sorted(options.leave_out):
+        if name not in names:
+            raise ArchiveError(
+                f"the cluster has no machine {name!r} to leave out; it has: {', '.join(names)}"
+            )
+        if names[name] == META_GROUP:
+            raise ArchiveError(
+                f"{name} cannot be left out: the first machine's log has the list of all others"
+            )
+    return ClusterId(replies[0].cluster_id), tuple(member_addresses(answers))
+
+
+class _Archiver:
+    def __init__(self, context: ArchiverContext, clock: Clock) -> None:
+        self._context = context
+        self._clock = clock
+        self._id = clock.entropy()
+        self._presence = Presence(context, self._report)
+        self._shift: Shift | None = None
+        self._yields_until = now()
+
+    async def run(self) -> Mark:
+        await self._presence.report()
+        if (refused := self._context.troubles.get("the cluster")) is not None:
+            raise ArchiveError(f"{refused}. Nodes of an earlier release cannot be archived")
+        async with asyncio.TaskGroup() as tasks:
+            reporting = tasks.create_task(self._presence.run())
+            while not self._context.options.once:
+                if not self._presence.is_chosen:
+                    self._context.on_event("stands by: another archiver runs, or has just ended")
+                await self._presence.until(chosen=True)
+                self._context.on_event(f"archives to {self._context.files.store.place}")
+                working = tasks.create_task(self._new_shift().run())
+                await self._presence.until(chosen=False)
+                working.cancel()
+                self._shift = None
+                self._context.troubles.clear()
+            shift = self._new_shift()
+            working = tasks.create_task(shift.run())
+            await self._until_complete(shift)
+            await shift.write_mark()
+            await self._presence.report()
+            working.cancel()
+            reporting.cancel()
+        return shift.mark
+
+    def _new_shift(self) -> Shift:
+        self._shift = Shift(self._context, self._id, lambda: self._presence.groups, self._clock.wall)
+        return self._shift
+
+    async def _until_complete(self, shift: Shift) -> None:
+        fine_at = now()
+        while shift.complete_since is None or shift.has_due_snapshot:
+            await asyncio.sleep(_POLL_SECONDS)
+            if not self._context.troubles:
+                fine_at = now()
+            elif now() - fine_at > ONCE_SECONDS:
+                raise ArchiveError(f"the archive is not complete: {self._trouble}")
+
+    @property
+    def _trouble(self) -> str:
+        return next((f"{what}: {error}" for what, error in self._context.troubles.items()), "")
+
+    def _report(self) -> ArchiveReport:
+        context, shift = self._context, self._shift
+        if any(isinstance(each, StoreFailed) for each in context.troubles.values()):
+            self._yields_until = now() + _YIELDS_SECONDS
+        since = None if shift is None else shift.complete_since
+        marks = {} if shift is None else shift.mark.groups
+        return ArchiveReport(
+            cluster=context.files.identity.cluster_id,
+            archive=int(context.files.identity.id, 16),
+            place=context.files.store.place,
+            archiver=self._id,
+            host=socket.gethostname(),
+            runs=shift is not None and not context.options.once,
+            cannot_write=now() < self._yields_until or context.options.once,
+            trouble=self._trouble,
+            lag_seconds=None if since is None else now() - since,
+            groups=tuple(
+                ArchivedGroup(id, each.index)
+                for id, each in marks.items()
+                if not (each.ended or each.left_out)
+            ),
+        )

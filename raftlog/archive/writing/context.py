@@ -1,0 +1,85 @@
+"""What the parts of an archiver share."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+from raftlog.admin import Refused, Unreachable
+from raftlog.admin.archive_values import ArchiveAnswer, ArchiveReport, LogRead, LogWanted, RunningClass
+from raftlog.archive.errors import ArchiveError
+from raftlog.archive.stored.files import ArchiveFiles
+from raftlog.archive.stored.format import Forgotten
+from raftlog.archive.writing.removal import KeepRule
+from raftlog.core.ids import GroupId, Micros
+from raftlog.operations.snapshot import NoSnapshot
+from raftlog.operations.snapshot_fetching import SentDamaged, SnapshotReader
+from raftlog.operations.status import StatusSource
+
+NODE_ERRORS = (Unreachable, Refused, NoSnapshot, SentDamaged)
+"""After which another node is asked."""
+
+
+class HistoryRewritten(ArchiveError):
+    """The cluster has other entries than the archive; the archiver ends."""
+
+
+class ArchiveSource(StatusSource, SnapshotReader, Protocol):
+    """The nodes of a cluster: an `Operator`, or its twin in simulations."""
+
+    async def read_log(self, address: str, wanted: LogWanted, timeout: float) -> LogRead:
+        """See `Operator.read_log`."""
+        ...
+
+    async def read_class(self, address: str, group: GroupId) -> RunningClass:
+        """See `Operator.read_class`."""
+        ...
+
+    async def report_archive(self, address: str, report: ArchiveReport, timeout: float) -> ArchiveAnswer:
+        """See `Operator.report_archive`."""
+        ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ArchiverOptions:
+    """Options of an archiver."""
+
+    snapshot_every: Micros = 3_600_000_000
+    keep: tuple[KeepRule, ...] = ()
+    """None: everything is kept."""
+    leave_out: frozenset[str] = frozenset()
+    """Machines, by name."""
+    once: bool = False
+    """End when all is archived that was acknowledged before the start."""
+
+
+@dataclass(slots=True, kw_only=True)
+class ArchiverContext:
+    """What the parts of an archiver share."""
+
+    nodes: ArchiveSource
+    files: ArchiveFiles
+    options: ArchiverOptions
+    members: tuple[str, ...]
+    """Their addresses, as far as they are known."""
+    offload: Callable[..., Awaitable[Any]] = asyncio.to_thread
+    """Runs what blocks."""
+    on_event: Callable[[str], None] = lambda text: None
+    forgotten: tuple[Forgotten, ...] = ()
+    troubles: dict[str, Exception] = field(default_factory=dict)
+    """What keeps a part from going on, by what it does."""
+
+    def note_trouble(self, what: str, error: Exception | None) -> None:
+        """A part has failed, or with None has succeeded. Only changes are told."""
+        if error is None:
+            if self.troubles.pop(what, None) is not None:
+                self.on_event(f"{what}: it goes on")
+            return
+        if type(self.troubles.get(what)) is not type(error):
+            self.on_event(f"{what}: {error}")
+        self.troubles[what] = error
+
+
+def now() -> float:
+    """Seconds, for durations."""
+    return asyncio.get_running_loop().time()

@@ -1,0 +1,259 @@
+"""`EntryArchiver`: copies the entries of one group from any node to the archive, every second."""
+
+import asyncio
+from dataclasses import dataclass, field
+from itertools import takewhile
+
+import msgspec
+
+from raftlog.admin import Refused, Unreachable
+from raftlog.admin.archive_values import LogRead, LogWanted
+from raftlog.archive.errors import StoreFailed
+from raftlog.archive.stored.files import compress
+from raftlog.archive.stored.format import Batch, Checkpoint, EntriesFile, GroupMark, folder, numbered
+from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, HistoryRewritten, now
+from raftlog.core.entry import CommandId, Entry
+from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.operations.snapshot_fetching import SentDamaged
+
+INTERVAL = 1.0
+"""Seconds from the beginning of one round to that of the next."""
+_RETRY_SECONDS = 0.2
+_TIMEOUTS = (1.0, 30.0)
+"""Seconds for a node's answer: at first, and after all nodes have been too slow again and again."""
+_GAP_SECONDS = 5.0
+"""For how long a node that does not answer is waited for, if the others have dropped the next entry."""
+_LEAVES_LEADER_EVERY = 30.0
+FILE_BYTES = 8 << 20
+"""Of the entries in one file, before they are compressed."""
+SMALL_BYTES, MERGED_BYTES, MERGED_FILES = 1 << 20, 4 << 20, 300
+"""Files below the first size become one, once they have the second together, or are so many."""
+
+_decode_entries = msgspec.msgpack.Decoder(list[Entry]).decode
+_decode_skipped = msgspec.msgpack.Decoder(tuple[CommandId, ...]).decode
+
+
+@dataclass(slots=True)
+class _Unwritten:
+    """Consecutive entries for one file."""
+
+    file: EntriesFile | None = None
+    batches: list[bytes] = field(default_factory=list)
+    size: int = 0
+
+
+class EntryArchiver:
+    """Invariant: all entries up to `index` are in the archive, were forgotten, or are marked as a gap."""
+
+    def __init__(self, context: ArchiverContext, group: GroupId, name: str, mark: GroupMark) -> None:
+        """It goes on after the mark; what was written since then is written again."""
+        self._context = context
+        self.group = group
+        self.name = name
+        self.index, self.time = mark.index, mark.time
+        self.complete_until: Micros = mark.complete_until
+        self.complete_since: float | None = None
+        """The same by this process's clock; None: no round has ended yet."""
+        self.run_start: Index = 0
+        """The first entry after the last gap or forgotten one; 0: this process has met none."""
+        self.written = 0
+        """Bytes of entries."""
+        self.newest: tuple[str, LogRead] | None = None
+        """The last answer of a node that was up to date, with its address."""
+        self._turn: int = group
+        self._address = ""
+        """The node that is known to have the archive's last entry."""
+        self._timeout = _TIMEOUTS[0]
+        self._left_leader = now() - _LEAVES_LEADER_EVERY
+        self._compacted_since = 0.0
+        self._small: list[tuple[EntriesFile, bytes]] = []
+
+    @property
+    def mark(self) -> GroupMark:
+        """How far it is."""
+        return GroupMark(name=self.name, index=self.index, time=self.time, complete_until=self.complete_until)
+
+    async def run(self) -> None:
+        """Until cancelled. Raises HistoryRewritten."""
+        while True:
+            begun, error = now(), None
+            try:
+                await self._ask_any_node()
+                await self._merge_when_due()
+            except (*NODE_ERRORS, StoreFailed) as failed:
+                error = failed
+            self._context.note_trouble(f"entries of {self.name}", error)
+            pause = _RETRY_SECONDS if isinstance(error, NODE_ERRORS) else begun + INTERVAL - now()
+            await asyncio.sleep(max(pause, 0))
+
+    async def _ask_any_node(self) -> None:
+        """One round, with the first node that is up to date and has the next entry."""
+        errors: list[Exception] = []
+        compacted: list[Index] = []
+        members, begun = self._context.members, now()
+        for _ in members:
+            address = members[self._turn % len(members)]
+            try:
+                if (first := await self._copy_from(address)) is None:
+                    self._compacted_since = 0.0
+                    return
+                compacted.append(first)
+            except NODE_ERRORS as error:
+                errors.append(error)
+                self._address = ""
+            self._turn += 1
+        self._compacted_since = (self._compacted_since or now()) if compacted else 0.0
+        if compacted and (not errors or now() - self._compacted_since >= _GAP_SECONDS):
+            await self._leap_to(min(compacted))
+            return
+        if now() - begun >= self._timeout and all(isinstance(each, Unreachable) for each in errors):
+            self._timeout = min(1.5 * self._timeout, _TIMEOUTS[1])
+        raise Refused("; ".join(dict.fromkeys(map(str, errors))))
+
+    async def _copy_from(self, address: str) -> Index | None:
+        """Archive all that a node has applied. Returns where its log begins, if that is too late."""
+        begun = now()
+        if address != self._address:
+            await self._check_last_entry(address)
+        head = read = await self._read(address, self.index + 1, linearizable=True)
+        if head.current_at and head.applied < self.index:
+            raise self._rewritten(f"its log ends with entry {head.applied}")
+        unwritten, index = _Unwritten(), self.index
+        while read.entries:
+            index = await self._take(unwritten, read, _checked(address, read, self.group, index + 1))
+            if index >= head.applied:
+                break
+            read = await self._read(address, index + 1)
+        await self._write(unwritten)
+        if read.first > index + 1:
+            return read.first
+        if not head.current_at or index < head.applied:
+            raise Refused(f"{address} knows no leader, so it cannot tell what was acknowledged")
+        self.complete_until, self.complete_since, self.newest = head.current_at, begun, (address, head)
+        if head.leads and begun - self._left_leader >= _LEAVES_LEADER_EVERY:  # a follower has less to do
+            self._turn, self._left_leader = self._turn + 1, begun
+        return None
+
+    async def _read(self, address: str, first: Index, *, linearizable: bool = False) -> LogRead:
+        wanted, begun = (
+            LogWanted(self._context.files.identity.cluster_id, self.group, first, linearizable),
+            now(),
+        )
+        read = await self._context.nodes.read_log(address, wanted, self._timeout)
+        self._timeout = min(max(_TIMEOUTS[0], 3 * (now() - begun), 0.8 * self._timeout), _TIMEOUTS[1])
+        return read
+
+    async def _check_last_entry(self, address: str) -> None:
+        """A cluster whose directories were all put back from copies has the same id, and another history."""
+        if self.time and (read := await self._read(address, self.index)).entries:
+            if _checked(address, read, self.group, self.index)[0].log_time != self.time:
+                raise self._rewritten(f"it has another entry {self.index}")
+        self._address = address
+
+    def _rewritten(self, how: str) -> HistoryRewritten:
+        return HistoryRewritten(
+            f"the archive has {self.name} up to entry {self.index}, and the cluster has gone back: {how}. Were its "
+            "directories put back from copies? Keep this archive, and begin another one"
+        )
+
+    async def _take(self, unwritten: _Unwritten, read: LogRead, entries: list[Entry]) -> Index:
+        """Add entries to the next file, but for those that are to be forgotten; returns the last one."""
+        last, forgotten = entries[-1], self._context.forgotten
+        if any(each.touches(self.name, entries[0].log_time, last.log_time) for each in forgotten):
+            kept = list(takewhile(lambda entry: not self._is_forgotten(entry), entries))
+            dropped = list(takewhile(self._is_forgotten, entries[len(kept) :]))
+            if dropped:
+                if kept:
+                    _add(unwritten, msgspec.structs.replace(read, digest=0), kept)
+                await self._write(unwritten)
+                await self._merge()
+                self.index, self.time = dropped[-1].index, dropped[-1].log_time
+                self.run_start = self.index + 1
+                return self.index
+        _add(unwritten, read, entries)
+        if unwritten.size >= FILE_BYTES:
+            await self._write(unwritten)
+        return last.index
+
+    def _is_forgotten(self, entry: Entry) -> bool:
+        return any(
+            each.touches(self.name, entry.log_time, entry.log_time) for each in self._context.forgotten
+        )
+
+    async def _write(self, unwritten: _Unwritten) -> None:
+        if (file := unwritten.file) is None:
+            return
+        files, batches = self._context.files, unwritten.batches
+
+        def write() -> bytes:
+            frames = b"".join(map(compress, batches))
+            files.write(files.entries_name(self.group, file), frames)
+            return frames
+
+        frames = await self._context.offload(write)
+        self.index, self.time = file.last, file.last_time
+        self.written += unwritten.size
+        unwritten.file, unwritten.batches, unwritten.size = None, [], 0
+        if len(frames) < SMALL_BYTES:
+            self._small.append((file, frames))
+        else:
+            await self._merge()
+
+    async def _leap_to(self, first: Index) -> None:
+        """No node that answers has the entries before this one any more."""
+        await self._merge()
+        if self.index:
+            name = folder(self.group, "gaps") + numbered(self.index + 1, first - 1)
+            await self._context.offload(self._context.files.store.create, name, b"")
+            self._context.on_event(
+                f"{self.name}: no node has the entries {self.index + 1} to {first - 1} any more; the moments from "
+                "there to the next snapshot are lost"
+            )
+        self.index, self.time, self.run_start, self._compacted_since = first - 1, 0, first, 0.0
+
+    async def _merge_when_due(self) -> None:
+        if len(self._small) >= MERGED_FILES or sum(len(frames) for _, frames in self._small) >= MERGED_BYTES:
+            await self._merge()
+
+    async def _merge(self) -> None:
+        """Replace the small files since the last merge by one."""
+        small, self._small, files = self._small, [], self._context.files
+        if len(small) < 2:
+            return
+        first, last = small[0][0], small[-1][0]
+        file = EntriesFile(first.first, last.last, first.first_time, last.last_time)
+
+        def merge() -> None:
+            if not any(
+                each.touches(self.name, file.first_time, file.last_time) for each in files.forgotten()
+            ):
+                files.write(files.entries_name(self.group, file), b"".join(frames for _, frames in small))
+                files.store.remove([files.entries_name(self.group, each) for each, _ in small])
+
+        await self._context.offload(merge)
+
+
+def _checked(address: str, read: LogRead, group: GroupId, first: Index) -> list[Entry]:
+    """The entries in an answer. Raises SentDamaged."""
+    try:
+        entries = _decode_entries(read.entries)
+    except ValueError as error:
+        raise SentDamaged(f"{address} gave entries that cannot be read: {error}") from None
+    for index, entry in enumerate(entries, first):
+        if entry.index != index or entry.group != group or not entry.intact():
+            raise SentDamaged(f"{address} gave entry {index} of group {group} damaged")
+    if not entries:
+        raise SentDamaged(f"{address} gave no entry {first} of group {group}")
+    return entries
+
+
+def _add(unwritten: _Unwritten, read: LogRead, entries: list[Entry]) -> None:
+    first, last = entries[0], entries[-1]
+    checkpoint = Checkpoint(read.digest, read.origin) if read.digest else None
+    skipped = tuple(
+        each for each in _decode_skipped(read.skipped) if first.index <= each.entry.index <= last.index
+    )
+    unwritten.batches.append(msgspec.msgpack.encode(Batch(entries, checkpoint, skipped)))
+    unwritten.size += len(unwritten.batches[-1])
+    begun = unwritten.file or EntriesFile(first.index, 0, first.log_time, 0)
+    unwritten.file = begun._replace(last=last.index, last_time=last.log_time)

@@ -1,0 +1,252 @@
+"""`Shift`: an archiver's work from the moment when it is chosen until another one is."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+from msgspec.structs import replace
+
+from raftlog.archive.errors import ArchiveDamaged, StoreFailed
+from raftlog.archive.stored.catalog import GroupFiles
+from raftlog.archive.stored.format import FOREVER, MARKS, GroupMark, Mark, SnapshotInfo, numbered, numbers_in
+from raftlog.archive.writing import removal
+from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
+from raftlog.archive.writing.entries import EntryArchiver
+from raftlog.archive.writing.snapshots import SnapshotArchiver
+from raftlog.core.ids import META_GROUP, GroupId, Micros
+
+MARK_SECONDS = 5.0
+REVIEW_SECONDS = 600.0
+"""Between two listings of all files, after which what is too old is removed."""
+_POLL_SECONDS = 0.2
+_RETRY_SECONDS = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class _Group:
+    entries: EntryArchiver
+    snapshots: SnapshotArchiver
+    task: asyncio.Task[None]
+
+
+class Shift:
+    """Each group's entries have a task of their own. Snapshots and removals share one, so no part that is being written
+    is taken for a leftover."""
+
+    def __init__(
+        self,
+        context: ArchiverContext,
+        id: int,
+        groups: Callable[[], Collection[GroupId]],
+        wall: Callable[[], Micros],
+    ) -> None:
+        """`id` is the archiver's; `groups` gives those that the cluster has."""
+        self._context = context
+        self._id = id
+        self._listed = groups
+        self._wall = wall
+        self._groups: dict[GroupId, _Group] = {}
+        self._resting: dict[GroupId, GroupMark] = {}
+        """Those that have ended, are left out, or are not followed yet."""
+        self._number = 0
+        self.mark = Mark()
+        """The one that was written last."""
+        self._marking = asyncio.Lock()
+        self._reviewed: tuple[object, tuple[GroupId, ...]] = None, ()
+        """What was to be forgotten at the last review, and the groups that were followed."""
+        self._review_at = now()
+        self._infos: dict[str, SnapshotInfo] = {}
+
+    @property
+    def complete_since(self) -> float | None:
+        """All that was acknowledged before then can be restored. None: there is no such time yet."""
+        times = [
+            each.entries.complete_since
+            if each.snapshots.has_base or self._is_forgotten(each.entries.name)
+            else None
+            for each in self._groups.values()
+        ]
+        waiting = (
+            set(self._listed())
+            - set(self._groups)
+            - {id for id, each in self._resting.items() if each.left_out}
+        )
+        return (
+            None if not times or waiting or None in times else min(each for each in times if each is not None)
+        )
+
+    @property
+    def has_due_snapshot(self) -> bool:
+        """Whether one is being copied, or is about to be."""
+        return any(each.snapshots.why_due() for each in self._groups.values())
+
+    async def run(self) -> None:
+        """Until cancelled. Raises HistoryRewritten."""
+        while not await self._attempt("the archive", self._read_mark):  # noqa: ASYNC110 - no event tells of a store
+            await asyncio.sleep(_RETRY_SECONDS)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._keep_marking())
+            tasks.create_task(self._keep_snapshots())
+            while True:
+                await self._attempt("the list of machines", lambda: self._follow_list(tasks))
+                await asyncio.sleep(_POLL_SECONDS)
+
+    async def _attempt(self, what: str, work: Callable[[], Awaitable[None]]) -> bool:
+        try:
+            await work()
+        except (*NODE_ERRORS, StoreFailed) as error:
+            self._context.note_trouble(what, error)
+            return False
+        self._context.note_trouble(what, None)
+        return True
+
+    # -- groups
+
+    async def _follow_list(self, tasks: asyncio.TaskGroup) -> None:
+        listed = self._listed()
+        for group in [each for each in self._groups if each not in listed]:
+            self._stop(group, ended=True)
+        for group, mark in self._resting.items():
+            if listed and group not in listed and not mark.ended:
+                self._resting[group] = replace(mark, ended=True)
+        for group in [
+            group for group, each in self._groups.items() if self._is_left_out(group, each.entries.name)
+        ]:
+            self._stop(group, left_out=True)
+        for group in (each for each in listed if each not in self._groups):
+            mark = self._resting.get(group) or await self._unmarked(group)
+            name = mark.name
+            if self._is_left_out(group, name):
+                self._resting[group] = replace(mark, left_out=True)
+                continue
+            entries = EntryArchiver(self._context, group, name, self._resting.pop(group, mark))
+            self._groups[group] = _Group(
+                entries, SnapshotArchiver(self._context, entries), tasks.create_task(entries.run())
+            )
+
+    def _stop(self, group: GroupId, **why: bool) -> None:
+        self._resting[group] = replace(self._mark_of(self._groups[group]), **why)
+        self._groups.pop(group).task.cancel()
+        for kind in ("entries", "snapshot"):
+            self._context.troubles.pop(f"{kind} of {self._resting[group].name}", None)
+
+    async def _unmarked(self, group: GroupId) -> GroupMark:
+        """How far a group is that no mark has: a new one, or one whose archiver died before it wrote a mark."""
+        found = await self._context.offload(GroupFiles.load, self._context.files, group, GroupMark())
+        index, time = next(((each.last, each.last_time) for each in found.entries[-1:]), (0, 0))
+        return GroupMark(name=await self._name_of(group), index=index, time=time)
+
+    async def _name_of(self, group: GroupId) -> str:
+        *others, last = self._context.members
+        for address in others:
+            with suppress(*NODE_ERRORS):
+                return (await self._context.nodes.read_class(address, group)).name
+        return (await self._context.nodes.read_class(last, group)).name
+
+    def _is_left_out(self, group: GroupId, name: str) -> bool:
+        is_forgotten = any(each.machine == name and each.end == FOREVER for each in self._context.forgotten)
+        return group != META_GROUP and (
+            name in self._context.options.leave_out or (is_forgotten and self._is_forgotten(name))
+        )
+
+    def _is_forgotten(self, name: str) -> bool:
+        return any(each.touches(name, self._wall(), self._wall()) for each in self._context.forgotten)
+
+    # -- marks
+
+    async def _read_mark(self) -> None:
+        files, offload = self._context.files, self._context.offload
+        self._context.forgotten = await offload(files.forgotten)
+        try:
+            self._number, self.mark = await offload(files.newest_mark)
+        except ArchiveDamaged as error:
+            self._context.on_event(str(error))
+            self._number = max(
+                each for name in await offload(files.store.names, MARKS) for each in numbers_in(name)[:1]
+            )
+        self._resting = {group: replace(each, left_out=False) for group, each in self.mark.groups.items()}
+
+    def _mark_of(self, group: _Group) -> GroupMark:
+        before = self.mark.groups.get(group.entries.group, GroupMark())
+        return replace(group.entries.mark, snapshot=group.snapshots.newest_name or before.snapshot)
+
+    async def _keep_marking(self) -> None:
+        while True:
+            await asyncio.sleep(MARK_SECONDS if self.mark.groups else 1.0)
+            await self._attempt("the mark", self.write_mark)
+
+    async def write_mark(self, thinning: removal.Thinning | None = None) -> None:
+        """Say in the archive how far it is, and see what is to be forgotten. Raises StoreFailed."""
+        files, offload = self._context.files, self._context.offload
+        async with self._marking:
+            groups = self._resting | {id: self._mark_of(each) for id, each in self._groups.items()}
+            mark = replace(self.mark, groups=groups)
+            if thinning is not None:
+                mark = replace(mark, thinned_until=thinning.until, kept=thinning.kept)
+            if mark != self.mark:
+                self._number += 1
+                name = f"{MARKS}{numbered(self._number)}-{self._id:016x}.json.zst"
+                await offload(files.write_json, name, mark)
+                self.mark = mark
+                names = await offload(files.store.names, MARKS)
+                self._number = max(numbers_in(each)[0] for each in (name, *names) if numbers_in(each))
+                await offload(
+                    files.store.remove, [each for each in names if numbers_in(each) and each < name]
+                )
+            self._context.forgotten = await offload(files.forgotten)
+
+    # -- snapshots and removals
+
+    async def _keep_snapshots(self) -> None:
+        while True:
+            is_fine = True
+            if now() >= self._review_at or self._reviewed != (self._context.forgotten, tuple(self._groups)):
+                is_fine = await self._attempt("the review of all files", self._review)
+            for group in list(self._groups.values()) if is_fine else ():
+                if group.entries.group in self._reviewed[1] and (why := group.snapshots.why_due()):
+                    is_fine &= await self._attempt(
+                        f"snapshot of {group.entries.name}", partial(self._copy, group, why)
+                    )
+            await asyncio.sleep(_POLL_SECONDS if is_fine else _RETRY_SECONDS)
+
+    async def _copy(self, group: _Group, why: str) -> None:
+        await group.snapshots.copy(why)
+        await self.write_mark()
+
+    async def _review(self) -> None:
+        """Remove what is not to be kept, and have each group go by the files that there are."""
+        context, followed = self._context, dict(self._groups)
+        state, marks = (
+            (context.forgotten, tuple(followed)),
+            self._resting | {id: each.entries.mark for id, each in followed.items()},
+        )
+
+        async def load(group: GroupId) -> GroupFiles:
+            found: GroupFiles = await context.offload(GroupFiles.load, context.files, group, marks[group])
+            return found
+
+        groups = [await load(each) for each in sorted(marks)]
+        if (thinning := self._thinning(groups)) is not None:
+            await self.write_mark(thinning)
+        for found in groups:
+            if thinning is not None:
+                await context.offload(removal.thin, context.files, found, thinning)
+            await context.offload(removal.forget, context.files, found, found.mark.name, context.forgotten)
+            if thinning is not None or context.forgotten:
+                found = await load(found.group)
+            if not context.options.once:  # another archiver may be running
+                await context.offload(removal.remove_unnamed_parts, context.files, found, self._infos)
+            if found.group in followed:
+                await followed[found.group].snapshots.review(found)
+        self._reviewed, self._review_at = state, now() + REVIEW_SECONDS
+
+    def _thinning(self, groups: list[GroupFiles]) -> removal.Thinning | None:
+        """It goes by the earliest of all clocks: one that is ahead removes nothing early."""
+        present = [each.mark.complete_until for each in groups if each.group in self._groups]
+        if not (self._context.options.keep and present and all(present)):
+            return None
+        return removal.plan_thinning(
+            self._context.options.keep, min(self._wall(), *present), self.mark, groups
+        )

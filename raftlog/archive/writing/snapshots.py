@@ -1,0 +1,169 @@
+"""`SnapshotArchiver`: copies a snapshot of one group to the archive whenever one is due."""
+
+from contextlib import aclosing
+
+import msgspec
+
+from raftlog.admin.archive_values import LogRead, RunningClass
+from raftlog.archive.errors import ArchiveDamaged, StoreFailed
+from raftlog.archive.stored.catalog import GroupFiles
+from raftlog.archive.stored.files import compress
+from raftlog.archive.stored.format import SnapshotFile, SnapshotInfo, folder
+from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext
+from raftlog.archive.writing.entries import EntryArchiver
+from raftlog.core.digests import UNKNOWN_ORIGIN
+from raftlog.core.membership import decode_membership
+from raftlog.operations.snapshot import take_snapshot
+from raftlog.operations.snapshot_fetching import fetch_manifest, fetch_parts
+from raftlog.storage.snapshots import Manifest
+from raftlog.storage.snapshots.manifest import encode_manifest
+
+REPLAY_BYTES = 64 << 20
+"""Bytes of entries after which a snapshot is due whatever the time, unless it would be larger than they are."""
+_STALL_SECONDS = 30.0
+
+
+class SnapshotArchiver:
+    """Invariant: a snapshot is named after all its parts are there."""
+
+    def __init__(self, context: ArchiverContext, entries: EntryArchiver) -> None:
+        self._context = context
+        self._entries = entries
+        self._group = entries.group
+        self._newest: tuple[SnapshotFile, SnapshotInfo] | None = None
+        """The last one, unless the entries after it have a hole."""
+        self.newest_name = ""
+        self._written = 0
+        """Bytes of entries that were archived before it."""
+        self._failures = 0
+
+    @property
+    def has_base(self) -> bool:
+        """Whether the entries that are archived now follow a snapshot."""
+        return self._newest is not None and self._newest[0].last >= self._entries.run_start - 1
+
+    async def review(self, found: GroupFiles) -> None:
+        """Go by the files that there are; `found.mark` is how far the entries were before these were listed."""
+        files = self._context.files
+        self._newest, self.newest_name = None, ""
+        for file in found.snapshots[-1:]:
+            self.newest_name = files.snapshot_name(self._group, file)
+            try:
+                info = await self._context.offload(files.read_json, self.newest_name, SnapshotInfo)
+            except ArchiveDamaged as error:
+                self._context.on_event(str(error))
+                return
+            is_whole = all(files.part_name(self._group, part) in found.parts for part in info.parts)
+            if is_whole and found.reach(file.last) >= found.mark.index:
+                self._newest = file, info
+
+    def why_due(self) -> str:
+        """Empty: none is."""
+        entries = self._entries
+        if entries.newest is None or (read := entries.newest[1]).origin == UNKNOWN_ORIGIN:
+            return ""
+        if any(
+            each.touches(entries.name, read.current_at, read.current_at) for each in self._context.forgotten
+        ):
+            return ""
+        if self._newest is None or not self.has_base:
+            return "to begin with"
+        file, info = self._newest
+        if (info.origin, info.command_version) != (read.origin, read.command_version):
+            return "its class has changed"
+        if (
+            read.applied > file.last
+            and abs(read.current_at - file.taken) >= self._context.options.snapshot_every
+        ):
+            return "by the clock"
+        return "after many entries" if entries.written - self._written >= max(REPLAY_BYTES, info.size) else ""
+
+    async def copy(self, why: str) -> None:
+        """Archive a snapshot of now, or the first state if the archive has all entries.
+
+        Raises:
+            StoreFailed, and those of NODE_ERRORS.
+        """
+        assert self._entries.newest is not None, "no snapshot is due before a node has answered"
+        (address, read), written, context = self._entries.newest, self._entries.written, self._context
+        running = await context.nodes.read_class(address, self._group)
+        if running.sources_id:
+            sources = msgspec.msgpack.encode({each.name: each.content for each in running.sources})
+            await self._write(context.files.code_name(running.sources_id), sources)
+        if await self._has_all_entries(read):
+            file = SnapshotFile(0, 0, 0)
+            info = msgspec.structs.replace(
+                self._info(running, read, None), birth=decode_membership(read.birth)
+            )
+        else:
+            manifest = await self._copy_snapshot(address)
+            file = SnapshotFile(manifest.meta.last.index, manifest.meta.log_time, read.current_at)
+            info = self._info(running, read, manifest)
+        await self._seal(file, info)
+        self._newest, self._written = (
+            (file if file.last else file._replace(taken=read.current_at), info),
+            written,
+        )
+        context.on_event(f"{running.name}: a snapshot at entry {file.last}, {info.size:,} bytes ({why})")
+
+    async def _has_all_entries(self, read: LogRead) -> bool:
+        """Whether the archive begins with the group's first entry, and the class has never changed."""
+        if self.newest_name or not read.birth or read.origin.lineage or self._entries.run_start:
+            return False
+        found = await self._context.offload(
+            GroupFiles.load, self._context.files, self._group, self._entries.mark
+        )
+        return bool(found.reach(0) >= found.mark.index)
+
+    async def _copy_snapshot(self, address: str) -> Manifest:
+        """From the node that gives the entries or, after a failure, from the next one."""
+        context, files, group = self._context, self._context.files, self._group
+        members = [address, *(each for each in context.members if each != address)]
+        address = members[self._failures % len(members)]
+        try:
+            taken = await take_snapshot(
+                context.nodes, address, group, linearizable=True, stall_timeout=_STALL_SECONDS
+            )
+            manifest = await fetch_manifest(
+                context.nodes, address, files.identity.cluster_id, group, taken.index
+            )
+            there = set(await context.offload(files.store.names, folder(group, "parts")))
+            names = dict(enumerate((files.part_name(group, each) for each in manifest.part_names), start=1))
+            wanted = [number for number, name in names.items() if name not in there]
+            async with aclosing(fetch_parts(context.nodes, address, manifest, wanted)) as parts:
+                for number in wanted:
+                    await self._write(names[number], await anext(parts))
+        except NODE_ERRORS:
+            self._failures += 1
+            raise
+        self._failures = 0
+        await self._write(files.part_name(group, manifest.name), encode_manifest(manifest))
+        return manifest
+
+    async def _write(self, name: str, content: bytes) -> None:
+        await self._context.offload(lambda: self._context.files.write(name, compress(content)))
+
+    def _info(self, running: RunningClass, read: LogRead, manifest: Manifest | None) -> SnapshotInfo:
+        return SnapshotInfo(
+            name=running.name,
+            classes=running.classes,
+            spec=running.spec,
+            release=running.release,
+            sources=running.sources_id,
+            origin=read.origin,
+            command_version=read.command_version,
+            parts=() if manifest is None else (manifest.name, *manifest.part_names),
+            size=0 if manifest is None else manifest.size,
+            previous=self.newest_name,
+        )
+
+    async def _seal(self, file: SnapshotFile, info: SnapshotInfo) -> None:
+        """Another process may have removed parts that no snapshot named."""
+        files, offload = self._context.files, self._context.offload
+        name = files.snapshot_name(self._group, file)
+        await offload(files.write_json, name, info)
+        there = set(await offload(files.store.names, folder(self._group, "parts")))
+        if any(files.part_name(self._group, part) not in there for part in info.parts):
+            await offload(files.store.remove, [name])
+            raise StoreFailed(f"parts of {name} were removed while it was written")
+        self.newest_name = name

@@ -1,0 +1,290 @@
+"""`raftlog archive`: keeps an archive of a cluster up to date; shows, verifies and ends one; forgets parts of it."""
+
+import asyncio
+import os
+import signal
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+
+import click
+
+from raftlog.admin import Operator, StatusReply
+from raftlog.admin.archive_values import ArchiveReport
+from raftlog.archive.moments import LATEST, Moment, time_text
+from raftlog.archive.reading.contents import MachineContents, contents_of
+from raftlog.archive.reading.verifying import problems
+from raftlog.archive.stored.format import FOREVER, Forgotten, Mark
+from raftlog.archive.stored.keys import Keys, new_key
+from raftlog.archive.stored.store import open_store
+from raftlog.archive.writing.archiver import run_archiver
+from raftlog.archive.writing.context import ArchiverOptions
+from raftlog.archive.writing.removal import KeepRule, forget_in
+from raftlog.cli.exits import CommandFailed, Exit
+from raftlog.cli.invocation import Invocation, from_environment, json_option, node_arguments, tls_options
+from raftlog.cli.parameters import FILE, GroupWithDefault, Seconds
+from raftlog.cli.past.options import MOMENT, Parsed, key_option, open_archive
+from raftlog.cli.terminal import remark
+from raftlog.clock import SystemClock
+from raftlog.core.ids import ClusterId
+from raftlog.operations.status import ask_cluster, known_archives, verdict
+
+_NOTICED_WITHIN = 3
+"""Seconds within which nodes find that an archiver has ended."""
+_place_argument = click.argument("place", envvar="RAFTLOG_ARCHIVE")
+
+
+@click.group("archive", cls=GroupWithDefault, default="follow")
+def command() -> None:
+    """Keep every moment of a cluster: `raftlog archive ADDR... --to PLACE` runs beside it.
+
+    An archive has everything that clients ever sent, also what they have deleted since. See docs/archive.md.
+    """
+
+
+@command.command("follow")
+@node_arguments
+@click.option(
+    "--to", "place", metavar="PLACE", required=True, help="A directory, or a URL such as s3://bucket/shop."
+)
+@click.option(
+    "--keep",
+    type=Parsed("rule", KeepRule.parse),
+    multiple=True,
+    help="7d: every moment for a week. 90d/1d: one a day for 90 days. May be repeated.  [default: everything]",
+)
+@click.option("--snapshot-every", type=Seconds(1), default=3600.0, help="Such as 30min.  [default: 1h]")
+@click.option(
+    "--encrypt-to",
+    metavar="PUBLIC_KEY",
+    multiple=True,
+    help="age1..., from `raftlog archive key`; may be repeated.",
+    **from_environment("--archive-encrypt-to"),
+)
+@click.option(
+    "--leave-out", metavar="MACHINE", multiple=True, help="Do not archive this machine; may be repeated."
+)
+@click.option("--once", is_flag=True, help="End when all is archived that was acknowledged before.")
+@tls_options
+@json_option
+@click.pass_obj
+def follow_command(
+    invocation: Invocation,
+    place: str,
+    keep: tuple[KeepRule, ...],
+    snapshot_every: float,
+    encrypt_to: tuple[str, ...],
+    leave_out: tuple[str, ...],
+    once: bool,
+) -> None:
+    """Archive the cluster at ADDR... (one address is enough) until Ctrl-C, a second behind it.
+
+    Start it on several machines: one runs, and the others stand by. The archive has everything that clients ever sent,
+    also what they have deleted since: guard it as you guard the nodes, or encrypt it.
+    """
+    store, keys = open_store(place), Keys(encrypt_to)
+    names = frozenset(each.strip().lower() for each in leave_out)
+    options = ArchiverOptions(
+        snapshot_every=round(snapshot_every * 1e6), keep=keep, leave_out=names, once=once
+    )
+
+    async def follow(operator: Operator, addresses: list[str]) -> Mark | None:
+        work = asyncio.create_task(
+            run_archiver(
+                operator, addresses, store, clock=SystemClock(), keys=keys, options=options, on_event=_log
+            )
+        )
+        with suppress(RuntimeError, ValueError):  # not in the main thread
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, work.cancel)
+        await asyncio.wait([work])
+        return None if work.cancelled() else work.result()
+
+    if (mark := invocation.run(follow)) is None:
+        if once:
+            raise CommandFailed("it was ended before the archive was complete")
+        return
+    present = [each for each in mark.groups.values() if not (each.ended or each.left_out)]
+    until = time_text(min(each.complete_until for each in present))
+    value = {
+        "place": store.place,
+        "complete_until": until,
+        "entries": {each.name: each.index for each in present},
+    }
+    invocation.report(value, f"{store.place} has all that was acknowledged before {until}")
+
+
+def _log(text: str) -> None:
+    remark(f"{datetime.now().astimezone():%F %T} {text}")
+
+
+@command.command("show")
+@_place_argument
+@json_option
+@click.pass_obj
+def show_command(invocation: Invocation, place: str) -> None:
+    """Print which moments the archive at PLACE has of each machine, and which code they need. It needs no key."""
+    with open_archive(place) as (archive, _):
+        history = archive.history
+        identity, machines = history.files.identity, [contents_of(each) for each in history.machines.values()]
+    forgotten = [
+        {"from": time_text(each.start), "until": time_text(each.end), "machine": each.machine}
+        for each in history.forgotten
+    ]
+    invocation.report(
+        {
+            "cluster": identity.cluster,
+            "encrypted": identity.encrypted,
+            "machines": machines,
+            "forgotten": forgotten,
+        },
+        f"cluster {identity.cluster}, {'encrypted' if identity.encrypted else 'not encrypted'}",
+        *(line for each in machines for line in _machine_lines(each)),
+        *(f"forgotten: {_forgotten_text(each)}" for each in history.forgotten),
+    )
+
+
+def _forgotten_text(forgotten: Forgotten) -> str:
+    start = time_text(forgotten.start) if forgotten.start else "the beginning"
+    end = "on" if forgotten.end == FOREVER else f"to {time_text(forgotten.end)}"
+    return f"{forgotten.machine or 'all machines'} from {start} {end}"
+
+
+def _machine_lines(machine: MachineContents) -> list[str]:
+    state = ", removed" if machine.removed else ", left out" if machine.left_out else ""
+    return [
+        f"{machine.name} (group {machine.group}{state}), {machine.snapshots:,} snapshots",
+        *(
+            f"  {each.start} to {each.end}, entries {each.first + 1:,} to {each.last:,}"
+            for each in machine.spans
+        ),
+        *(
+            f"  from entry {each.first:,}: {each.spec}, version {each.version}, "
+            f"code {each.code}, raftlog {each.release}" + (", with its sources" if each.has_sources else "")
+            for each in machine.code
+        ),
+    ]
+
+
+@command.command("verify")
+@_place_argument
+@key_option
+@json_option
+@click.pass_obj
+def verify_command(invocation: Invocation, place: str, key: Path | None) -> None:
+    """Read the whole archive at PLACE, and name each file that is damaged or missing.
+
+    Without the key of an encrypted one it only sees that all files are there. Exit code 0: sound; 5: not so.
+    """
+    with open_archive(place, key=key) as (archive, _):
+        is_read = key is not None or not archive.history.files.identity.encrypted
+        found = list(problems(archive.history, contents=is_read))
+    sound = "sound" if is_read else "all files are there; with --key they are read too"
+    failed = (
+        CommandFailed(f"the archive is damaged, in {len(found):,} places", Exit.DAMAGED) if found else None
+    )
+    invocation.report(
+        {"sound": not found, "read": is_read, "problems": found}, *found or [sound], failed=failed
+    )
+
+
+@command.command("forget")
+@_place_argument
+@click.option("--from", "start", type=MOMENT, help="A time.  [default: the beginning]")
+@click.option("--until", type=MOMENT, help="A time, which may lie ahead.  [default: for ever]")
+@click.option("--machine", default="", metavar="NAME", help="Only this machine.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@json_option
+@click.pass_obj
+def forget_command(
+    invocation: Invocation, place: str, start: Moment | None, until: Moment | None, machine: str, yes: bool
+) -> None:
+    """Remove some time, or a machine, from the archive at PLACE for good; archivers leave it out from now on.
+
+    Whole files go, and the moments from there to the next snapshot cannot be had any more. What is still in a machine's
+    state stays in later snapshots: delete it there first. It needs no key.
+    """
+    if any(each is not None and each.command is not None for each in (start, until)):
+        raise click.UsageError("name times, not commands: `raftlog history list` has the time of each")
+    if until is None and not machine:
+        raise click.UsageError("say until when, or which machine")
+    now = SystemClock().wall()
+    first = 0 if start is None else now if start.time is None else start.time
+    last = FOREVER if until is None else now if until == LATEST else until.time or 0
+    if not 0 <= first <= last:
+        raise click.UsageError("--from is later than --until")
+    with open_archive(place) as (archive, _):
+        history = archive.history
+        chosen = history.choose(LATEST, machine) if machine else None
+        if chosen is not None and chosen.group == 0 and until is None:
+            raise CommandFailed(
+                f"no restore can do without {chosen.name}, whose log lists the others: give --until"
+            )
+        forgotten = Forgotten(first, min(last, FOREVER), "" if chosen is None else chosen.name)
+        what = _forgotten_text(forgotten)
+        if not yes:
+            click.confirm(f"Forget {what} for good?", abort=True, err=True)
+        count = forget_in(
+            history.files,
+            {each.group: (each.name, each.found.mark) for each in history.machines.values()},
+            forgotten,
+        )
+    invocation.report(
+        {"entries": count, "file": forgotten.file}, f"forgot {what}: {count:,} entries were removed"
+    )
+
+
+@command.command("end")
+@node_arguments
+@click.option("--to", "place", metavar="PLACE", required=True, help="As `raftlog status` names it.")
+@tls_options
+@json_option
+@click.pass_obj
+def end_command(invocation: Invocation, place: str) -> None:
+    """Tell the cluster at ADDR... that an archive is no longer written: no log is kept for it, no alert fires.
+
+    Stop its archivers first. Its files stay.
+    """
+    names = {place, place.rstrip("/"), os.path.abspath(place)}
+
+    async def end(operator: Operator, addresses: list[str]) -> list[str]:
+        answers = await ask_cluster(operator, addresses)
+        if any(each.host and each.place in names for each in known_archives(answers)):
+            await asyncio.sleep(_NOTICED_WITHIN)
+            answers = await ask_cluster(operator, addresses)
+        known = known_archives(answers)
+        replies = {address: each for address, each in answers.items() if isinstance(each, StatusReply)}
+        if not (ended := [each for each in known if each.place in names]):
+            others = ", ".join(each.place for each in known) or "none"
+            raise CommandFailed(
+                f"the nodes know no such archive; they know: {others}" if replies else str(verdict(answers))
+            )
+        if running := next((each.host for each in ended if each.host), None):
+            raise CommandFailed(f"an archiver still runs, on {running}: stop it first")
+        for address, reply in replies.items():
+            for each in ended:
+                report = ArchiveReport(cluster=ClusterId(reply.cluster_id), archive=each.archive, ended=True)
+                await operator.report_archive(address, report, invocation.timeout)
+        return sorted(set(answers) - set(replies))
+
+    missed = invocation.run(end)
+    failed = (
+        CommandFailed(f"{', '.join(missed)} did not answer: repeat this when they do") if missed else None
+    )
+    invocation.report({"ended": place}, f"the nodes that answer expect no more of {place}", failed=failed)
+
+
+@command.command("key")
+@click.argument("file", type=FILE)
+@json_option
+@click.pass_obj
+def key_command(invocation: Invocation, file: Path) -> None:
+    """Write a new secret key to FILE, as `age-keygen` does, and print its public key for --encrypt-to.
+
+    Keep the file away from the cluster, and keep a copy: nothing else can read the archive.
+    """
+    secret, public = new_key()
+    with open(file, "x", encoding="ascii", opener=lambda path, flags: os.open(path, flags, 0o600)) as target:
+        target.write(f"# public key: {public}\n{secret}\n")
+        target.flush()
+        os.fsync(target.fileno())
+    invocation.report({"file": str(file), "public_key": public}, public)

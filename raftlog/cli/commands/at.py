@@ -1,0 +1,42 @@
+"""`raftlog at`: asks a machine as it was at a moment of the past."""
+
+from contextlib import ExitStack
+from typing import Any
+
+import click
+
+from raftlog.archive import Past
+from raftlog.archive.moments import Moment
+from raftlog.cli.invocation import Invocation, json_option, machine_option
+from raftlog.cli.past.asking import QUESTIONS, ask
+from raftlog.cli.past.options import MOMENT, open_archive, place_option, reading_options
+
+_HELP = f"""Ask a machine as it was at MOMENT, from an archive; no cluster is needed, and nothing is changed.
+
+MOMENT is a time ("2026-05-01 14:04", "yesterday 14:04", "10min ago"), "before sql:1234.0", "after sql:1234.0" or
+"latest". QUESTION is one of:
+
+{QUESTIONS}
+"""
+
+
+@click.command("at", help=_HELP, context_settings={"ignore_unknown_options": True})
+@click.argument("moment", type=MOMENT)
+@click.argument("question", nargs=-1, type=click.UNPROCESSED)
+@place_option
+@machine_option
+@reading_options
+@json_option
+@click.pass_obj
+def command(
+    invocation: Invocation, /, moment: Moment, question: tuple[str, ...], place: str, **options: Any
+) -> None:
+    with open_archive(place, **options) as (archive, bar), ExitStack() as stack:
+
+        def find_past(kind: str) -> Past[Any]:
+            name = archive.history.choose(moment, invocation.machine, kind).name
+            past = stack.enter_context(archive.at(moment, name))
+            bar.hide()
+            return past
+
+        ask(question, find_past, json=invocation.json)

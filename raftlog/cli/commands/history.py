@@ -1,0 +1,212 @@
+"""`raftlog history`: lists the commands in an archive, finds one by its effect, and runs them again."""
+
+import io
+from contextlib import ExitStack, redirect_stderr, redirect_stdout
+from functools import partial
+from typing import Any
+
+import click
+import msgspec
+
+from raftlog.archive import ArchiveError, Past
+from raftlog.archive.moments import LATEST, CommandRef, Moment
+from raftlog.archive.reading.commands import describe
+from raftlog.archive.reading.debugging import debug_next
+from raftlog.cli.exits import CommandFailed
+from raftlog.cli.invocation import Invocation, json_option, machine_option
+from raftlog.cli.output import show
+from raftlog.cli.past.asking import QUESTIONS, FindPast, ask
+from raftlog.cli.past.options import (
+    COMMAND,
+    MOMENT,
+    open_archive,
+    place_option,
+    reading_options,
+    without_option,
+)
+from raftlog.cli.past.text import command_line, difference_lines, json_of
+from raftlog.machine.calls import ArgumentsRefused, CallError
+from raftlog.machine.errors import MachineError
+
+_FAILS = "it fails: "
+_HOUR = 3_600_000_000
+_until_option = click.option(
+    "--until", type=MOMENT, default=LATEST, help="The last moment.  [default: latest]"
+)
+
+
+@click.group("history")
+def command() -> None:
+    """List the commands in an archive, find one by its effect, run them again, or debug one.
+
+    A moment is a time ("2026-05-01 14:04", "yesterday 14:04", "10min ago"), "before sql:1234.0", "after sql:1234.0" or
+    "latest". See docs/history.md.
+    """
+
+
+@command.command("list")
+@place_option
+@click.option("--from", "start", type=MOMENT, help="The first moment.  [default: an hour before the last]")
+@_until_option
+@machine_option
+@click.option("--method", default="", help="Only commands of this method.")
+@click.option("--session", type=click.IntRange(0), help="Only those of this session.")
+@click.option("--grep", "text", default="", help="Only those with this text among their arguments.")
+@click.option("--all", "internal", is_flag=True, help="Also those that keep sessions alive.")
+@click.option("--answers/--no-answers", default=True, help="Answers take a replay, and the class.")
+@click.option("--whole", is_flag=True, help="Do not shorten long arguments and answers.")
+@reading_options
+@json_option
+@click.pass_obj
+def list_command(
+    invocation: Invocation, /, place: str, start: Moment | None, until: Moment, whole: bool, **options: Any
+) -> None:
+    """Print the commands of some time, of all machines or of one: a line, or a JSON document, for each."""
+    wanted = {name: options.pop(name) for name in ("method", "session", "text", "internal", "answers")}
+    with open_archive(place, **options) as (archive, bar):
+        ends = (span.end for each in archive.history.machines.values() for span in each.found.spans())
+        start = start or Moment((archive.history.as_time(until).time or max(ends, default=0)) - _HOUR)
+        for each in archive.commands(start, until, invocation.machine, **wanted):
+            bar.hide()
+            click.echo(json_of(each) if invocation.json else command_line(each, whole=whole))
+
+
+_FIND_HELP = f"""Find the command since which a QUESTION has the answer that it has at the last moment.
+
+Ask for what is true or false, such as: sql "select count(*) from orders where id = 7". If the answer has changed
+several times, one of the late changes is found: --from and --until narrow the search. QUESTION is one of:
+
+{QUESTIONS}
+
+Exit code 1: the answer was the same at every moment that was tried.
+"""
+
+
+@command.command("find", help=_FIND_HELP, context_settings={"ignore_unknown_options": True})
+@click.argument("question", nargs=-1, type=click.UNPROCESSED)
+@place_option
+@click.option("--from", "start", type=MOMENT, help="The first moment.  [default: the first in the archive]")
+@_until_option
+@machine_option
+@reading_options
+@json_option
+@click.pass_obj
+def find_command(
+    invocation: Invocation,
+    /,
+    question: tuple[str, ...],
+    place: str,
+    start: Moment | None,
+    until: Moment,
+    **options: Any,
+) -> None:
+    if question == ("python",):
+        raise click.UsageError("give an expression")
+    with open_archive(place, **options) as (archive, bar):
+        with ExitStack() as stack:
+            asked: list[str] = []
+
+            def find_last(kind: str) -> Past[Any]:
+                asked.append(archive.history.choose(until, invocation.machine, kind).name)
+                return stack.enter_context(archive.at(until, asked[0]))
+
+            last = _answer(question, find_last)
+        if not asked:
+            raise click.UsageError(f"that asks no machine: {last}")
+
+        def holds(past: Past[Any], *, if_it_fails: bool) -> bool:
+            answer = _answer(question, lambda kind: past)
+            failures.append(answer != last and answer.startswith(_FAILS))
+            return answer == last or (if_it_fails and failures[-1])
+
+        # That a table was not there yet is the answer only if there is no other.
+        failures: list[bool] = []
+        found = archive.find(asked[0], partial(holds, if_it_fails=True), start, until)
+        if found is None and any(failures):
+            found = archive.find(asked[0], partial(holds, if_it_fails=False), start, until)
+        if found is None:
+            raise CommandFailed(
+                f"the answer is the same at every moment that was tried: {last}. If it was another only for a short "
+                "time, name a moment of that time with --from"
+            )
+        with archive.at(f"before {found.id}", asked[0]) as past:
+            before = _answer(question, lambda kind: past)
+        bar.hide()
+    if invocation.json:
+        click.echo(json_of({"command": found, "before": before, "after": last}))
+    else:
+        show(command_line(found), "before it:", *before.splitlines(), "after it:", *last.splitlines())
+
+
+def _answer(question: tuple[str, ...], find_past: FindPast) -> str:
+    """What a question prints, or why it fails."""
+    output = io.TextIOWrapper(io.BytesIO(), encoding="utf-8", errors="backslashreplace", write_through=True)
+    try:
+        with redirect_stdout(output), redirect_stderr(io.StringIO()):
+            ask(question, find_past, json=False)
+    except (CommandFailed, CallError, MachineError, ArgumentsRefused) as error:
+        return f"{_FAILS}{error}"
+    assert isinstance(output.buffer, io.BytesIO), "it was made with one"
+    return output.buffer.getvalue().decode(errors="backslashreplace").rstrip("\n")
+
+
+@command.command("replay")
+@place_option
+@click.option(
+    "--from", "start", type=MOMENT, help="The first moment.  [default: the first command that is taken out]"
+)
+@_until_option
+@machine_option
+@without_option
+@reading_options
+@json_option
+@click.pass_obj
+def replay_command(
+    invocation: Invocation,
+    /,
+    place: str,
+    start: Moment | None,
+    until: Moment,
+    without: tuple[CommandRef, ...],
+    **options: Any,
+) -> None:
+    """Run a machine's commands again, with the class of today or --without some, and list the answers that change.
+
+    The answers of then come from the sources in the archive, which this runs. Nothing is changed: `raftlog restore
+    --without` makes a cluster of the result.
+
+    Exit code 1: without --without, an answer differs that no `revision` approves.
+    """
+    if start is None and not without:
+        raise click.UsageError(
+            'say from when, as in --from "1d ago", or which command to take out with --without'
+        )
+    with open_archive(place, **options) as (archive, _):
+        found = archive.replay(invocation.machine, start, until, without=map(str, without))
+    differs = found.unapproved and not without
+    failed = (
+        CommandFailed(f"{found.unapproved:,} answers differ that no revision approves") if differs else None
+    )
+    invocation.report(msgspec.json.decode(json_of(found)), *difference_lines(found), failed=failed)
+
+
+@command.command("debug")
+@click.argument("wanted", metavar="COMMAND", type=COMMAND)
+@place_option
+@reading_options
+def debug_command(wanted: CommandRef, place: str, **options: Any) -> None:
+    """Run one COMMAND, such as shop:1234.0, in Python's debugger, on the state that it met."""
+    with open_archive(place, **options) as (archive, bar), archive.at(Moment(command=wanted)) as past:
+        bar.hide()
+        entry = past.history.command_entry(wanted)
+        if not (commands := past.history.commands(entry)):
+            raise ArchiveError(f"entry {wanted.entry} has no commands")
+        result = debug_next(past, commands[wanted.ordinal])
+        if result is not None:
+            show(
+                command_line(
+                    describe(
+                        past.history.name, entry, wanted.ordinal, commands[wanted.ordinal], result, past.state
+                    )
+                )
+            )

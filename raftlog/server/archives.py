@@ -1,0 +1,123 @@
+"""`Archives`: what a node knows of its cluster's archives: how far each lags, and which archiver should run.
+
+None of it is replicated, and no archive's safety depends on it: archivers that run at once write the same entries. The
+node stores it now and then, so that an archive still counts as lagging after a restart.
+
+The file `archives`, format 1, has the form of `raftlog.storage.sealed` and the magic "RAFTLARC".
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from raftlog.admin.archive_values import ArchiveReport, ArchiveStatus
+from raftlog.clock import Clock
+from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.storage import Disk, DiskError, LogDamaged, StorageRefused
+from raftlog.storage.sealed import load_sealed, save_sealed
+
+FILE: Final = "archives"
+FORMAT: Final = 1
+MOST_ARCHIVES: Final = 8
+SILENCE: Final[Micros] = 2_500_000
+"""After which an archiver counts as dead."""
+
+_MAGIC = b"RAFTLARC"
+_SAVE_EVERY: Micros = 60_000_000
+_LONGEST_TEXT = 500
+
+
+class TooManyArchives(Exception):
+    """The node keeps track of no further archive."""
+
+
+class _Known(msgspec.Struct):
+    place: str
+    current_at: Micros
+    """All that was acknowledged before this time is in it."""
+    archived: dict[GroupId, Index] = {}
+
+
+class _Stored(msgspec.Struct, frozen=True):
+    archives: dict[int, _Known]
+
+
+class Archives:
+    """The archives that archivers have reported, until an operator ends them."""
+
+    def __init__(self, disk: Disk, clock: Clock) -> None:
+        self._disk = disk
+        self._clock = clock
+        self._known: dict[int, _Known] = {}
+        self._reports: dict[int, tuple[ArchiveReport, Micros]] = {}
+        """The last one of each archiver, and when it came."""
+        self._save_at: Micros = 0
+        self._saving = asyncio.Lock()
+
+    async def load(self) -> None:
+        """Read what was stored. A file that cannot be read stops no node: archivers report again."""
+        with suppress(DiskError, LogDamaged, StorageRefused):
+            if stored := await load_sealed(self._disk, FILE, _MAGIC, _Stored, FORMAT):
+                self._known = stored.archives
+
+    def note(self, report: ArchiveReport) -> int:
+        """Take a report; returns the archiver that should run, or 0. Raises TooManyArchives."""
+        now, wall = self._clock.monotonic(), self._clock.wall()
+        self._reports = {id: each for id, each in self._reports.items() if now - each[1] < SILENCE}
+        if report.ended:
+            self._known.pop(report.archive, None)
+            self._save_at = now
+            return 0
+        if (known := self._known.get(report.archive)) is None:
+            if len(self._known) >= MOST_ARCHIVES:
+                raise TooManyArchives(
+                    f"the cluster has {MOST_ARCHIVES} archives: `raftlog archive end` ends one"
+                )
+            known, self._save_at = self._known.setdefault(report.archive, _Known("", wall)), now
+        known.place = report.place[:_LONGEST_TEXT]
+        if report.lag_seconds is not None and 0 <= report.lag_seconds * 1e6 <= wall:
+            known.current_at = wall - round(report.lag_seconds * 1e6)
+        if report.groups:
+            known.archived = {each.group: each.index for each in report.groups}
+        self._reports[report.archiver] = report, now
+        return self._archivers(report.archive)[0].archiver
+
+    async def save_when_due(self) -> None:
+        """Store what is known, if an archive has come or gone, or some time has passed."""
+        if self._clock.monotonic() < self._save_at:
+            return
+        self._save_at = self._clock.monotonic() + _SAVE_EVERY
+        async with self._saving:
+            with suppress(DiskError):  # the node says by itself what ails its disk
+                await save_sealed(
+                    self._disk, FILE, _MAGIC, FORMAT, _Stored(self._known) if self._known else None
+                )
+
+    def needed_after(self, group: GroupId) -> Index | None:
+        """The entry after which an archive needs a group's log; None: none does."""
+        found = (each.archived[group] for each in self._known.values() if group in each.archived)
+        return min(found, default=None)
+
+    def statuses(self) -> Iterator[ArchiveStatus]:
+        """One for each archive."""
+        for id, known in self._known.items():
+            archivers = self._archivers(id)
+            yield ArchiveStatus(
+                archive=id,
+                place=known.place,
+                lag_seconds=max(0, self._clock.wall() - known.current_at) / 1e6,
+                host=archivers[0].host[:_LONGEST_TEXT] if archivers else "",
+                standing_by=len(archivers[1:]),
+                trouble=archivers[0].trouble[:_LONGEST_TEXT] if archivers else "",
+            )
+
+    def _archivers(self, archive: int) -> list[ArchiveReport]:
+        """Those that are alive, the one that should run first. Nodes that hear the same ones choose alike."""
+        now = self._clock.monotonic()
+        alive = (
+            each for each, at in self._reports.values() if each.archive == archive and now - at < SILENCE
+        )
+        return sorted(alive, key=lambda each: (each.cannot_write, not each.runs, each.archiver))

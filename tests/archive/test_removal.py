@@ -1,0 +1,129 @@
+"""Old history is thinned out by rules, and what is forgotten stays forgotten."""
+
+import asyncio
+
+import pytest
+import zstandard
+
+from raftlog import Archive
+from raftlog.archive import NotArchived
+from raftlog.archive.moments import Moment
+from raftlog.archive.stored.format import FOREVER, Forgotten
+from raftlog.archive.writing import entries, shift
+from raftlog.archive.writing.removal import KeepRule, forget_in
+from raftlog.machine.calls import encode_call
+from tests.archive.world import SECOND, archiving, count, counted, damage_in, now
+from tests.groups.machines import Notes, add_machine
+from tests.simulation.cluster import add, client_of, cluster_test
+from tests.simulation.tally import Tally
+from tests.simulation.world import World
+
+MINUTE = 60 * SECOND
+
+
+def forget(place, start: int, end: int, machine: str = "") -> None:
+    history = Archive(place).history
+    machines = {each.group: (each.name, each.found.mark) for each in history.machines.values()}
+    forget_in(history.files, machines, Forgotten(start, end, machine))
+
+
+def everything_in(place) -> bytes:
+    reader = zstandard.ZstdDecompressor().stream_reader
+    return b"".join(
+        reader(file.read_bytes(), read_across_frames=True).read() for file in place.rglob("*.zst")
+    )
+
+
+@pytest.mark.slow
+@cluster_test()
+async def test_rules_keep_recent_moments_and_one_of_each_step(world: World, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(shift, "REVIEW_SECONDS", 45.0)
+    monkeypatch.setattr(entries, "MERGED_FILES", 3)
+    await add_machine(world, "notes", Notes)
+    rules = KeepRule.parse("1min"), KeepRule.parse("5min/2min")
+    async with archiving(world, tmp_path, keep=rules, snapshot_every=20 * SECOND):
+        async with client_of(world, "c") as client:
+            await client.call(Notes.note, "long ago")
+        moments = await count(world, 240, every=2.0)
+    archive = Archive(tmp_path)
+    kept = archive.history.mark.kept
+    assert len(kept) in (2, 3)
+    for time in (*kept, *(each.time for each, _ in moments[-20:])):
+        assert abs(counted(archive, Moment(time)) - sum(each.time <= time for each, _ in moments)) <= (
+            time in kept
+        )
+        with archive.at(Moment(time), Notes) as past:
+            assert past.state.lines == ["long ago"]
+    for time in (moments[0][0].time, kept[0] + MINUTE):
+        with pytest.raises(NotArchived):
+            counted(archive, Moment(time))
+    assert (
+        len(list(tmp_path.glob("groups/0/parts/*.part.zst")))
+        == len(list(tmp_path.glob("groups/0/snapshots/*")))
+        <= 10
+    )
+    assert damage_in(tmp_path) == []
+
+
+@cluster_test()
+async def test_a_clock_that_is_ahead_removes_nothing(world: World, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(shift, "REVIEW_SECONDS", 5.0)
+    made = shift.Shift.__init__
+    monkeypatch.setattr(
+        shift.Shift, "__init__", lambda self, *rest: made(self, *rest[:-1], lambda: FOREVER - 1)
+    )
+    async with archiving(world, tmp_path, keep=(KeepRule.parse("1min"),), snapshot_every=5 * SECOND):
+        moments = await count(world, 20)
+    assert counted(Archive(tmp_path), moments[0][0]) == 1
+
+
+@pytest.mark.parametrize("ahead", [False, True])
+@cluster_test()
+async def test_a_time_that_is_forgotten_does_not_come_back(
+    world: World, tmp_path, monkeypatch, ahead
+) -> None:
+    """Neither from the archiver's memory, when it merges files, nor from the nodes' logs, when it starts again."""
+    monkeypatch.setattr(entries, "MERGED_FILES", 6)
+    async with archiving(world, tmp_path), client_of(world, "c") as client:
+        before = await count(world, 7)
+        start = world.clock.wall() + 6 * SECOND
+        if ahead:
+            forget(tmp_path, start, start + 3 * SECOND)
+        await asyncio.sleep(6.1)
+        await client.execute(encode_call(Tally.read, "hunter2"))  # refused, and in the log all the same
+        await asyncio.sleep(2)
+        during = now(world)
+        await add(world, 1)
+        assert (b"hunter2" in everything_in(tmp_path)) != ahead
+        forget(tmp_path, start, start + 3 * SECOND)
+        after = await count(world, 20)
+    for mark in tmp_path.glob("marks/*"):
+        mark.unlink()
+    async with archiving(world, tmp_path):
+        pass
+    archive = Archive(tmp_path)
+    assert b"hunter2" not in everything_in(tmp_path)
+    assert [counted(archive, each[0]) for each in (before[1], after[-1])] == [2, 28]
+    with pytest.raises(NotArchived, match="were forgotten"):
+        counted(archive, during)
+    assert damage_in(tmp_path) == []
+
+
+@cluster_test()
+async def test_a_machine_that_is_forgotten_is_archived_no_more(world: World, tmp_path) -> None:
+    await add_machine(world, "notes", Notes)
+    async with archiving(world, tmp_path, snapshot_every=2 * SECOND), client_of(world, "c") as client:
+        await client.call(Notes.note, "hunter2")
+        await asyncio.sleep(5)
+        forget(tmp_path, 0, FOREVER, "notes")
+        await client.call(Notes.note, "hunter2")
+        await add(world, 1)
+    assert b"hunter2" not in everything_in(tmp_path)
+    assert max(each.lag_seconds for each in world.hosts[0].archives.statuses()) < 3
+    assert [each.before == "" for each in Archive(tmp_path).write_backup(tmp_path / "b")] == [False, True]
+
+
+@pytest.mark.parametrize("text", ["", "7", "7d/", "1d/7d", "30s", "7d/0s", "999d/1s", "7d/1d/1h"])
+def test_what_is_no_rule_is_refused(text) -> None:
+    with pytest.raises(ValueError, match="is no rule"):
+        KeepRule.parse(text)
