@@ -1,0 +1,214 @@
+"""What an archive costs, and how long its worst moment takes to reach.
+
+    python -m bench.archive day [COMMANDS]      processor time a gigabyte; a moment of a day, for kv and SQL
+    python -m bench.archive calls [ROUNDS]      latency of calls with and without an archiver, in turns
+
+Of a day's 24 hours, 23 go through a node in batches, each followed by the archiver and its snapshot. The last hour is
+added to the archive directly with one command an entry, which is the slowest to replay, and too slow to send.
+"""
+
+import asyncio
+import io
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from pathlib import Path
+from random import Random
+from statistics import median, quantiles
+
+import msgspec
+
+from bench.client_load import RaftlogTarget
+from bench.processes import children_used, cpu_used, peak_memory
+from jepsen_like.real.raft_cluster import RaftCluster, raft_cluster
+from raftlog import Archive, BlockingClient
+from raftlog.archive.stored.catalog import GroupFiles
+from raftlog.archive.stored.files import compress
+from raftlog.archive.stored.format import Batch, EntriesFile
+from raftlog.cli.app import run
+from raftlog.core.entry import Command, EntryKind, encode_commands, seal
+from raftlog.core.ids import META_GROUP, EntryId
+from raftlog.machine.calls import encode_call
+from raftlog.machine.contract import MACHINE
+from statemachines.kv import KeyValue
+from statemachines.sql import Sql, Statement
+
+_KEYS, _CALLS_A_SECOND, _ROUND_SECONDS = 100_000, 200, 10.0
+_TABLE = "create table orders (id integer primary key, item text, price integer)"
+_ROWS = """
+    with n(i) as (select 1 union all select i + 1 from n limit ?)
+    insert into orders (item, price) select 'tea', i from n
+"""
+_READER = """
+import os, sys
+from bench.processes import peak_memory
+from raftlog.cli.app import run
+assert not run(sys.argv[1:])
+print("", peak_memory(os.getpid()))
+"""
+_random = Random(0)
+
+
+def _pair(number: int, size: int = 100) -> tuple[str, bytes]:
+    """Its value can be compressed to a half."""
+    return f"key-{number * 7919 % _KEYS:06d}", _random.randbytes(size // 2).hex().encode()
+
+
+@contextmanager
+def _cluster(machine: str, nodes: int) -> Iterator[tuple[RaftCluster, BlockingClient, Path]]:
+    with (
+        tempfile.TemporaryDirectory(dir="/var/tmp") as directory,
+        raft_cluster(Path(directory), machine=machine, nodes=nodes) as cluster,
+        cluster.client(deadline=600) as client,
+    ):
+        yield cluster, client, Path(directory) / "archive"
+
+
+def _pids(cluster: RaftCluster) -> list[int]:
+    return [host.pid for host in cluster._cluster.hosts.values()]
+
+
+def _archive_once(cluster: RaftCluster, place: Path, snapshot_every: str) -> tuple[float, float]:
+    """The processor seconds of the archiver, and those of the nodes meanwhile."""
+
+    def used() -> tuple[float, float]:
+        return time.process_time(), sum(cpu_used(pid).whole + children_used(pid) for pid in _pids(cluster))
+
+    before = used()
+    flags = "--to", str(place), "--once", "--snapshot-every", snapshot_every
+    with redirect_stdout(io.StringIO()), redirect_stderr(said := io.StringIO()):
+        assert not run(["archive", *cluster.addresses, *flags]), said.getvalue()
+    after = used()
+    return after[0] - before[0], after[1] - before[1]
+
+
+def _say_cost(what: str, place: Path, seconds: Sequence[tuple[float, float]]) -> None:
+    files = Archive(place).history.files
+    found = GroupFiles.load(files, META_GROUP, files.newest_mark()[1].groups[META_GROUP])
+    batches = (batch for file in found.entries for batch in files.batches(META_GROUP, file))
+    size = sum(entry.size for batch in batches for entry in batch.entries) / 1e9
+    stored = sum(each.stat().st_size for each in place.rglob("*")) / 1e9
+    archiver, nodes = (sum(each) / size for each in zip(*seconds, strict=True))
+    print(
+        f"{what}: {size:.2f} GB of entries, {len(found.snapshots)} snapshots, {stored:.2f} GB stored; "
+        f"processor seconds a gigabyte: archiver {archiver:.1f}, nodes {nodes:.1f}"
+    )
+
+
+def _add_lone_commands(place: Path, commands: int, body: Callable[[int], bytes]) -> None:
+    """An hour of them, in files of five minutes with a batch for each second."""
+    files = Archive(place).history.files
+    found = GroupFiles.load(files, META_GROUP, files.newest_mark()[1].groups[META_GROUP])
+    last = list(files.batches(META_GROUP, found.entries[-1]))[-1].entries[-1]
+    for start in range(0, commands, step := -(-commands // 12)):
+        entries = [
+            seal(
+                group=META_GROUP,
+                at=EntryId(last.term, last.index + 1 + n),
+                kind=EntryKind.COMMANDS,
+                log_time=last.log_time + n * 3_600_000_000 // commands,
+                payload=encode_commands([Command(0, 0, 0, MACHINE, 1, body(n))]),
+            )
+            for n in range(start, min(start + step, commands))
+        ]
+        each = -(-step // 300)
+        batches = (Batch(entries[at : at + each]) for at in range(0, len(entries), each))
+        file = EntriesFile(entries[0].index, entries[-1].index, entries[0].log_time, entries[-1].log_time)
+        files.write(
+            files.entries_name(META_GROUP, file),
+            b"".join(compress(msgspec.msgpack.encode(b)) for b in batches),
+        )
+
+
+def _say_worst_moment(place: Path, node_memory: int, *question: str) -> None:
+    begun = time.monotonic()
+    command = [sys.executable, "-c", _READER, "at", "latest", "--in", str(place), *question]
+    memory = subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout.split()[-1]
+    print(
+        f"{question[0]}: the moment an hour after a snapshot took {time.monotonic() - begun:.1f} s "
+        f"and {int(memory) / 1e6:.0f} MB; the node took {node_memory / 1e6:.0f} MB"
+    )
+
+
+def day(commands: int = 10_000_000) -> None:
+    """See the module."""
+    hour = commands // 24
+    with _cluster("kv", 1) as (cluster, client, place):
+        seconds = [_archive_once(cluster, place, "1h")]
+        for _ in range(10):
+            for start in range(0, commands // 1000, 100):
+                client.call_many(KeyValue.put, [_pair(n % 1000, 10_000) for n in range(start, start + 100)])
+            seconds.append(_archive_once(cluster, place, "1h"))
+        _say_cost("values of 10 kB", place, seconds)
+    with _cluster("kv", 1) as (cluster, client, place):
+        seconds = [_archive_once(cluster, place, "1h")]
+        for first in range(0, 23 * hour, hour):
+            for start in range(first, first + hour, 10_000):
+                client.call_many(
+                    KeyValue.put, [_pair(n) for n in range(start, min(start + 10_000, first + hour))]
+                )
+            seconds.append(_archive_once(cluster, place, "1s"))
+        _say_cost("values of 100 bytes", place, seconds)
+        _add_lone_commands(place, hour, lambda n: encode_call(KeyValue.put, *_pair(n)))
+        _say_worst_moment(place, peak_memory(_pids(cluster)[0]), "kv", "get", _pair(0)[0])
+    with _cluster("sql", 1) as (cluster, client, place):
+        client.call(Sql.execute, [Statement(_TABLE)])
+        for _ in range(23):
+            client.call(Sql.execute, [Statement(_ROWS, [hour])])
+        for _ in range(2):  # the first snapshot is the empty state
+            _archive_once(cluster, place, "1s")
+        insert = "insert into orders (item, price) values ('tea', ?)"
+        _add_lone_commands(place, hour, lambda n: encode_call(Sql.execute, [Statement(insert, [n])]))
+        _say_worst_moment(place, peak_memory(_pids(cluster)[0]), "sql", "select max(id) from orders")
+
+
+async def _latencies(addresses: Sequence[str]) -> list[float]:
+    """Of puts at random times, counted from when each was due."""
+    target, found = RaftlogTarget(addresses), list[float]()
+
+    async def put(due: float) -> None:
+        await target.put(*_pair(len(found)))
+        found.append(time.perf_counter() - due)
+
+    await target.open()
+    await target.put(*_pair(0))
+    async with asyncio.TaskGroup() as calls:
+        due = time.perf_counter()
+        for _ in range(int(_ROUND_SECONDS * _CALLS_A_SECOND)):
+            due += _random.expovariate(_CALLS_A_SECOND)
+            await asyncio.sleep(due - time.perf_counter())
+            calls.create_task(put(due))
+    await target.close()
+    return found
+
+
+def calls(rounds: int = 10) -> None:
+    """See the module."""
+    found, share = {False: list[list[float]](), True: list[list[float]]()}, list[float]()
+    with _cluster("kv", 3) as (cluster, _, place):
+        command = [sys.executable, "-m", "raftlog", "archive", *cluster.addresses, "--to", str(place)]
+        for _ in range(rounds):
+            found[False].append(asyncio.run(_latencies(cluster.addresses)))
+            with subprocess.Popen(command, stderr=subprocess.DEVNULL) as archiver:
+                time.sleep(4)
+                before = cpu_used(archiver.pid).whole
+                found[True].append(asyncio.run(_latencies(cluster.addresses)))
+                share.append((cpu_used(archiver.pid).whole - before) / _ROUND_SECONDS)
+                archiver.terminate()
+    for name, at in (("median", 49), ("99th percentile", 98)):
+        without, beside = (
+            [1000 * quantiles(each, n=100)[at] for each in found[key]] for key in (False, True)
+        )
+        ratios = [one / other for one, other in zip(beside, without, strict=True)]
+        print(
+            f"{name}: {median(without):.1f} ms without an archiver, {median(beside):.1f} ms with one; "
+            f"ratio {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+        )
+    print(f"the archiver took {median(share):.1%} of a core")
+
+
+if __name__ == "__main__":
+    {"day": day, "calls": calls}[sys.argv[1]](*map(int, sys.argv[2:]))
