@@ -84,10 +84,11 @@ def test_an_update_without_where_is_found_and_undone_as_the_manual_says(tmp_path
             client.call(Sql.execute, [Statement(sql)])
 
         run("create table orders (id integer primary key, item text, price integer)")
-        run(
-            f"with n(i) as (select 1 union all select i + 1 from n limit {rows}) "
-            "insert into orders select i, 'tea', 5 from n"
-        )
+        for _ in range(10):
+            run(
+                f"with n(i) as (select 1 union all select i + 1 from n limit {rows // 10}) "
+                "insert into orders (item, price) select 'tea', 5 from n"
+            )
         with archiver(tmp_path / "log", *cluster.addresses, "--to", place):
             for number in range(1, 201):
                 run(
