@@ -12,6 +12,7 @@ from typing import Any
 
 import click
 
+from raftlog import __version__
 from raftlog.cli.exits import CommandFailed, Exit, exit_of
 from raftlog.cli.invocation import Invocation
 from raftlog.cli.output import print_json
@@ -97,6 +98,7 @@ class Commands(click.Group):
 
 
 @click.group(cls=Commands, context_settings={"help_option_names": ["-h", "--help"]})
+@click.version_option(__version__, message="raftlog %(version)s")
 @click.option("--debug", is_flag=True, help="Show the traceback of an error (also: RAFTLOG_DEBUG=1).")
 @click.pass_context
 def app(ctx: click.Context, debug: bool) -> None:

@@ -60,7 +60,7 @@ class _StartReporter:
 class LocalCluster:
     """A cluster whose nodes are child processes, entered with `async with`; they are stopped at the end.
 
-        async with LocalCluster(Path("demo")) as cluster:
+        async with LocalCluster("demo") as cluster:
             await cluster.until_serving()
             leader = await cluster.leader()
             cluster.kill(leader)
@@ -76,12 +76,13 @@ class LocalCluster:
 
     def __init__(
         self,
-        directory: Path,
+        directory: Path | str,
         *,
         nodes: int | None = None,
         machine: str | Sequence[str] | None = None,
         flags: Sequence[str] = (),
         front_end_port: int | None = None,
+        http_port: int | None = None,
         supervised: bool = False,
         on_event: Callable[[str], None] = lambda text: None,
     ) -> None:
@@ -96,6 +97,7 @@ class LocalCluster:
                 `("--disk-factory", "module:callable")`, which opens the data directory in place of `LocalDisk`.
             front_end_port: where clients of the machine's front end reach the first node; each later node has the port
                 after that. None: there is no front end.
+            http_port: the same for the console and the HTTP API. 0: any free ports, which restarted nodes keep.
             supervised: start a node again when it ends by itself.
             on_event: called with a sentence for each start and end of a process.
         """
@@ -104,12 +106,14 @@ class LocalCluster:
             raise TypeError(
                 f"nodes import the class by its name: instead of {given!r} write 'module:Class' as a text"
             )
-        self.directory = directory
+        self.directory = Path(directory)
         self._nodes = nodes
         named = [str(MachineFlag.parse(each)) for each in machines]
         self._machine, self._further_machines = next(iter(named), None), named[1:]
         self._flags = tuple(flags)
         self._front_end_port = front_end_port
+        self._http_port = http_port
+        self._free_http_ports: dict[str, int] = {}
         self._supervised = supervised
         self._on_event = on_event
         self._processes: list[NodeProcess] = []
@@ -181,6 +185,11 @@ class LocalCluster:
     def front_ends(self) -> tuple[str, ...]:
         """`host:port` where clients of the machine's front end reach each node; empty without one."""
         return tuple(filter(None, (self._front_end(node.entry) for node in self._processes)))
+
+    @property
+    def urls(self) -> tuple[str, ...]:
+        """Of each node's console and HTTP API; empty without `http_port`."""
+        return tuple(f"http://{address}" for node in self._processes if (address := self._http(node.entry)))
 
     @property
     def pids(self) -> tuple[int | None, ...]:
@@ -402,13 +411,21 @@ class LocalCluster:
             flags += [f"--machine={each}" for each in (self._machine, *self._further_machines)]
         if front_end := self._front_end(node.entry):
             flags += ["--front-end", front_end]
+        if http := self._http(node.entry):
+            flags += ["--http", http]
         node.start(flags)
 
     def _front_end(self, entry: NodeEntry) -> str:
-        """Nodes are called n1, n2, ... and keep their names, so each keeps its port."""
-        if self._front_end_port is None:
-            return ""
-        return f"{LOCALHOST}:{self._front_end_port + int(entry.name[1:]) - 1}"
+        return _counted_from(self._front_end_port, entry)
+
+    def _http(self, entry: NodeEntry) -> str:
+        if self._http_port != 0:
+            return _counted_from(self._http_port, entry)
+        while entry.name not in self._free_http_ports:
+            (port,) = free_ports(1)
+            if port not in self._free_http_ports.values() and f"{LOCALHOST}:{port}" not in self.addresses:
+                self._free_http_ports[entry.name] = port
+        return f"{LOCALHOST}:{self._free_http_ports[entry.name]}"
 
     async def _supervise(self) -> None:
         """Start nodes that ended by themselves again, with increasing delays if they keep ending."""
@@ -440,3 +457,8 @@ def _describe_exit(node: NodeProcess) -> str:
         if code < 0
         else f"ended with {code}: {node.last_error()}"
     )
+
+
+def _counted_from(first_port: int | None, entry: NodeEntry) -> str:
+    """Nodes are called n1, n2, ... and keep their names, so each keeps its port."""
+    return "" if first_port is None else f"{LOCALHOST}:{first_port + int(entry.name[1:]) - 1}"

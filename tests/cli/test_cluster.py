@@ -96,12 +96,13 @@ async def test_a_cluster_that_runs_already_is_not_started_again(tmp_path: Path) 
 async def test_only_nodes_that_end_by_themselves_are_restarted(tmp_path: Path) -> None:
     messages: list[str] = []
     async with LocalCluster(
-        tmp_path / "c", nodes=1, flags=QUICK, supervised=True, on_event=messages.append
+        str(tmp_path / "c"), nodes=1, flags=QUICK, http_port=0, supervised=True, on_event=messages.append
     ) as cluster:
         await cluster.until_serving()
-        (first,) = cluster.pids
+        (first,), (console,) = cluster.pids, cluster.urls
         os.kill(first, signal.SIGKILL)
         await cluster.until_serving()
+        assert (await cluster.statuses())[0].http_url == console, "a browser finds it again"
         (second,) = cluster.pids
         assert second not in (None, first)
         assert any("was ended by SIGKILL; starting it again" in text for text in messages)

@@ -32,6 +32,7 @@ def test_version_is_for_people_and_for_scripts(capsys: pytest.CaptureFixture[str
     assert run(["version", "--json"]) == 0
     words, document = capsys.readouterr().out.splitlines()
     assert words.startswith(f"raftlog {__version__} (protocol 1, log format 1, Python 3.")
+    assert raftlog("--version").out == f"raftlog {__version__}\n"
     assert json.loads(document)["raftlog"] == __version__
 
 
@@ -165,7 +166,14 @@ def test_a_supervised_cluster_ends_with_its_command(number: signal.Signals, tmp_
 
 
 def test_a_cluster_shows_commands_that_fit_its_machine(tmp_path: Path) -> None:
-    cluster: Any = SimpleNamespace(directory=tmp_path, addresses=["127.0.0.1:1"], front_ends=(), pids=(7,))
+    cluster: Any = SimpleNamespace(
+        directory=tmp_path,
+        addresses=["127.0.0.1:1"],
+        front_ends=(),
+        pids=(7,),
+        members=(0,),
+        urls=("http://a:1",),
+    )
     for classes, shown, other in (
         (["KeyValue"], "kv put greeting hello --dir", "raftlog.Client("),
         (["Shop"], "raftlog.Client(['127.0.0.1:1'])", "kv put"),
@@ -173,4 +181,4 @@ def test_a_cluster_shows_commands_that_fit_its_machine(tmp_path: Path) -> None:
     ):
         machines: Any = [SimpleNamespace(name=f"m{n}", machine=each) for n, each in enumerate(classes)]
         text = commands_to_try(cluster, machines)
-        assert (shown in text, other in text) == (True, False)
+        assert (shown in text, other in text, "http://a:1" in text) == (True, False, True)

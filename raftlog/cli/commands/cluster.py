@@ -53,6 +53,12 @@ _EXAMPLES = {
     type=click.IntRange(1, 65_527),
     help="Where clients of the machine's front end reach the first node; the others have the ports after it.",
 )
+@click.option(
+    "--http-port",
+    type=click.IntRange(0, 65_527),
+    default=0,
+    help="The same for the console and the HTTP API, on loopback.  [default: free ports]",
+)
 @json_option
 @click.pass_obj
 def command(
@@ -63,6 +69,7 @@ def command(
     election_timeout: int | None,
     heartbeat: int | None,
     front_end_port: int | None,
+    http_port: int,
 ) -> None:
     """Run several nodes on this machine until Ctrl-C; one that ends by itself is started again.
 
@@ -79,6 +86,7 @@ def command(
         machine=machine,
         flags=flags,
         front_end_port=front_end_port,
+        http_port=http_port,
         supervised=True,
         on_event=remark,
     )
@@ -127,7 +135,8 @@ def commands_to_try(cluster: LocalCluster, machines: Sequence[GroupView]) -> str
     if cluster.front_ends:
         calls += f"  {','.join(cluster.front_ends)}    # for clients of its front end\n"
     return (
-        "\nThe cluster runs until Ctrl-C. To play with it, from another terminal:\n"
+        f"\nThe console, on any node: {'  '.join(cluster.urls[node] for node in cluster.members)}\n"
+        "The cluster runs until Ctrl-C. To play with it, from another terminal:\n"
         f"  {program} status {where} --watch\n"
         f"{calls}"
         f"  kill -9 {cluster.pids[0]}    # it is started again, and catches up\n"
