@@ -150,7 +150,7 @@ class Snapshots:
             if other is not host
             and other.process is not None
             and not (other.process.paused or other.process.hung)
-            and other.store.durable.snapshot_index >= wanted.index
+            and other.store.durable.snapshot_index >= max(wanted.index, 1)
             and not link(host.name, other.name).cuts
             and not link(other.name, host.name).cuts
         ]
