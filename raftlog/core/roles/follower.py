@@ -118,9 +118,9 @@ class Follower(Role):
     def delay_campaign(self) -> None:
         """Wait until the other node has asked for its vote: two candidates at once would split the votes.
 
-        Not in a group that is just born: its preferred voter asks so often that a deaf one would hold up all others.
+        Not in a new group among several: its preferred voter asks so often that a deaf one would hold up all others.
         """
-        if self.state.term == 0:
+        if self.state.term == 0 and self.state.slot is not None:
             return
         settings = self.state.settings
         a_campaign = min(3 * settings.heartbeat, settings.election_timeout // 2)
