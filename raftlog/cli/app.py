@@ -16,6 +16,7 @@ from raftlog import __version__
 from raftlog.cli.exits import CommandFailed, Exit, exit_of
 from raftlog.cli.invocation import Invocation
 from raftlog.cli.output import print_json
+from raftlog.cli.plugins import PLUGINS as PLUGINS
 from raftlog.cli.plugins import plugin_command, plugins
 from raftlog.cli.targets import DEFAULT, VARIABLE
 from raftlog.machine.errors import MachineError
