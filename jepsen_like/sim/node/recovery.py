@@ -141,8 +141,7 @@ async def _check_states_replaced(world: World, hosts: Sequence[Host], group: Gro
 
 
 def _needs_state(host: Host, group: GroupId) -> bool:
-    core = host.core_of(group)
-    return core is not None and (core.state.fence.takes_state or core.state.lost_whole_log)
+    return (core := host.core_of(group)) is not None and core.state.needs_snapshot
 
 
 def _fetch_nothing(hosts: Sequence[Host], group: GroupId) -> bool:

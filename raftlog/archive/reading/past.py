@@ -26,9 +26,7 @@ from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.saving.shared import SharedFile
 from raftlog.machine.saving.snapshot import SnapshotRefused
-from raftlog.storage.damage import LogDamaged, StorageRefused
 from raftlog.storage.snapshots import Manifest
-from raftlog.storage.snapshots.manifest import decode_manifest
 
 M = TypeVar("M", bound=StateMachine)
 P = ParamSpec("P")
@@ -271,7 +269,7 @@ class Past(Generic[M]):
         if info.birth is not None:
             self.membership = MembershipAt(0, info.birth)
             return
-        manifest = self._manifest(info)
+        manifest = history.files.read_manifest(history.files.part_name(history.group, info.parts[0]))
         self.membership = manifest.meta.membership
         try:
             self.applier.restore(self._stream(manifest, folder))
@@ -283,13 +281,6 @@ class Past(Generic[M]):
             raise ReplayFailed(
                 f"the state of {history.name} needs space in {folder.parent.parent}: {error}"
             ) from error
-
-    def _manifest(self, info: SnapshotInfo) -> Manifest:
-        name = self.history.files.part_name(self.history.group, info.parts[0])
-        try:
-            return decode_manifest(self.history.files.read(name), name)
-        except (LogDamaged, StorageRefused) as error:
-            raise self.history.files.damaged(name, str(error)) from None
 
     def _stream(self, manifest: Manifest, folder: Path) -> Iterator[bytes | SharedFile]:
         """The shared parts as files there, and then the others."""

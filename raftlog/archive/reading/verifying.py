@@ -9,8 +9,6 @@ from raftlog.archive.reading.history import History, MachineHistory
 from raftlog.archive.stored.format import EntriesFile, SnapshotFile, numbers_in
 from raftlog.archive.stored.keys import WrongKey
 from raftlog.core.ids import META_GROUP
-from raftlog.storage.damage import LogDamaged, StorageRefused
-from raftlog.storage.snapshots.manifest import decode_manifest
 
 
 def problems(history: History, *, contents: bool = True) -> Iterator[str]:
@@ -87,10 +85,7 @@ class _MachineCheck:
             )
         if not names or names[0] in missing:
             return
-        try:
-            manifest = decode_manifest(files.read(names[0]), names[0])
-        except (LogDamaged, StorageRefused) as error:
-            raise files.damaged(names[0], str(error)) from None
+        manifest = files.read_manifest(names[0])
         for name, part in zip(names[1:], manifest.parts, strict=True):
             yield from self._catching(partial(self._part, name, part.fits))
 

@@ -26,6 +26,9 @@ from raftlog.archive.stored.format import (
 from raftlog.archive.stored.keys import Keys, WrongKey
 from raftlog.archive.stored.store import Store
 from raftlog.core.ids import ClusterId, GroupId
+from raftlog.storage.damage import LogDamaged, StorageRefused
+from raftlog.storage.snapshots import Manifest
+from raftlog.storage.snapshots.manifest import decode_manifest
 
 T = TypeVar("T")
 
@@ -147,6 +150,13 @@ class ArchiveFiles:
         try:
             return msgspec.json.decode(self.read(name), type=kind)
         except ValueError as error:
+            raise self.damaged(name, str(error)) from None
+
+    def read_manifest(self, name: str) -> Manifest:
+        """The first of a snapshot's parts."""
+        try:
+            return decode_manifest(self.read(name), name)
+        except (LogDamaged, StorageRefused) as error:
             raise self.damaged(name, str(error)) from None
 
     def batches(self, group: GroupId, file: EntriesFile) -> Iterator[Batch]:

@@ -300,7 +300,7 @@ class Follower(Role):
     def _request_state(self, leader: NodeId) -> None:
         """Have the driver fetch a state from the leader, if this node has no usable one."""
         state = self.state
-        if _wants_state(state) and state.fetching is None and state.now >= state.fence.ask_at:
+        if state.needs_snapshot and state.fetching is None and state.now >= state.fence.ask_at:
             state.fence.ask_at = state.now + state.settings.election_timeout
             state.fetching = wanted_snapshot(state)
             state.outbox.fetch = Fetch(leader, state.fetching, only=True)
@@ -353,17 +353,13 @@ def acknowledgement(state: State, message: Heartbeat) -> HeartbeatAck:
         digest=state.digest,
         full=state.disk.full,
         checkpoints=tuple(dict.fromkeys(each for each in found if each is not None)),
-        wants=wanted_snapshot(state).index if _wants_state(state) else None,
+        wants=wanted_snapshot(state).index if state.needs_snapshot else None,
         unfit=state.unfit,
         versions=state.versions,
         origin=state.origin,
         state_digest=whole if whole is not None and whole.index == message.wants_state_digest else None,
         passed_over=state.passed_over if state.passed_over == message.wants_state_digest else 0,
     )
-
-
-def _wants_state(state: State) -> bool:
-    return state.fence.takes_state or state.lost_whole_log
 
 
 def _needed_versions(entries: Sequence[Entry]) -> Iterator[tuple[Versions, Index]]:

@@ -219,6 +219,11 @@ class State:
         return self.impaired and self.log.last.index == 0
 
     @property
+    def needs_snapshot(self) -> bool:
+        """Whether it asks the leader for a snapshot, because entries cannot give it a usable state."""
+        return self.fence.takes_state or self.lost_whole_log
+
+    @property
     def log_intact(self) -> bool:
         """Whether everything that this node has ever acknowledged can be read here."""
         return self.hole is None and not self.impaired
