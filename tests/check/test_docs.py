@@ -1,4 +1,4 @@
-"""The examples in docs/checkers.md work as shown."""
+"""The examples in docs/laboratory/checkers.md work as shown."""
 
 import re
 from pathlib import Path
@@ -9,7 +9,7 @@ from jepsen_like.check.checkers import CHECKERS
 from jepsen_like.check.formats import FORMATS
 from jepsen_like.cli import run
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs" / "checkers.md").read_text()
+PAGE = (Path(__file__).resolve().parents[2] / "docs" / "laboratory" / "checkers.md").read_text()
 
 
 def _blocks(language: str) -> list[str]:

@@ -110,7 +110,7 @@ def test_an_unknown_outcome_has_an_exit_code_of_its_own() -> None:
 
 def documented_commands() -> list[str]:
     pages = "\n".join(
-        page.read_text() for page in (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")))
+        page.read_text() for page in (ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")))
     )
     blocks = "\n".join(re.findall(r"```sh\n(.*?)```", pages, re.DOTALL)).replace("\\\n", " ")
     return [line for line in blocks.splitlines() if line.startswith("raftlog ")]

@@ -22,7 +22,7 @@ README = (ROOT / "README.md").read_text()
 ARCHITECTURE = (ROOT / "ARCHITECTURE.md").read_text()
 FORMATS = (ROOT / "docs" / "formats.md").read_text()
 _SIZE = re.compile(r"(\d+) ([KM]iB)")
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")])
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 
 
 def blocks(text: str, language: str) -> list[str]:

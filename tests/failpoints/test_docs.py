@@ -5,7 +5,7 @@ from pathlib import Path
 
 from raftlog.failpoints import ALL, parse
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "failpoints.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "laboratory" / "failpoints.md"
 
 
 def table() -> str:

@@ -1,4 +1,4 @@
-"""docs/simulator.md is correct: its example runs, its commands exist, its exit codes are those of the code."""
+"""docs/laboratory/simulator.md is correct: its example runs, its commands exist, its exit codes are those of the code."""
 
 import re
 from pathlib import Path
@@ -13,7 +13,7 @@ from jepsen_like.sim.campaign.judge import (
 )
 from jepsen_like.sim.plan import RESERVED
 
-PAGE = (Path(__file__).resolve().parents[3] / "docs" / "simulator.md").read_text()
+PAGE = (Path(__file__).resolve().parents[3] / "docs" / "laboratory" / "simulator.md").read_text()
 
 
 def test_the_example_runs() -> None:
