@@ -30,8 +30,8 @@ $(STAMP): pyproject.toml tests/gate/environment.py
 run: $(STAMP) ## three nodes, real input, a killed leader, nothing lost (ARGS=--keep leaves them up)
 	@$(RUN) -m raftlog demo $(ARGS)
 
-# One worker more than there are processors: tests of real nodes wait for elections now and then.
-PYTEST := $(RUN) -m pytest -n $(shell expr $$(nproc) + 1) --maxprocesses 8 --dist worksteal
+# One worker more than there are processors: tests of real nodes wait for elections now and then. macOS has no nproc.
+PYTEST := $(RUN) -m pytest -n $(shell expr $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1) --maxprocesses 8 --dist worksteal
 
 test: $(STAMP) ## the tests, in minutes (ARGS="tests/core -k vote" runs what it names, slow ones too)
 	@$(PYTEST) $(or $(ARGS),-m "not slow and not accept")

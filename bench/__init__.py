@@ -7,3 +7,12 @@
 
 The figures are no tests: the exit code is 0 for any ratio.
 """
+
+import sys
+
+if (
+    sys.platform != "linux" and sys.argv[0] == "-m"
+):  # as a command: tests import parts of the package anywhere
+    sys.exit(
+        "The benchmarks read processor time and memory from Linux's /proc: run them in a container or a VM."
+    )

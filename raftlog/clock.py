@@ -27,7 +27,10 @@ class Clock(Protocol):
 
 
 class SystemClock:
-    """The machine's own clocks. Monotonic time is CLOCK_BOOTTIME where there is one (Linux)."""
+    """The machine's own clocks.
+
+    Monotonic time goes on while the machine is suspended: that is CLOCK_BOOTTIME on Linux, CLOCK_MONOTONIC on macOS.
+    """
 
     _source = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 

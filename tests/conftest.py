@@ -32,6 +32,13 @@ settings.register_profile("long", settings.get_profile("search"), max_examples=5
 
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci" if "CI" in os.environ else "search"))
 
+collect_ignore = [] if sys.platform == "linux" else ["bench"]
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if sys.platform != "linux" and item.get_closest_marker("linux"):
+        pytest.skip("it needs what only Linux has: /proc, /dev/full or 127.0.0.2")
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """`pytest --rewrite` writes the records of the golden scripts anew; their `expect` lines stay as they are."""

@@ -34,7 +34,8 @@ def main() -> None:
     """Serve until the parent ends."""
     mutants, seconds, simulator_name = sys.argv[1:]
     parent = ParentProcess()
-    resource.setrlimit(resource.RLIMIT_AS, (MEMORY_LIMIT, MEMORY_LIMIT))
+    if sys.platform == "linux":  # macOS refuses this limit; that of processor time holds there, too
+        resource.setrlimit(resource.RLIMIT_AS, (MEMORY_LIMIT, MEMORY_LIMIT))
     try:
         # The simulator is imported first, so that mutants change the modules that it uses.
         simulate = simulator(simulator_name)

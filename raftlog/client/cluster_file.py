@@ -1,6 +1,5 @@
 """`cluster.json`: lists the nodes of a cluster on this machine, with their addresses."""
 
-import os
 import socket
 from contextlib import suppress
 from pathlib import Path
@@ -11,6 +10,7 @@ import msgspec
 from raftlog.clock import SystemClock
 from raftlog.storage.directory.folder import directory_contents
 from raftlog.storage.local import make_directory, sync_directory
+from raftlog.syncs import sync_file
 from raftlog.text import decode_text, read_file
 
 FILE = "cluster.json"
@@ -84,7 +84,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             with aside.open("wb") as file:
                 file.write(msgspec.json.format(msgspec.json.encode(self), indent=2) + b"\n")
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
             aside.replace(directory / FILE)
             sync_directory(directory)
         except OSError as error:

@@ -25,6 +25,7 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.applying.code import digest_of, sources
 from raftlog.machine.contract import StateMachine
+from raftlog.syncs import sync_file
 from raftlog.worker import importing_machine
 
 FOLDER = "code"
@@ -166,7 +167,7 @@ def _write_file(file: Path, content: bytes, mode: int) -> None:
     with open(descriptor, "wb") as target:
         target.write(content)
         target.flush()
-        os.fsync(descriptor)
+        sync_file(descriptor)
 
 
 def _users_sources(machine: type[StateMachine]) -> list[tuple[ModuleType, str]]:

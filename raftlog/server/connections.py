@@ -12,6 +12,7 @@ _RESERVE = 56
 """Connections beyond the limit: for other nodes, operators, probes, and clients that are told why they are refused."""
 _MIN_CONNECTIONS = 16
 _MAX_FILES = 65_536
+_MACOS_FILES = 10_240
 _LOG_SECONDS = 60.0
 
 
@@ -23,7 +24,10 @@ def raise_file_limit() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _MAX_FILES if hard == resource.RLIM_INFINITY else min(hard, _MAX_FILES)
     if soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+        except (ValueError, OSError):  # macOS allows less than its hard limit says
+            resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(wanted, _MACOS_FILES)), hard))
 
 
 def file_limit() -> int:

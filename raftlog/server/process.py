@@ -138,7 +138,7 @@ def _follow_parent(parent_fd: int, stop: asyncio.Event, timeout: float) -> None:
     that was stopped (SIGSTOP) is continued by the kernel when its parent dies, and then sees the end of the pipe like
     any other.
     """
-    if sys.platform == "linux":
+    if sys.platform == "linux":  # elsewhere a stopped process ends when it is continued
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGCONT, 0, 0, 0)
     loop = asyncio.get_running_loop()
 

@@ -21,6 +21,7 @@ from typing import BinaryIO, Final, TypeVar
 
 from raftlog.storage.damage import StorageRefused
 from raftlog.storage.disk import DiskError, DiskFull, NoMoreFiles
+from raftlog.syncs import sync_contents, sync_file
 
 LOCK: Final = "lock"
 
@@ -31,9 +32,6 @@ _NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 _NO_FILES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 _RETRY_SECONDS = 0.05
 _SHORTAGE_SECONDS = 5.0
-
-# macOS has no fdatasync, and its fsync does not reach the platter: only Linux is a promise.
-_sync_contents: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 
 T = TypeVar("T")
 
@@ -163,7 +161,7 @@ class LocalDisk:
     def _sync_names(self) -> None:
         descriptor = self._opener.wait_for(lambda: os.open(self.directory, os.O_RDONLY | os.O_CLOEXEC))
         try:
-            os.fsync(descriptor)
+            sync_file(descriptor)
         finally:
             os.close(descriptor)
 
@@ -223,8 +221,8 @@ class LocalDisk:
                 offset = 0
                 while piece := source.read(len(_ZEROS)):
                     offset = _write_all(file.fileno(), [piece], offset)
-                    _sync_contents(file.fileno())  # in small steps, as in `_reserve`
-                os.fsync(file.fileno())
+                    sync_contents(file.fileno())  # in small steps, as in `_reserve`
+                sync_file(file.fileno())
         except OSError as error:
             if not isinstance(error, FileExistsError):
                 path.unlink(missing_ok=True)
@@ -247,7 +245,7 @@ class LocalDisk:
     def _sync(self, name: str) -> None:
         self._check_sound(name)
         try:
-            _sync_contents(self._writer.descriptor(name, os.O_RDWR))
+            sync_contents(self._writer.descriptor(name, os.O_RDWR))
         except OSError as error:
             self._poisoned[name] = str(error)
             raise DiskError(
@@ -417,15 +415,15 @@ def make_directory(directory: Path) -> None:
 
 def _reserve(descriptor: int, size: int, *, fill: bool) -> None:
     """Reserve the blocks, and `fill` them: written zeros are the cheapest to sync later (no extents to convert)."""
-    if size and hasattr(os, "posix_fallocate"):
+    if size and hasattr(os, "posix_fallocate"):  # macOS has none: the zeros reserve the blocks there
         os.posix_fallocate(descriptor, 0, size)
     else:
         fill = True
     offset = 0
     while fill and offset < size:
         offset += os.pwrite(descriptor, memoryview(_ZEROS)[: size - offset], offset)
-        _sync_contents(descriptor)  # in small steps: one large flush would hold up the syncs of the log
-    os.fsync(descriptor)
+        sync_contents(descriptor)  # in small steps: one large flush would hold up the syncs of the log
+    sync_file(descriptor)
 
 
 def _write_all(descriptor: int, pieces: Sequence[bytes], offset: int) -> int:
@@ -447,7 +445,7 @@ def _sync_path(path: Path) -> None:
     """Make the content of a file durable, or the names in a directory."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)
 

@@ -24,6 +24,8 @@ FORKED_BESIDE_GRPC = (
 )
 _THREADS = ("event_engine", "grpc_global_tim", "lifeguard")
 """The names, as the kernel cuts them, of threads that gRPC has while anything in the process uses it."""
+_TASKS = Path("/proc/self/task")
+"""Only Linux lists threads there. Elsewhere gRPC counts as running once it is imported."""
 _END_TIMEOUT = 0.5
 """Seconds that gRPC may take to end its threads."""
 
@@ -41,10 +43,12 @@ class _Forks:
         """The next fork makes a copy that uses no client and no gRPC, so nothing is prepared for it."""
         self._pid = os.getpid()
         self._running: bool | None = None
-        """Whether gRPC runs while this process is forked. None: nobody has said that it would be, as uWSGI does not."""
+        """Whether gRPC runs while this process is forked. None: unknown, as under uWSGI, which announces no fork."""
 
     def before(self) -> None:
         """Clients that were closed keep gRPC running until they are collected. Where they were all, a fork is safe."""
+        if not self.unused and not _TASKS.is_dir():
+            return
         self._running = not self.unused and _grpc_runs()
         if not self._running or self.broken:
             return
@@ -70,7 +74,7 @@ class _Forks:
 
 
 def _grpc_runs() -> bool:
-    for thread in Path("/proc/self/task").glob("*/comm"):
+    for thread in _TASKS.glob("*/comm"):
         try:
             if thread.read_text().strip() in _THREADS:
                 return True

@@ -35,7 +35,7 @@ class WorkerEnded(Portable, Exception):
 
 
 def _scratch_file() -> BinaryIO:
-    """A file without a name. In memory where the system can, for /tmp may be full."""
+    """A file without a name. In memory where the system can (Linux), for /tmp may be full."""
     if hasattr(os, "memfd_create"):
         return open(os.memfd_create("errors"), "w+b")
     return cast(BinaryIO, tempfile.TemporaryFile())

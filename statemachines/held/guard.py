@@ -166,7 +166,7 @@ def initial_environment() -> dict[bytes, bytes]:
     try:
         with open("/proc/self/environ", "rb") as file:
             entries = [entry.partition(b"=") for entry in file.read().split(b"\0")]
-    except OSError:
+    except OSError:  # only Linux keeps it
         return dict(os.environb)
     return {name: value for name, equals, value in entries if name and equals}
 
@@ -192,7 +192,7 @@ def _kill_descendants() -> None:
 
 
 def _parents() -> list[tuple[int, int]]:
-    """Each process of this machine, with its parent."""
+    """Each process of this machine, with its parent. Only Linux lists them; elsewhere the group alone is killed."""
     pairs = []
     for path in glob.glob("/proc/[0-9]*/stat"):
         with suppress(OSError, IndexError), open(path, "rb") as file:  # it may have ended
@@ -201,7 +201,7 @@ def _parents() -> list[tuple[int, int]]:
 
 
 def _now() -> float:
-    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))  # Linux's; macOS's
 
 
 def _wake_on_signals() -> socket.socket:
@@ -216,6 +216,7 @@ def _wake_on_signals() -> socket.socket:
 
 
 def _prctl(option: int, value: int) -> None:
+    """Linux only. Elsewhere `init` adopts orphans, so those that have left the command's group are out of reach."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value), 0, 0, 0)
 

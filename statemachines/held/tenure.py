@@ -24,7 +24,7 @@ _ENDED_BY_CLUSTER = "the cluster has ended its lease"
 
 def boot_time() -> float:
     """Seconds of a clock that goes on while the machine is suspended; the same in all of its processes."""
-    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))  # Linux's; macOS's
 
 
 class HeldLock:

@@ -99,7 +99,7 @@ class CompactionProcess:
 def work() -> None:
     """What the process does."""
     os.nice(_NICE)
-    with suppress(OSError):  # if memory runs out, this process is the one to end
+    with suppress(OSError):  # Linux only: if memory runs out, this process is the one to end
         Path("/proc/self/oom_score_adj").write_text("1000")
     parent = ParentProcess()
     if (task := parent.receive(tuple[int, int, Clock, list[tuple[int, int, int]]])) is None:

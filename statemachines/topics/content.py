@@ -209,7 +209,7 @@ class _File:
 
 
 def _read_cached(file: int, at: int, most: int) -> bytes:
-    """What the system's cache has there; empty where the file system cannot say."""
+    """What the system's cache has there; empty where the file system cannot say, and on other systems than Linux."""
     buffer = bytearray(most)
     try:
         got = os.preadv(file, [buffer], at, os.RWF_NOWAIT)

@@ -311,6 +311,7 @@ def test_a_closed_pipe_does_not_change_the_exit_code(sample: str, model: str, co
     assert (ended.returncode, ended.stderr) == (code, b"")
 
 
+@pytest.mark.linux
 def test_a_full_disk_is_reported_without_a_traceback() -> None:
     command = [sys.executable, "-m", "jepsen_like", "check", "--model", "kv", str(SAMPLES / "lines.edn")]
     with open("/dev/full", "wb") as full:

@@ -166,6 +166,7 @@ def test_a_closed_pipe_changes_no_exit_code(arguments: str, code: int) -> None:
     assert done.returncode == code
 
 
+@pytest.mark.linux
 def test_a_full_disk_under_the_output_is_one_sentence() -> None:
     with Path("/dev/full").open("wb") as full:
         command = [sys.executable, "-m", "raftlog", "version"]

@@ -113,6 +113,7 @@ async def test_only_nodes_that_end_by_themselves_are_restarted(tmp_path: Path) -
         await cluster.until_serving()
 
 
+@pytest.mark.linux
 async def test_nodes_end_with_a_killed_parent_even_stopped_ones(tmp_path: Path) -> None:
     program = (
         "import asyncio, signal, sys\n"
@@ -145,6 +146,7 @@ async def test_a_stopped_node_ends_with_the_block(tmp_path: Path) -> None:
     assert cluster.pids == (None,)
 
 
+@pytest.mark.linux
 def test_the_cluster_file_is_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The nodes' logs are synced, and without this file no command finds them."""
     directory, steps = tmp_path / "made", list[str]()

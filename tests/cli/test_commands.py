@@ -148,6 +148,7 @@ def test_a_documented_command_has_these_flags(line: str) -> None:
 
 @pytest.mark.real
 @pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)])
+@pytest.mark.linux
 def test_a_supervised_cluster_ends_with_its_command(number: signal.Signals, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "raftlog", "cluster", "--nodes=2", f"--dir={tmp_path / 'c'}", "--json"]
     with subprocess.Popen(

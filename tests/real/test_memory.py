@@ -85,6 +85,7 @@ async def behind_by_less_than(nodes: Cluster, name: str, leader: str, entries: i
 
 
 @pytest.mark.parametrize("seconds", [5.0, pytest.param(60.0, marks=pytest.mark.accept)])
+@pytest.mark.linux
 def test_a_paused_follower_costs_the_leader_no_memory(seconds: float, tmp_path: Path) -> None:
     asyncio.run(paused_follower(tmp_path, seconds))
 
@@ -114,6 +115,7 @@ async def stalled_disk(directory: Path, callers: int, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("callers, seconds", [(512, 3.0), pytest.param(4096, 10.0, marks=pytest.mark.accept)])
+@pytest.mark.linux
 def test_callers_behind_a_stalled_disk_cost_bounded_memory(
     callers: int, seconds: float, tmp_path: Path
 ) -> None:

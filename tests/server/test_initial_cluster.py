@@ -28,6 +28,7 @@ def options(root: Path, host: str, port: int, initial: InitialCluster) -> ServeO
 
 @pytest.mark.real
 @pytest.mark.parametrize("shared", [False, True], ids=["list", "one name"])
+@pytest.mark.linux
 async def test_three_nodes_discover_each_other_and_form_a_cluster(
     shared: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -55,6 +56,7 @@ async def test_three_nodes_discover_each_other_and_form_a_cluster(
 
 
 @pytest.mark.real
+@pytest.mark.linux
 async def test_a_wiped_node_waits_and_reports_the_reason(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     initial = InitialCluster(tuple(f"{host}:{port}" for host in HOSTS[:2]), 2)

@@ -62,7 +62,7 @@ async def test_w7_a_failed_sync_ends_the_file(tmp_path: Path, monkeypatch: pytes
     disk = LocalDisk(tmp_path)
     await disk.allocate("f", 512)
     await disk.allocate("g", 512)
-    monkeypatch.setattr(module, "_sync_contents", fail)
+    monkeypatch.setattr(module, "sync_contents", fail)
     with pytest.raises(DiskError, match="f: the sync failed"):
         await disk.write_and_sync("f", 0, [b"x"])
     monkeypatch.undo()
@@ -152,6 +152,7 @@ def test_a_path_that_is_not_a_directory_is_refused(tmp_path: Path) -> None:
         LocalDisk(tmp_path / "f")
 
 
+@pytest.mark.linux
 async def test_more_files_than_are_kept_open(tmp_path: Path) -> None:
     disk = LocalDisk(tmp_path)
     names = [f"f{n:03}" for n in range(80)]

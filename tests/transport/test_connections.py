@@ -59,6 +59,7 @@ async def change_host_address() -> None:
     await second.stop(0)
 
 
+@pytest.mark.linux
 def test_a_node_is_found_at_its_new_address(tmp_path: Path) -> None:
     (tmp_path / "hosts").touch()
     within = [

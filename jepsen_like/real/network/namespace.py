@@ -34,7 +34,9 @@ def check() -> None:
     Raises:
         NoNamespaces: they cannot.
     """
-    if os.name != "posix" or os.geteuid() != 0:
+    if os.uname().sysname != "Linux":
+        raise NoNamespaces("only Linux has network namespaces: run this with `--network streams`")
+    if os.geteuid() != 0:
         raise NoNamespaces("network namespaces need root: run this as root, or without `--network packets`")
     if missing := [tool for tool in TOOLS if shutil.which(tool) is None]:
         raise NoNamespaces(

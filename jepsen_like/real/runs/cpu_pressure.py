@@ -9,6 +9,7 @@ from pathlib import Path
 from time import monotonic_ns
 
 SOURCE = Path("/proc/pressure/cpu")
+"""Only Linux has it. Elsewhere reports leave the pressure out."""
 _PERIOD = 0.1
 
 

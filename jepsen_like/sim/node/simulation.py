@@ -37,7 +37,8 @@ FEWEST_ACKNOWLEDGED = 10
 _TRANSACTION_CALLS = 20
 """No open transaction has more calls. One that was begun in time goes on, each call with a deadline of its own."""
 _MEMORY = Path("/dev/shm")
-"""Where files of machines are fast, and always at hand: on a disk, some queries would have to wait for it."""
+"""Where files of machines are fast, and always at hand: on a disk, some queries would have to wait for it.
+Only Linux has it; elsewhere the temporary directory serves."""
 
 
 def run(plan: Plan, *, watch: Watch | None = None, workload: ClientWorkload | None = None) -> Run:

@@ -12,6 +12,7 @@ from urllib.parse import unquote, urlsplit
 
 from raftlog.archive.errors import ArchiveError, FileMissing, StoreFailed
 from raftlog.storage.local import sync_directory
+from raftlog.syncs import sync_file
 
 _UNFINISHED = ".unfinished-"
 _ABANDONED_SECONDS = 3600
@@ -75,7 +76,7 @@ class DirectoryStore:
                 with open(aside, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as target:
                     target.write(content)
                     target.flush()
-                    os.fsync(target.fileno())
+                    sync_file(target.fileno())
                 is_new = _name_once(aside, file)
             finally:
                 aside.unlink(missing_ok=True)

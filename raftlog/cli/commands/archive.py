@@ -28,6 +28,7 @@ from raftlog.cli.terminal import remark
 from raftlog.clock import SystemClock
 from raftlog.core.ids import ClusterId
 from raftlog.operations.status import ask_cluster, known_archives, verdict
+from raftlog.syncs import sync_file
 
 _NOTICED_WITHIN = 3
 """Seconds within which nodes find that an archiver has ended."""
@@ -286,5 +287,5 @@ def key_command(invocation: Invocation, file: Path) -> None:
     with open(file, "x", encoding="ascii", opener=lambda path, flags: os.open(path, flags, 0o600)) as target:
         target.write(f"# public key: {public}\n{secret}\n")
         target.flush()
-        os.fsync(target.fileno())
+        sync_file(target.fileno())
     invocation.report({"file": str(file), "public_key": public}, public)

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from raftlog.machine.applying.faults import LocalFailure
+from raftlog.syncs import sync_contents
 
 PIECE = 1 << 20
 """Bytes of a chunk; a multiple of every page size."""
@@ -21,7 +22,6 @@ _COPIED_PAGES = 2048
 _STEP_PAUSE = 0.02
 _UNSYNCED_BYTES = 1 << 20
 """Bytes that are written to a file before they are synced."""
-_sync: Callable[[int], None] = getattr(os, "fdatasync", os.fsync)
 _CHECKPOINT_TRIES = 10
 _PAGES_LEFT = 256
 """Pages of SQLite's log that are left to the next command."""
@@ -83,7 +83,7 @@ def fill_file(file: Path, pieces: Iterable[bytes]) -> None:
             gathered += target.write(piece)
             if gathered >= _UNSYNCED_BYTES:
                 target.flush()
-                _sync(target.fileno())
+                sync_contents(target.fileno())
                 gathered = 0
 
 

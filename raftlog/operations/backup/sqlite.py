@@ -35,6 +35,7 @@ from raftlog.operations.backup.writing import (
 )
 from raftlog.storage.local import sync_directory
 from raftlog.storage.snapshots import Manifest, SnapshotId
+from raftlog.syncs import sync_file
 
 _FIRST = EntryId(1, 1)
 _MAGIC = b"SQLite format 3\0"
@@ -171,7 +172,7 @@ def _new_file(file: Path) -> Iterator[BinaryIO]:
         with aside.open("wb") as target:
             yield target
             target.flush()
-            os.fsync(target.fileno())
+            sync_file(target.fileno())
         os.link(aside, file)  # unlike a rename, it replaces nothing
         aside.unlink()
         sync_directory(file.parent)

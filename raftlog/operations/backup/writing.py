@@ -24,6 +24,7 @@ from raftlog.storage.local import sync_directory
 from raftlog.storage.snapshots import PART_SIZE, Manifest, SnapshotId
 from raftlog.storage.snapshots.manifest import encode_manifest
 from raftlog.storage.snapshots.writing import SnapshotWriter
+from raftlog.syncs import sync_file
 
 PROVISIONAL_SUFFIX = ".new"
 
@@ -131,7 +132,7 @@ class BackupWriter:
         with self._writing():
             if self._failpoints.fails("backup.before_sync"):
                 raise _failpoint_error()
-            os.fsync(self._descriptor)
+            sync_file(self._descriptor)
             self._refuse_existing()  # another program may have created one by now
             if self._failpoints.fails("backup.before_rename"):
                 raise _failpoint_error()

@@ -176,7 +176,7 @@ class RelayDialer:
             raise LinkBroken(RELAY_GONE) from error
 
     def _start(self) -> None:
-        ours, theirs = _socket.socketpair(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
+        ours, theirs = _control_sockets()
         ours.setblocking(False)
         python = sys.executable
         if "python" not in os.path.basename(python):  # it is uWSGI
@@ -198,6 +198,14 @@ class RelayDialer:
         finally:
             theirs.close()
         self._control = ours
+
+
+def _control_sockets() -> tuple[_socket.socket, _socket.socket]:
+    """A pair that keeps requests apart. macOS has no SOCK_SEQPACKET; a stream does it, since each has a descriptor."""
+    try:
+        return _socket.socketpair(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
+    except OSError:
+        return _socket.socketpair(_socket.AF_UNIX, _socket.SOCK_STREAM)
 
 
 def _encode_tls(tls: TlsFiles | None) -> tuple[str, str | None, str | None, str | None, str] | None:

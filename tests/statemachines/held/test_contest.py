@@ -76,12 +76,14 @@ def compete(contest: Contest, rounds: int, pause: float) -> list[float]:
 
 
 @pytest.mark.slow
+@pytest.mark.linux
 def test_only_a_command_that_was_stopped_outlives_its_lease(tmp_path: Path) -> None:
     with contest_in(tmp_path, ttl=5) as contest:
         compete(contest, rounds=1, pause=0)
 
 
 @pytest.mark.accept
+@pytest.mark.linux
 def test_a_new_holder_comes_within_the_lease(tmp_path: Path) -> None:
     with contest_in(tmp_path, ttl=15) as contest:
         assert max(compete(contest, rounds=2, pause=60)) < 15.5, "the lease, and the start of a command"
@@ -89,6 +91,7 @@ def test_a_new_holder_comes_within_the_lease(tmp_path: Path) -> None:
 
 @pytest.mark.accept
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+@pytest.mark.linux
 def test_the_lock_outlasts_the_leader_of_the_cluster(tmp_path: Path, number: signal.Signals) -> None:
     with contest_in(tmp_path, ttl=15) as contest:
         for _ in range(5):
@@ -105,6 +108,7 @@ def test_the_lock_outlasts_the_leader_of_the_cluster(tmp_path: Path, number: sig
 
 
 @pytest.mark.accept
+@pytest.mark.linux
 def test_200_waiters_cost_little_and_follow_each_other_at_once(tmp_path: Path) -> None:
     turns: list[tuple[int, float]] = []
 

@@ -131,6 +131,7 @@ def test_mistakes_are_told_before_waiting(node: str, words: str, code: int) -> N
     assert (result.code, bool(result.error)) == (code, True)
 
 
+@pytest.mark.linux
 def test_the_command_gets_token_input_and_signals_and_leaves_nothing_running(
     client: BlockingClient, node: str
 ) -> None:
@@ -151,6 +152,7 @@ def test_the_command_gets_token_input_and_signals_and_leaves_nothing_running(
 
 
 @pytest.mark.parametrize("victim, code", [("wrapper", -9), ("guard", 75), ("lease", 75)])
+@pytest.mark.linux
 def test_the_whole_group_dies(client: BlockingClient, node: str, victim: str, code: int) -> None:
     leave_group = "" if victim == "guard" else "setsid sleep 1000 &"
     script = f"trap '' TERM; {leave_group} sleep 1000 & echo $PPID $RAFTLOG_LOCK_TOKEN; wait"
@@ -173,6 +175,7 @@ def test_a_short_cron_job_runs_once(node: str) -> None:
     assert (sorted(together), job().communicate(timeout=TIMEOUT)[0]) == (["", "ran\n"], "")
 
 
+@pytest.mark.linux
 def test_a_command_may_read_from_the_terminal(node: str) -> None:
     script = f"{sys.executable} -m raftlog lock tty --node {node} -- head -n 1; read word; echo again $word"
     ours, theirs = pty.openpty()

@@ -27,6 +27,7 @@ def has_records(node):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("entries", [1, 100_000], ids=["from a snapshot", "from the log"])
+@pytest.mark.linux
 def test_a_node_recovers_from_a_full_disk(tmp_path, monkeypatch, entries):
     write, full = os.pwritev, []
 
