@@ -3,12 +3,12 @@
 from typing import NamedTuple
 
 from jepsen_like.sim.campaign.tally import Tally
-from jepsen_like.sim.invariants.table import INVARIANTS
+from jepsen_like.sim.invariants.table import INVARIANTS, RULES
 
 OTHER_ORACLES: dict[str, str] = {
     "linearizable": "the history has a linear order",
     "client": "every answer to a client is correct",
-    "C9": "subscribers receive every event once, in the order of the log",
+    **RULES,
     "liveness": "the cluster serves again once a quorum is healed",
     "assertion": "no assertion fails",
     "deadlock": "some task can always go on",

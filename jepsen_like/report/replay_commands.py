@@ -5,6 +5,7 @@ import sys
 from pathlib import Path
 
 from jepsen_like.sim import notation
+from jepsen_like.sim.invariants.table import with_meaning
 from jepsen_like.sim.plan import Tier
 from jepsen_like.sim.swarm import SPAN
 from jepsen_like.sim.tiers import SIMULATORS
@@ -50,4 +51,4 @@ def _simulator(tier: Tier, simulator_name: str) -> list[str]:
 def failure_lines(run: Run, span: Micros, simulator_name: str = "") -> str:
     """Two lines on a failed run: its seed and problem, and the command that repeats it."""
     command_line = replay_line(run.seed, run.tier, span, simulator_name)
-    return f"seed {run.seed} failed: {run.oracle}: {run.problem}\n    {command_line}"
+    return f"seed {run.seed} failed: {with_meaning(run.oracle, run.problem)}\n    {command_line}"

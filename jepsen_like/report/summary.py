@@ -12,6 +12,7 @@ from jepsen_like.report.replay_commands import replay_line, shrink_line
 from jepsen_like.sim.campaign.campaign import Campaign, CampaignReport
 from jepsen_like.sim.campaign.judge import Judgement
 from jepsen_like.sim.campaign.tally import SECOND, Tally, by_count
+from jepsen_like.sim.invariants.table import with_meaning
 
 SHOWN = 10
 """The number of failures that are listed; the ledger and `--json` have all."""
@@ -123,7 +124,7 @@ def _gates(judgement: Judgement, gates: int) -> RenderableType:
 def _failures(campaign: Campaign, report: CampaignReport) -> list[Text]:
     lines: list[Text] = []
     for run in sorted(report.failures, key=lambda run: run.seed)[:SHOWN]:
-        lines.append(Text(f"seed {run.seed} failed: {run.oracle}: {run.problem}", style="red"))
+        lines.append(Text(f"seed {run.seed} failed: {with_meaning(run.oracle, run.problem)}", style="red"))
         lines.extend(
             Text(f"    {command(run.seed, run.tier, campaign.span, campaign.simulator_name)}")
             for command in (replay_line, shrink_line)

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from jepsen_like.report.fault_text import fault_text
 from jepsen_like.report.readable_trace import readable_events
 from jepsen_like.sim import notation
+from jepsen_like.sim.invariants.table import with_meaning
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.trace import TraceEvent
 from jepsen_like.sim.verdict import Run
@@ -32,7 +33,7 @@ def as_text(
 
 def _head(plan: Plan, run: Run, replay: str) -> Iterator[str]:
     if run.outcome == "failed":
-        yield f"# {run.oracle}: {run.problem}"
+        yield f"# {with_meaning(run.oracle, run.problem)}"
     under_faults = notation.span_text(plan.span)
     yield f"# seed {plan.seed}, {plan.tier} tier, {under_faults} under faults; trace {run.trace or 'none'}"
     if replay:
@@ -130,7 +131,7 @@ def _in_flight(trace: Sequence[TraceEvent]) -> Iterator[str]:
 def _end(run: Run) -> Iterator[str]:
     yield ""
     if run.outcome == "failed":
-        yield f"# {run.oracle}: {run.problem}"
+        yield f"# {with_meaning(run.oracle, run.problem)}"
     else:
         yield f"# {run.outcome}{': ' if run.problem else ''}{run.problem}"
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from jepsen_like.sim.invariants.table import INVARIANTS
+from jepsen_like.sim.invariants.table import INVARIANTS, with_meaning
 from jepsen_like.sim.node import Simulation
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Run, Violation
@@ -68,7 +68,11 @@ def run_and_check(
     log = simulation.world.committed_log() if found or problem else ()
     if isinstance(found, Violation):
         both = run.outcome == "failed" and run.oracle != found.oracle and not _is_raftlogs(run.oracle)
-        text = f"{found.problem} (the run itself: {run.oracle}: {run.problem})" if both else found.problem
+        text = (
+            f"{found.problem} (the run itself: {with_meaning(run.oracle, run.problem)})"
+            if both
+            else found.problem
+        )
         fewest = fewest_calls(workload.code, log, found, another_process=other_process is not None, slow=slow)
         text += fewest or _last_calls(workload, log, found)
         failed = msgspec.structs.replace(run, outcome="failed", oracle=found.oracle, problem=text)

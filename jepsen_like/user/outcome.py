@@ -9,6 +9,7 @@ from pathlib import Path
 
 import msgspec
 
+from jepsen_like.sim.invariants.table import with_meaning
 from jepsen_like.sim.verdict import Run
 from raftlog.portable import Portable
 
@@ -35,7 +36,7 @@ class Failure(msgspec.Struct, frozen=True):
 
     @property
     def oracle(self) -> str:
-        """The check that failed: `determinism`, `linearizable`, `invariant`, ... docs/simulate.md lists them."""
+        """The check that failed: `determinism`, `linearizable`, `invariant`, ... `raftlog docs simulate` lists them."""
         return self.run.oracle
 
     @property
@@ -45,7 +46,7 @@ class Failure(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         drawn = f"\n  timeline: {self.timeline}" if self.timeline else ""
-        return f"seed {self.seed} failed: {self.oracle}: {self.problem}\n  again: {self.replay}{drawn}"
+        return f"seed {self.seed} failed: {with_meaning(self.oracle, self.problem)}\n  again: {self.replay}{drawn}"
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,7 @@ from jepsen_like.sim.commands.options import json_option, workers_option
 from jepsen_like.sim.explore.golden_script import golden_script
 from jepsen_like.sim.explore.scope import SCOPES, Scope
 from jepsen_like.sim.explore.search import Finding, NoSuchAction, Progress, Search, SearchReport, replay
+from jepsen_like.sim.invariants.table import with_meaning
 from raftlog import NotText, decode_text
 
 _PROGRESS_INTERVAL: Final = 2.0
@@ -185,7 +186,7 @@ def _result(report: SearchReport) -> str:
 
 
 def _title(found: Finding) -> str:
-    return f"{found.oracle}: {found.problem}"
+    return with_meaning(found.oracle, found.problem)
 
 
 def _show(outcomes: Sequence[Outcome]) -> None:

@@ -30,3 +30,46 @@ INVARIANTS = {
     "W4": "a node that has lost entries gives no vote before it has what was committed before its loss",
 }
 """I1 to I16 are the safety invariants; those from R1 on are rules of the algorithm, checked at every step as well."""
+
+RULES = {
+    "C1": "a command that is sent again gets the same answer",
+    "C9": "subscribers receive every event once, in the order of the log",
+    "D4": "a leader accepts and sends no more than its limits allow",
+    "D10": "a node without disk space proposes no commands and hands leadership over; an impaired one gives no vote",
+    "D11": "a wiped node, and no other, comes back as a new one",
+    "E4": "a node leads only with the votes of a majority in that term",
+    "E6": "no vote goes to a log that ends before the voter's",
+    "E7": "no vote is refused without a reason",
+    "E9": "a node whose pre-vote is refused from a higher term enters that term",
+    "E11": "a leader of an earlier term is told the present one",
+    "E14": "no campaign without a majority's pre-votes, and none moves a node that has promised not to vote",
+    "E19": "a node campaigns again only after its last vote is on disk",
+    "E21": "a node that hears the leader of its term follows it",
+    "E23": "nodes draw different election timeouts",
+    "G1": "all nodes come to the same lists of groups; no id is used twice",
+    "G2": "a group that has ended on a node never comes back there",
+    "G3": "after the faults each member runs the listed groups, and each group has the members of group 0",
+    "G4": "after the faults each group is led by the voter that is preferred for it",
+    "G5": "after the faults no file of an ended group is left, and no segment stays for one",
+    "M14": "a change of members ends with the members that were asked for",
+    "Q1": "a leader that hears no majority steps down",
+    "R2": "a new leader soon has an entry of its own term",
+    "R10": "a late rejection does not set a follower's progress back",
+    "R14": "a node rejects no append that continues what is committed there",
+    "R22": "a leader sends no entry again without a reason",
+    "S20": "an answer without news neither ends nor repeats the offer of a snapshot",
+    "W10": "a leader whose disk hangs steps down, if the others can go on without it",
+    "W19": "a node believes that an older copy of its disk was put back only if one was",
+}
+"""The other checks that have a code for a name. Reports list them only when they fail."""
+
+
+def meaning_of(oracle: str) -> str:
+    """What must hold for the check with this code; empty for a check whose name is a word."""
+    return INVARIANTS.get(oracle) or RULES.get(oracle, "")
+
+
+def with_meaning(oracle: str, problem: str) -> str:
+    """A check's name and what it found. A code, which says nothing by itself, is followed by its meaning."""
+    meaning = meaning_of(oracle)
+    return f"{oracle}: {problem}" + (f" ({oracle} means: {meaning})" if meaning else "")

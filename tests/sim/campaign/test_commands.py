@@ -196,7 +196,7 @@ def test_shrinking_leaves_a_plan_a_trace_and_a_timeline(
     plan = out / f"core-{seed}.json"
     assert fake.needs_two_faults(decode(plan.read_bytes())).oracle == "I1"
     trace = (out / f"core-{seed}.txt").read_text()
-    assert trace.startswith("# I1: two leaders\n")
+    assert trace.startswith("# I1: two leaders (I1 means: at most one leader per term")
     assert "\ncluster voters=n1..n3\n" in trace
     assert "VIOLATION: I1: two leaders" in trace
     assert "I1: two leaders" in (out / f"core-{seed}.html").read_text()
