@@ -4,7 +4,8 @@ ARG BASE=python:3.11-slim
 FROM ${BASE} AS build
 WORKDIR /src
 RUN python3 -m venv /opt/raftlog
-COPY pyproject.toml README.md LICENSE ./
+COPY pyproject.toml hatch_build.py README.md ARCHITECTURE.md CHANGELOG.md LICENSE ./
+COPY docs docs
 COPY raftlog raftlog
 COPY statemachines statemachines
 COPY jepsen_like jepsen_like

@@ -4,13 +4,13 @@
 PYTHON ?= python3
 RUN := .venv/bin/python
 STAMP := .venv/.stamp
-CODE := $(wildcard raftlog statemachines jepsen_like tests bench examples)
+CODE := $(wildcard raftlog statemachines jepsen_like tests bench examples hatch_build.py)
 
 # Nodes and commands are processes of their own: without bytecode each of them compiles the package first.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv run test test-slow test-lowest sim soak accept check fix bench clean
+.PHONY: help venv run test test-slow test-lowest sim soak accept check fix bench docs site clean
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-11s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -22,7 +22,7 @@ endif
 
 venv: $(STAMP) ## set up .venv (PYTHON=python3.12 names the interpreter)
 
-$(STAMP): pyproject.toml tests/gate/environment.py
+$(STAMP): pyproject.toml raftlog/__init__.py tests/gate/environment.py
 	@command -v $(PYTHON) >/dev/null || { \
 	  echo "There is no '$(PYTHON)' here: install Python 3.11 or newer, or name yours with PYTHON=..." >&2; exit 1; }
 	@$(PYTHON) tests/gate/environment.py
@@ -61,6 +61,12 @@ fix: $(STAMP) ## write what check asks for: generated code, lint fixes, format
 
 bench: $(STAMP) ## the benchmarks (ARGS are passed on)
 	@$(RUN) -m bench $(ARGS)
+
+docs: $(STAMP) ## the manual as a site with search, at http://127.0.0.1:8400 (ARGS="--port 9000")
+	@$(RUN) tests/gate/docs_site.py $(ARGS)
+
+site: $(STAMP) ## only build that site, into build/docs/site; a broken link or anchor fails
+	@$(RUN) tests/gate/docs_site.py --build-only
 
 clean: ## remove the environment and every cache
 	rm -rf .venv .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis build dist

@@ -1,6 +1,6 @@
 """The fault laboratory: seeded simulation, real processes under faults, history checkers.
 
-For your own machine: `simulate` (docs/simulate.md), and the pytest mark of the same name.
+For your own machine: `simulate` (`raftlog docs simulate`), and the pytest mark of the same name.
 Models and checkers of histories: `jepsen_like.check`. Faults as values: `jepsen_like.faults`.
 """
 

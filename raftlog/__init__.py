@@ -1,17 +1,19 @@
 """A replicated log: durable and identical on several machines, where state machines written in Python apply it.
 
-To call a service: `Client`, `BlockingClient`, `TlsFiles`, `Ok`, `Outcome`, `Level` (see docs/client.md).
-To write a machine: `Machine`, `SqlMachine`, `command`, `query`, `Context`, `MachineError` (see docs/machines.md).
-For machines with files, times or versions of their own: `KeepsFiles`, `SharesFiles`, `ComparedInParts`, `KeepsTimes`,
-`FollowsVersion`.
-To start a cluster on this machine: `LocalCluster`.
-To look at a cluster's past: `Archive`, `Past`, `ArchiveError` (see docs/history.md).
-To receive the events of machines: `Event`, `Subscription`, `Position`, `Compacted` (see docs/events.md).
-To test a machine: `check_machine`, and after a change `check_upgrade`. To print text from users: `printable`. To read
-their files: `decode_text`, `read_lines`, `SqlScript`. For exceptions of your own that leave a process: `Portable`.
-To have another process work for a machine, which then must not wait for it: `Worker`, `ParentProcess`.
-What a machine's front end gets of its node: `OwnNode` (see docs/topics.md), over HTTP `FrontEndNode` (docs/rqlite.md).
-What a command of another package gets: `Invocation` (see docs/cli.md).
+- To call a service: `Client`, `BlockingClient`, `TlsFiles`, `Ok`, `Outcome`, `Level` (`raftlog docs client`).
+- To write a machine: `Machine`, `SqlMachine`, `command`, `query`, `Context`, `MachineError` (`raftlog docs machines`).
+- For machines with files, times or versions of their own: `KeepsFiles`, `SharesFiles`, `ComparedInParts`, `KeepsTimes`,
+  `FollowsVersion`.
+- To start a cluster on this machine: `LocalCluster`.
+- To look at a cluster's past: `Archive`, `Past`, `ArchiveError` (`raftlog docs history`).
+- To receive the events of machines: `Event`, `Subscription`, `Position`, `Compacted` (`raftlog docs events`).
+- To test a machine: `check_machine`, and after a change `check_upgrade`.
+- To print text from users: `printable`. To read their files: `decode_text`, `read_lines`, `SqlScript`.
+- For exceptions of your own that leave a process: `Portable`.
+- To have another process work for a machine, which then must not wait for it: `Worker`, `ParentProcess`.
+- What a machine's front end gets of its node: `OwnNode` (`raftlog docs topics`), over HTTP `FrontEndNode`
+  (`raftlog docs rqlite`).
+- What a command of another package gets: `Invocation` (`raftlog docs cli`).
 """
 
 from typing import TYPE_CHECKING
@@ -170,4 +172,5 @@ __all__ = [
     "read_lines",
 ]
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
+"""The release, stated here only: the build reads it, and CHANGELOG.md begins with it."""

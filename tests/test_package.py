@@ -3,6 +3,7 @@
 import importlib.metadata
 import subprocess
 import sys
+from pathlib import Path
 
 import raftlog
 
@@ -19,7 +20,9 @@ def test_importing_raftlog_imports_no_grpc() -> None:
     assert not loaded & {"grpc", "uvloop"}
 
 
-def test_the_version_is_the_one_in_pyproject() -> None:
+def test_the_package_and_the_changelog_have_the_version() -> None:
+    changelog = (Path(__file__).parents[1] / "CHANGELOG.md").read_text(encoding="utf-8")
+    assert changelog.partition("\n## ")[2].startswith(f"{raftlog.__version__}\n")
     assert raftlog.__version__ == importlib.metadata.version("raftlog")
 
 

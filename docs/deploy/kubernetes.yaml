@@ -1,4 +1,4 @@
-# Three nodes on three machines of a Kubernetes cluster: docs/production.md says what to prepare.
+# Three nodes on three machines of a Kubernetes cluster: `raftlog docs production` says what to prepare.
 apiVersion: v1
 kind: Service
 metadata:
@@ -28,7 +28,7 @@ metadata:
   labels: {app: raftlog}
 spec:
   serviceName: raftlog
-  replicas: 3 # more nodes join with `raftlog member add`; see docs/membership.md before removing some
+  replicas: 3 # more nodes join with `raftlog member add`; see `raftlog docs membership` before removing some
   podManagementPolicy: Parallel # a new cluster begins when all its nodes are up; updates still go one by one
   minReadySeconds: 10
   selector:

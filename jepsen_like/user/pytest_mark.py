@@ -27,7 +27,7 @@ OTHER_PROCESSES = pytest.StashKey[dict[object, OtherProcess]]()
 
 
 class MarkOptions(msgspec.Struct, forbid_unknown_fields=True):
-    """The arguments of the mark; docs/simulate.md describes them."""
+    """The arguments of the mark; `raftlog docs simulate` describes them."""
 
     seeds: Any = 20
     machine: Any = None

@@ -1,7 +1,7 @@
 """Archives: every committed entry of a cluster and a snapshot now and then, from which any moment can be had again.
 
 `stored` has the files, `writing` the archiver that follows a cluster, `reading` all that is done with the past, and
-`archive` the class by which programs do that. See docs/archive.md.
+`archive` the class by which programs do that. See `raftlog docs archive`.
 """
 
 from typing import TYPE_CHECKING

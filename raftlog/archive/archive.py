@@ -125,7 +125,9 @@ class Archive:
 
         Args:
             start: None: the first moment from which the entries lead to `until`.
-            method, session, text: only commands of this method, of this session, with this among their arguments.
+            method: only commands of this method.
+            session: only those of this session.
+            text: only those with this among their arguments.
             answers: run them again for their answers, which takes a snapshot and the class.
             internal: also the commands that keep sessions alive.
         """

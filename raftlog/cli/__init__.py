@@ -1,4 +1,4 @@
-"""The `raftlog` command. `app` has the command group and the error output, `exits` the exit codes; see docs/cli.md."""
+"""The `raftlog` command. `app` has the command group and the error output, `exits` the exit codes."""
 
 import os
 

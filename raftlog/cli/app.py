@@ -45,6 +45,7 @@ _OWN_COMMANDS = {
     "cert": "Make certificates for a cluster, and their authority.",
     "token": "Make a token for a client without a certificate.",
     "log": "Read the files of a log: dump, verify.",
+    "docs": "Read and search the manual.",
     "version": "Show the version.",
 }
 
@@ -109,7 +110,7 @@ def app(ctx: click.Context, debug: bool) -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run the command and leave with its exit code (docs/cli.md lists them); an error is one sentence."""
+    """Run the command and leave with its exit code (`raftlog docs cli` lists them); an error is one sentence."""
     if isinstance(
         sys.stdout, io.TextIOWrapper
     ):  # as standard error does: characters that the encoding lacks are escaped

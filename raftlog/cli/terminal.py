@@ -4,8 +4,9 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 
-from rich.console import Console
+from rich.console import Console, ConsoleOptions, RenderResult
 from rich.progress import BarColumn, DownloadColumn, Progress, ProgressColumn, TextColumn, TimeRemainingColumn
+from rich.table import Table
 
 from raftlog.text import printable
 
@@ -65,3 +66,24 @@ def busy(text: str) -> AbstractContextManager[object]:
     """Show a spinner while the block runs; on a terminal only."""
     console = _error_console()
     return console.status(text) if console.is_terminal else nullcontext()
+
+
+def format_markdown(text: str, width: int) -> str:
+    """Markdown as standard output can show it. Cells of tables are folded, where rich would cut long words off."""
+    from rich.markdown import Markdown, TableElement  # with pygments, for which no other command should wait
+
+    class FoldedTable(TableElement):
+        def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+            for table in super().__rich_console__(console, options):
+                if isinstance(table, Table):
+                    table.show_lines = True
+                    for column in table.columns:
+                        column.overflow = "fold"
+                yield table
+
+    markdown = Markdown(text, code_theme="ansi_dark")
+    markdown.elements = {**Markdown.elements, "table_open": FoldedTable}  # type: ignore[misc]
+    console = _Console(highlight=False, emoji=False, width=width)
+    with console.capture() as capture:
+        console.print(markdown)
+    return capture.get()

@@ -164,7 +164,7 @@ class Client(Calls):
         )
 
     def subscribe(self, *kinds: type[E], start: Position = BEGINNING, prefix: str = "") -> Subscription[E]:
-        """Events of these kinds from a position on: `async for sold in client.subscribe(Sold):` (docs/events.md).
+        """Events of these kinds from a position on: `async for sold in client.subscribe(Sold)` (`raftlog docs events`).
 
         `start`: a position from an earlier subscription or from `call_with_position`; by default the first event of
         all. `prefix`: only events whose keys begin with it.

@@ -37,7 +37,7 @@ SILENCE_TIMEOUT = 4.0
 class Compacted(Portable, Exception):
     """The next events were deleted: no reachable node keeps them any more.
 
-    Read the state anew and subscribe from there (docs/events.md), or go on at `first` and miss what lay before.
+    Read the state anew and subscribe from there (`raftlog docs events`), or go on at `first` and miss what lay before.
     """
 
     def __init__(self, asked: Position, first: Position) -> None:

@@ -61,7 +61,7 @@ class Versions(msgspec.Struct, frozen=True, array_like=True):
             return ""
         return (
             f"the cluster is at feature level {self.level}, and several machines need {MANY_GROUPS}: upgrade every "
-            "node first (docs/upgrading.md)"
+            "node first (`raftlog docs upgrading`)"
         )
 
     def lack(self, needs: "Versions") -> str:

@@ -2,7 +2,7 @@
 fail.
 
 Nothing happens at any of them until a rule is armed: `points` lists them, `rules` is how rules are written,
-`failpoints` is what a node carries. docs/laboratory/failpoints.md is the reference.
+`failpoints` is what a node carries. `raftlog docs failpoints` is the reference.
 """
 
 from raftlog.failpoints.failpoints import INERT, FailpointCrash, FailpointError, Failpoints, OnHit

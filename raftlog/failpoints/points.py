@@ -198,4 +198,4 @@ def _make_failpoints() -> Iterator[Failpoint]:
 
 
 ALL: Final[Mapping[str, Failpoint]] = MappingProxyType({point.name: point for point in _make_failpoints()})
-"""Every failpoint by name, in the order of the table in docs/laboratory/failpoints.md."""
+"""Every failpoint by name, in the order of the table in `raftlog docs failpoints`."""

@@ -142,7 +142,7 @@ def _ordinal(number: int) -> str:
 def _meant(name: str) -> str:
     close = difflib.get_close_matches(name, ALL, n=3, cutoff=0.5)
     if not close:
-        return "; docs/laboratory/failpoints.md lists them"
+        return "; `raftlog docs failpoints` lists them"
     return f": did you mean {' or '.join(close)}?"
 
 

@@ -165,7 +165,7 @@ def command(
 
     Its first parameter may be `context: Context`, which clients do not give. `errors` are the declared errors it may
     raise; `aliases` are the names it had before. Count `revision` up when you correct the method: so you approve that
-    recorded calls are treated otherwise (docs/changing.md).
+    recorded calls are treated otherwise (`raftlog docs changing`).
     """
     maker = _CommandMaker(as_tuple(aliases), as_tuple(errors), revision)
     return maker if function is None else maker(function)

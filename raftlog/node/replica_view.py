@@ -135,7 +135,7 @@ class ReplicaView:
         reason = self.raft.state.fence.reason
         found = []
         if reason:
-            way_out = "where no peer is healthy any more, see docs/lost-quorum.md"
+            way_out = "where no peer is healthy any more, see `raftlog docs lost-quorum`"
             found.append(f"fenced, it answers no queries until it has a peer's state ({way_out}): {reason}")
         found += [f"it takes no further entries: {lacks}"] if (lacks := self.raft.state.lacks) else []
         differs = (
@@ -152,7 +152,7 @@ class ReplicaView:
                 f"version {type(self.applier.machine).version} of the class serves on the state of before"
             )
             remedy = f"correct it, and start all nodes with version {failed.version + 1}"
-            yield f"{failed}; {serves}: {remedy} (docs/changing.md#a-migration-that-fails)"
+            yield f"{failed}; {serves}: {remedy} (`raftlog docs changing#a-migration-that-fails`)"
         if self.apply_queue.reports.unreleased:
             yield self.apply_queue.reports.unreleased
         if self._timers.are_held:

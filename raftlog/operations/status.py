@@ -144,7 +144,7 @@ def _different_releases(answers: Answers) -> Iterator[str]:
             releases.setdefault(f"raftlog {answer.version}, {build}", []).append(answer.name)
     if len(releases) > 1:
         listed = "; ".join(f"{', '.join(names)}: {release}" for release, names in sorted(releases.items()))
-        yield f"the nodes run different releases: {listed} (docs/upgrading.md)"
+        yield f"the nodes run different releases: {listed} (`raftlog docs upgrading`)"
 
 
 def _different_runtimes(answers: Answers) -> Iterator[str]:
@@ -193,7 +193,7 @@ def _waiting_versions(view: GroupView) -> Iterator[str]:
                 if late
                 else "it rises when every member has said that it can"
             )
-            yield f"{what} {does} is in force: {waits} (docs/upgrading.md)"
+            yield f"{what} {does} is in force: {waits} (`raftlog docs upgrading`)"
 
 
 def _change_under_way(view: GroupView) -> Iterator[str]:
@@ -205,7 +205,7 @@ def _change_under_way(view: GroupView) -> Iterator[str]:
     if others:
         yield (
             f"{', '.join(others)} and the leader {leader.node.name} run different code of {leader.status.machine}: "
-            "their states are compared once all run the same (docs/changing.md)"
+            "their states are compared once all run the same (`raftlog docs changing`)"
         )
 
 

@@ -765,7 +765,7 @@ Global___Load: _TypeAlias = Load  # noqa: Y015
 
 @_typing.final
 class Can(_message.Message):
-    """What a node can do, or a group does (docs/upgrading.md)."""
+    """What a node can do, or a group does (`raftlog docs upgrading`)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -848,7 +848,7 @@ Global___RestoredGroup: _TypeAlias = RestoredGroup  # noqa: Y015
 
 @_typing.final
 class Retention(_message.Message):
-    """When a snapshot is due, and what of the log is kept behind it (docs/snapshots.md)."""
+    """When a snapshot is due, and what of the log is kept behind it (`raftlog docs snapshots`)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -616,7 +616,7 @@ Global___SnapshotOffer: _TypeAlias = SnapshotOffer  # noqa: Y015
 
 @_typing.final
 class Versions(_message.Message):
-    """What a node can do, or a group does (docs/upgrading.md)."""
+    """What a node can do, or a group does (`raftlog docs upgrading`)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -57,10 +57,10 @@ class ServeOptions:
     advertise: Address | None = None
     """The address at which clients and other nodes reach it; None: the one where it listens."""
     http: Address | None = None
-    """Where it also listens for HTTP: probes, status, metrics and calls (docs/metrics.md). None: nowhere."""
+    """Where it also listens for HTTP: probes, status, metrics and calls (`raftlog docs metrics`). None: nowhere."""
     front_end: Address | None = None
-    """Where it also listens for clients of a front end, such as Kafka's (docs/topics.md): that of the earliest machine
-    that has one, also if it is added later. None: nowhere."""
+    """Where it also listens for clients of a front end, such as Kafka's (`raftlog docs topics`): that of the earliest
+    machine that has one, also if it is added later. None: nowhere."""
     advertise_front_end: Address | None = None
     """The address at which they reach it; None: the one where it listens."""
     routes: Mapping[str, str] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""Locks and leaders for programs: `async with held(client, "reports") as lock:` (docs/locks.md)."""
+"""Locks and leaders for programs: `async with held(client, "reports") as lock:` (`raftlog docs locks`)."""
 
 from statemachines.held.block import held
 from statemachines.held.errors import LockBusy, LockLost

@@ -72,7 +72,7 @@ def _cramjam(name: str) -> Any:
     try:
         return import_module("cramjam")
     except ImportError:
-        raise NoCodec(f"records are compressed with {name}: install cramjam") from None
+        raise NoCodec(f"records are compressed with {name}: pip install cramjam") from None
 
 
 def _decompress_gzip(data: bytes) -> bytes:

@@ -31,7 +31,7 @@ _GROUP_KEPT = 7 * 24 * 3600 * 1_000_000
 
 
 class Topics(Machine):
-    """Topics, which clients of Apache Kafka read and write (docs/topics.md).
+    """Topics, which clients of Apache Kafka read and write (`raftlog docs topics`).
 
     Records are in files that the node gives to each instance, or in memory where it gives none.
     """

@@ -41,7 +41,7 @@ def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     listed = re.findall(r"^  (\w+) ", capsys.readouterr().out.partition("Commands:")[2], re.MULTILINE)
     assert " ".join(listed) == (
         "init serve cluster demo status member machine transfer compare timers snapshot backup archive restore "
-        "at history readdress skip salvage cert token log version kv lock sql topics"
+        "at history readdress skip salvage cert token log docs version kv lock sql topics"
     )
 
 
@@ -141,7 +141,7 @@ def test_a_documented_command_has_these_flags(line: str) -> None:
         found = command.get_command(click.Context(command), words.pop(0))
         assert found is not None, line
         command = found
-    flags = {flag for parameter in command.params for flag in parameter.opts}
+    flags = {"--help", *(flag for parameter in command.params for flag in parameter.opts)}
     own = words[: words.index("--")] if "--" in words else words  # the rest is another program's
     assert {word for word in own if word.startswith("--")} <= flags
 

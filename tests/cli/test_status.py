@@ -56,7 +56,7 @@ def test_status_names_the_nodes_that_a_higher_feature_level_waits_for() -> None:
 
     level = "feature level 1 is in force: it rises when "
     assert render_table({"a:1": node("n1", 2), "b:1": node("n2", 1), "c:1": node("n3", 1)})[-1] == (
-        f"{level}n2, n3 can do more (docs/upgrading.md)"
+        f"{level}n2, n3 can do more (`raftlog docs upgrading`)"
     )
     assert render_table({"a:1": node("n1", 2), "b:1": node("n2", 2)})[-1].startswith(
         f"{level}every member has said"

@@ -57,7 +57,7 @@ def test_a_formatted_rule_is_parsed_back(rule: Rule) -> None:
     "text, message",
     [
         ("wal.append.after_sinc=crash", "did you mean wal.append.after_sync"),
-        ("nowhere=crash", "docs/laboratory/failpoints.md lists them"),
+        ("nowhere=crash", "`raftlog docs failpoints` lists them"),
         ("wal.append.after_sync", "not written as failpoint=action"),
         ("wal.append.after_sync=explode", "write crash, error or delay"),
         ("wal.append.after_sync=delay(5)", "write crash, error or delay"),

@@ -17,6 +17,7 @@ PIP = os.path.join(VENV, "bin", "pip")
 STAMP = os.path.join(VENV, ".stamp")
 PYPROJECT = os.path.join(ROOT, "pyproject.toml")
 OLDEST = (3, 11)
+TERMINAL_SECONDS, LOG_SECONDS = 1, 10
 
 
 def check_python() -> None:
@@ -44,7 +45,9 @@ def wanted() -> str:
 
     with open(PYPROJECT, "rb") as file:
         settings = tomllib.load(file)
-    installed = [settings["build-system"], settings["project"], settings["tool"]["hatch"]]
+    with open(os.path.join(ROOT, settings["tool"]["hatch"]["version"]["path"]), encoding="utf-8") as source:
+        version = [line for line in source if line.startswith("__version__")]
+    installed = [settings["build-system"], settings["project"], settings["tool"]["hatch"], version]
     text = repr((sys.version_info[:3], os.path.realpath(sys.base_prefix), ROOT, installed))
     return hashlib.sha256(text.encode()).hexdigest()
 
@@ -74,10 +77,25 @@ def install() -> None:
     if not works():
         print("Making .venv with Python %d.%d.%d ..." % sys.version_info[:3], flush=True)
         subprocess.run([sys.executable, "-m", "venv", "--clear", VENV], check=True)
-    print("Installing raftlog and its development tools into .venv ...", flush=True)
+    print("Installing raftlog and its development tools into .venv; the first time takes a minute or two.")
     pip = [PYTHON, "-m", "pip", "--disable-pip-version-check", "install", "--quiet", "--editable", ".[dev]"]
-    subprocess.run(pip, cwd=ROOT, check=True)
+    run_with_clock(pip, started)
     print("The environment is ready (%.0f s)." % (time.monotonic() - started))
+
+
+def run_with_clock(command: list, started: float) -> None:
+    """Runs a quiet command, and shows the seconds meanwhile: in one line of a terminal, else in a line now and then."""
+    terminal = sys.stdout.isatty()
+    sys.stdout.flush()
+    with subprocess.Popen(command, cwd=ROOT) as process:
+        while process.returncode is None:
+            try:
+                process.wait(TERMINAL_SECONDS if terminal else LOG_SECONDS)
+            except subprocess.TimeoutExpired:
+                seconds = time.monotonic() - started
+                print("  still installing, %.0f s" % seconds, end="\r" if terminal else "\n", flush=True)
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, command)
 
 
 def main() -> None:

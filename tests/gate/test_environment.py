@@ -1,6 +1,9 @@
 """`make venv` names what a machine lacks."""
 
+import re
+import subprocess
 import sys
+import time
 
 import pytest
 
@@ -17,3 +20,14 @@ def test_a_missing_ensurepip_names_the_debian_package(monkeypatch: pytest.Monkey
     monkeypatch.setitem(sys.modules, "ensurepip", None)
     with pytest.raises(SystemExit, match=r"ensurepip module is missing; .*apt-get install python3-venv"):
         environment.check_python()
+
+
+def test_a_long_installation_shows_its_seconds_and_its_failure(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(environment, "LOG_SECONDS", 0.001)
+    with pytest.raises(subprocess.CalledProcessError, match="exit status 3"):
+        environment.run_with_clock(
+            [sys.executable, "-c", "import time; time.sleep(0.2); exit(3)"], time.monotonic()
+        )
+    assert re.match(r"  still installing, \d+ s\n", capsys.readouterr().out)

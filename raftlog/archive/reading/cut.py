@@ -54,7 +54,7 @@ class Cut:
             ):
                 unfit.add(pair)
                 self._history.note_once(
-                    f"{pair[0]} is ahead of {pair[1]}; docs/links.md#backups says what links do then"
+                    f"{pair[0]} is ahead of {pair[1]}; `raftlog docs links#backups` says what links do then"
                 )
             self._follow_list()
         if self._anchor not in (None, *self.pasts):

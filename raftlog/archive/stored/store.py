@@ -159,7 +159,7 @@ class ObjectStore:
         parts = urlsplit(url)
         if parts.password or parts.query:
             raise ArchiveError(
-                "give credentials and options in the environment, not in the URL (docs/archive.md)"
+                "give credentials and options in the environment, not in the URL (`raftlog docs archive`)"
             )
         self.place = url.rstrip("/")
         self._errors = obstore.exceptions

@@ -39,7 +39,7 @@ _place_argument = click.argument("place", envvar="RAFTLOG_ARCHIVE")
 def command() -> None:
     """Keep every moment of a cluster: `raftlog archive ADDR... --to PLACE` runs beside it.
 
-    An archive has everything that clients ever sent, also what they have deleted since. See docs/archive.md.
+    An archive has everything that clients ever sent, also what they have deleted since. See `raftlog docs archive`.
     """
 
 

@@ -46,7 +46,7 @@ _REFRESH_SECONDS = 60.0
 def command() -> None:
     """Take a backup (`raftlog backup ADDR... --to FILE`), keep some in a folder by schedule, or verify one.
 
-    See docs/backup.md.
+    See `raftlog docs backup`.
     """
 
 

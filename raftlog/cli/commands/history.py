@@ -40,7 +40,7 @@ def command() -> None:
     """List the commands in an archive, find one by its effect, run them again, or debug one.
 
     A moment is a time ("2026-05-01 14:04", "yesterday 14:04", "10min ago"), "before sql:1234.0", "after sql:1234.0" or
-    "latest". See docs/history.md.
+    "latest". See `raftlog docs history`.
     """
 
 

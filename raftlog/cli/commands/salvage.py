@@ -76,9 +76,9 @@ def command(
 ) -> None:
     """Say what the stopped node in DIR has of its cluster and, with --to, make a backup of it for `raftlog restore`.
 
-    For a cluster whose majority is lost for good: see docs/lost-quorum.md. DIR is only read. Ask every survivor, and
-    take the one whose last entry has the highest term and, among equals, the highest index. With several machines
-    that may be another one for each: name the others with --with.
+    For a cluster whose majority is lost for good: see `raftlog docs lost-quorum`. DIR is only read. Ask every
+    survivor, and take the one whose last entry has the highest term and, among equals, the highest index. With several
+    machines that may be another one for each: name the others with --with.
 
     No backup is made while a member of the cluster answers at its address; a cluster with TLS needs its flags for that.
 

@@ -51,7 +51,8 @@ _COLUMNS = (
     "address",
 )
 _IF_UNREACHABLE = (
-    ". If it was started, its log says why it ended: a changed class may have been refused (docs/changing.md)"
+    ". If it was started, its log says why it ended: a changed class may have been refused "
+    "(`raftlog docs changing`)"
 )
 _NODE_COLUMNS = ("node", "id", "role", "leads", "lag", "level", "pid", "address")
 """Where the cluster has several machines."""

@@ -44,7 +44,7 @@ def machine_lines(machines: Sequence[RestoredMachine]) -> Iterator[str]:
         if each.differences is not None:
             yield from difference_lines(each.differences)
     if len(machines) > 1 and any(each.differences for each in machines):
-        yield "Other machines keep what they got from the commands taken out (docs/history.md#undo-one-command)"
+        yield "Other machines keep what they got from the commands taken out (`raftlog docs history#undo-one-command`)"
 
 
 def room_beside(target: Path) -> Path | None:

@@ -9,7 +9,7 @@ lies after the end of the lease. What this rests on:
 
 - Clocks. No clock runs more than a quarter faster than another. chrony adjusts a clock by running it up to a
   twelfth too fast or too slow, so two clocks differ by 13 to 11 at most. The clock counts suspended time and is
-  never set. A virtual machine that is stopped and resumed without noticing breaks the argument; `docs/reads.md`
+  never set. A virtual machine that is stopped and resumed without noticing breaks the argument; `raftlog docs reads`
   says so.
 - The time is read after the read has arrived. A node's turn begins with a look at the clock and may take in
   reads later.

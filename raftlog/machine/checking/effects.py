@@ -34,7 +34,7 @@ _LOOP = (
 )
 _WORLD = (
     "every node does that by itself, and again when it replays its log: let clients send what a command needs to know, "
-    "and do what follows from it in a subscriber of events (docs/effects.md)"
+    "and do what follows from it in a subscriber of events (`raftlog docs effects`)"
 )
 
 _CLOCKS = frozenset(

@@ -77,7 +77,7 @@ class ClassState:
             saved = self._decode(content)
         except msgspec.ValidationError as error:
             raise msgspec.ValidationError(
-                f"{error}; if an annotation has changed, write a `migrate` (docs/changing.md)"
+                f"{error}; if an annotation has changed, write a `migrate` (`raftlog docs changing`)"
             ) from None
         if self._floats and self._written(saved) != content:
             _restore_integers(

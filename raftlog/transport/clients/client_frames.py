@@ -1,4 +1,4 @@
-"""The frames between clients and nodes: a protobuf shell around MessagePack arrays (docs/protocol.md)."""
+"""The frames between clients and nodes: a protobuf shell around MessagePack arrays (`raftlog docs protocol`)."""
 
 from collections.abc import Sequence
 from enum import IntEnum

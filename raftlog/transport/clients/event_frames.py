@@ -1,4 +1,4 @@
-"""The frames of an event stream: a subscriber's request, and the events that a node sends it (docs/protocol.md)."""
+"""The frames of an event stream: a subscriber's request, and the events that it gets (`raftlog docs protocol`)."""
 
 from functools import partial
 

@@ -1,4 +1,4 @@
-"""The consistency levels of reads, which callers of a client choose (docs/reads.md)."""
+"""The consistency levels of reads, which callers of a client choose (`raftlog docs reads`)."""
 
 from enum import IntEnum
 from typing import ClassVar

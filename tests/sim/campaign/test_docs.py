@@ -1,4 +1,4 @@
-"""docs/laboratory/simulator.md is correct: its example runs, its commands exist, its exit codes are those of the code."""
+"""The simulator's page is correct: its example runs, its commands exist, its exit codes are those of the code."""
 
 import re
 from pathlib import Path

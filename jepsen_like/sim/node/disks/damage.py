@@ -17,7 +17,7 @@ def damage(platter: Platter, how: str, place: float) -> str | None:
     """Damage the log at `place`, a fraction of its covered part. Returns a description, or None if there is none.
 
     Covered is what lies before the end of the last completed sync that the log itself records. A flip in the very last
-    batch may pass for a torn write if the crash came before that record (see docs/guarantees.md).
+    batch may pass for a torn write if the crash came before that record (see `raftlog docs guarantees`).
     """
     log = examine_platter(platter)
     sectors = list(_covered(platter, log))

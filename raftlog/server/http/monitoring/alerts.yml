@@ -1,4 +1,4 @@
-# Alert rules of Prometheus for clusters of raftlog. docs/metrics.md says how to use them, and what to do.
+# Alert rules of Prometheus for clusters of raftlog. `raftlog docs metrics` says how to use them, and what to do.
 #
 # The rules expect one scrape job per cluster, with "raftlog" in its name. One fault raises one alert: what follows
 # from it is left out. Faults that together leave no quorum raise RaftlogNoLeader too.
@@ -154,7 +154,7 @@ groups:
           severity: warning
         annotations:
           summary: "Two nodes of {{ $labels.job }} had different states, in {{ $labels.part }} of group {{ $labels.group }}."
-          description: "It is mended by itself; if it happens again, see docs/divergence.md for causes."
+          description: "It is mended by itself; if it happens again, see `raftlog docs divergence` for causes."
 
       - alert: RaftlogNodeImpaired
         expr: >-
@@ -174,7 +174,7 @@ groups:
           severity: warning
         annotations:
           summary: "The archive {{ $labels.place }} of {{ $labels.job }} lacks the last {{ $value | humanizeDuration }}."
-          description: "`raftlog status` says whether an archiver runs, and what stops it; see docs/archive.md."
+          description: "`raftlog status` says whether an archiver runs, and what stops it; see `raftlog docs archive`."
 
       - alert: RaftlogCertificateEnds
         expr: raftlog_certificate_expiry_timestamp_seconds - time() < 7 * 86400
