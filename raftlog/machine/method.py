@@ -60,6 +60,9 @@ class Method(Generic[Direct, Wire, R_co]):
         self.revision = revision
         """The author counts it up with each change that is meant to treat the same calls otherwise."""
         self.__doc__ = function.__doc__
+        self.__name__ = function.__name__
+        self.__signature__ = inspect.signature(function)
+        """For `help` and editors: as it is written."""
         self.__module__ = function.__module__
         self.__qualname__ = function.__qualname__
         self._call: Call | None = None
@@ -204,7 +207,7 @@ class Call:
         """The version of the machine that this form of the call belongs to."""
         self.is_query = isinstance(method, QueryMethod)
         function = method.function
-        parameters = list(inspect.signature(function).parameters.values())
+        parameters = list(method.__signature__.parameters.values())
         if not parameters:
             raise MachineRefused(
                 f"{self.where} takes nothing, and its first parameter is the machine: write `self`"
@@ -221,6 +224,8 @@ class Call:
         for parameter in parameters:
             _check_parameter(self.where, parameter, hints)
         self.result_type = _result_type(self.where, function, hints)
+        self.signature = method.__signature__.replace(parameters=parameters)
+        """What a client gives: neither the machine nor the context."""
         self.names = tuple(parameter.name for parameter in parameters)
         self.required = sum(parameter.default is inspect.Parameter.empty for parameter in parameters)
         self.ids = (method.name, *method.aliases)

@@ -35,7 +35,16 @@ RECURSIVE = (
 )
 WIDE_LIMIT = "has a limit that no signed integer of 64 bits holds: write at most le=2**63 - 1, and at least ge=-(2**63)"
 BORROWED = "would point into the log's own bytes: use bytes"
-CUSTOM = "is no type that can be encoded: use builtins, dataclasses or msgspec.Struct"
+_ACCEPTED = (
+    "a dataclass, a msgspec.Struct, a NamedTuple, a TypedDict or a class of attrs; None, bool, int, float, str, bytes, "
+    "Decimal, UUID, enums, dates and times; lists, tuples, dicts and unions of these"
+)
+CUSTOM = f"is no type that can be encoded: use {_ACCEPTED}"
+PYDANTIC = (
+    "is a model of pydantic, whose validators and default factories would run on each replica and may differ there: "
+    "declare it with @pydantic.dataclasses.dataclass or @dataclass in the place of BaseModel, which FastAPI takes as "
+    f"well. Accepted are {_ACCEPTED}"
+)
 
 
 def objection(annotation: Any) -> str | None:
@@ -81,6 +90,8 @@ def _own_objection(node: shapes.Type) -> str | None:
             return OPAQUE
         case shapes.MemoryViewType():
             return BORROWED
+        case shapes.CustomType(cls=cls) if hasattr(cls, "model_fields") or hasattr(cls, "parse_obj"):
+            return f"({cls.__name__}) {PYDANTIC}"
         case shapes.CustomType(cls=cls):
             return f"({getattr(cls, '__name__', cls)}) {OPAQUE if cls is object else CUSTOM}"
         case _:
