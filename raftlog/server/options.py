@@ -78,6 +78,9 @@ class ServeOptions:
     """A fresh directory joins the running cluster of these nodes instead of waiting for `raftlog init`."""
     initial: InitialCluster | None = None
     """A fresh directory makes one cluster of these nodes instead of waiting for `raftlog init`."""
+    single_node: bool = False
+    """A fresh directory makes a cluster of this node alone instead of waiting for `raftlog init`. Remove it once the
+    cluster has more members: after the loss of its directory the node would begin another, empty cluster."""
     tls: TlsFiles | None = None
     access: Path | None = None
     """The access list: which names of certificates and which tokens may read, write and administer. It is read again
@@ -111,6 +114,11 @@ class ServeOptions:
                     f"listening {purpose}at {address} without TLS would let anyone on the network read and write: give "
                     "--tls-ca, --tls-cert and --tls-key, or --insecure if the network is trusted"
                 )
+        if self.single_node and (self.join is not None or self.initial is not None):
+            raise BadOptions(
+                "single_node makes a cluster of this node alone, and `join` and `initial` make it one of several: give "
+                "one of them"
+            )
         if self.front_end is not None:
             self._check_front_end(self.front_end)
         if self.access is not None and self.tls is None:

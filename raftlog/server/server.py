@@ -12,6 +12,7 @@ from raftlog.core.ids import Boot, ClusterId, NodeId
 from raftlog.core.membership import Membership
 from raftlog.node import Node
 from raftlog.node.applying.runner import Runner, ThreadRunner
+from raftlog.operations.discovery import record
 from raftlog.server.address import Address
 from raftlog.server.archives import Archives
 from raftlog.server.context import ServerContext
@@ -22,6 +23,7 @@ from raftlog.server.front_end import FrontEndPort
 from raftlog.server.grpc.port import GrpcPort
 from raftlog.server.node_runner import NodeRunner
 from raftlog.server.operators import AlreadyInitialised
+from raftlog.server.operators.status_reply import status_reply
 from raftlog.server.options import ServeOptions
 from raftlog.server.status import NodeStatus, node_status
 from raftlog.storage import Wal
@@ -40,8 +42,8 @@ class Server:
 
     With a fresh data directory, the server answers Admin.Status and refuses everything else, until Admin.Initialise
     (`raftlog init`) makes it part of a new cluster or a running cluster adds it (`ServeOptions.join`, Admin.Join).
-    Then the node starts, in the same process. Leaving the block refuses new calls, waits until those in flight are
-    answered, and marks the end of the log.
+    Then the node starts, in the same process. With `ServeOptions.single_node` it is a cluster by itself from the start.
+    Leaving the block refuses new calls, waits until those in flight are answered, and marks the end of the log.
 
     When the node fails (a failed sync, a broken invariant), the body is cancelled, and the `async with` raises the
     reason in an ExceptionGroup. The node gives no answers by then; the next start recovers what is on the disk.
@@ -151,6 +153,9 @@ class Server:
             if self._front_end is not None:
                 self._front_end.start()
             stack.push_async_exit(self._stop)
+            if self.waiting and self.options.single_node:
+                alone = record({self.advertised: status_reply(self.status())}, 1)
+                await self._enrolment.initialise(alone.cluster, alone.membership)
             self._stack = stack.pop_all()
         self._begin()
         return self
