@@ -7,6 +7,7 @@ processes. Everything else is imported by the first such test, since every pytes
 import inspect
 import os
 from collections.abc import Generator, Iterator
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -15,6 +16,7 @@ import pytest
 
 if TYPE_CHECKING:
     from jepsen_like.real.raft_cluster import RaftCluster
+    from jepsen_like.real.shared_clusters import SharedClusters
     from jepsen_like.user.cluster import SimulatedCluster
 
 SIMULATE = (
@@ -23,9 +25,13 @@ SIMULATE = (
     " a simulated cluster, once per seed (jepsen_like)"
 )
 RAFT_CLUSTER = (
-    "raft_cluster(machine=statemachines.kv.KeyValue, nodes=3, disk='local'): options of the fixture"
-    " `raft_cluster`, a cluster of real processes; disk='volatile': killed nodes lose unsynced writes (jepsen_like)"
+    "raft_cluster(machine=statemachines.kv.KeyValue, nodes=3, disk='local', scope='function'): options of the fixture"
+    " `raft_cluster`, a cluster of real processes; disk='volatile': killed nodes lose unsynced writes; scope='module'"
+    " or 'session': tests with the same options share it (jepsen_like)"
 )
+_SHARED_BY_SCOPE = {"module": "_module_raft_clusters", "session": "shared_raft_cluster"}
+_shared: "list[SharedClusters]" = []
+"""Those whose scope has begun and not ended."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -82,17 +88,56 @@ def raft_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> "Iterator[Ra
     mark = request.node.get_closest_marker("raft_cluster")
     if mark is not None and mark.args:
         pytest.fail("the mark raft_cluster takes its options by name, as in machine=Counter", pytrace=False)
-    with raft_cluster(tmp_path / "raft_cluster", **(mark.kwargs if mark is not None else {})) as found:
-        yield found
+    options = dict(mark.kwargs if mark is not None else {})
+    scope = options.pop("scope", "function")
+    if scope == "function":
+        with raft_cluster(tmp_path / "raft_cluster", **options) as found:
+            yield found
+    elif scope in _SHARED_BY_SCOPE:
+        yield request.getfixturevalue(_SHARED_BY_SCOPE[scope])(**options)
+    else:
+        pytest.fail(
+            f"raft_cluster has no scope {scope!r}: take 'function', 'module' or 'session'", pytrace=False
+        )
+
+
+@pytest.fixture(scope="session")
+def shared_raft_cluster(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[SharedClusters]":
+    """For fixtures of a wider scope: `shared_raft_cluster(machine=Shop)` is the run's cluster with these options."""
+    yield from _share(tmp_path_factory)
+
+
+@pytest.fixture(scope="module")
+def _module_raft_clusters(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[SharedClusters]":
+    yield from _share(tmp_path_factory)
+
+
+def _share(folders: pytest.TempPathFactory) -> "Iterator[SharedClusters]":
+    from jepsen_like.real.shared_clusters import SharedClusters
+
+    with closing(SharedClusters(lambda: folders.mktemp("raft_cluster") / "nodes")) as clusters:
+        _shared.append(clusters)
+        yield clusters
+        _shared.remove(clusters)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup() -> None:
+    """Heal shared clusters before any fixture of the next test runs, which may use them by way of another."""
+    for clusters in _shared:
+        clusters.heal()
 
 
 @pytest.hookimpl(hookwrapper=True)  # the newer `wrapper` breaks every pytest that comes with pluggy 1.0
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Show the end of the nodes' logs if a test on real nodes failed."""
     report: pytest.TestReport = (yield).get_result()
-    nodes = getattr(item, "funcargs", {}).get("raft_cluster")
-    if report.when == "call" and report.failed and nodes is not None:
-        report.sections.append(("what the nodes wrote", nodes.last_words()))
+    if report.when == "call" and report.failed:
+        given = getattr(item, "funcargs", {})
+        for nodes in (
+            [given["raft_cluster"]] if "raft_cluster" in given else given.get("shared_raft_cluster", ())
+        ):
+            report.sections.append(("what the nodes wrote", nodes.last_words()))
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -52,6 +52,7 @@ class RaftCluster:
         """`cluster` was entered in `loop`, which runs in another thread."""
         self._cluster = cluster
         self._loop = loop
+        self._is_cut = False
         self.directory = directory
         """Holds the data directory (`n1`) and the log file (`n1.log`) of each node."""
 
@@ -132,6 +133,12 @@ class RaftCluster:
             HostFailed: they do not within half a minute.
         """
         self._wait(self._heal())
+
+    @property
+    def has_faults(self) -> bool:
+        """Whether there is something to `heal`: a partition, or a node that is paused or down."""
+        hosts = self._cluster.hosts.values()
+        return self._is_cut or any(host.paused or not host.runs for host in hosts)
 
     # -- checks
 
@@ -215,11 +222,13 @@ class RaftCluster:
         twice = [name for name in self.names if sum(name in side for side in found) > 1]
         if twice or not all(found):
             raise ValueError(f"each of the sides {found} needs a node, and no node may be on two of them")
+        self._is_cut = True
         self._cluster.network.cut(list(between([list(side) for side in found])))
         return tuple(found)
 
     async def _heal(self) -> None:
         self._cluster.network.heal()
+        self._is_cut = False
         await self._each((), Host.resume)
         await self._each((), Host.start)
         await self._cluster.until("all nodes know one leader", self._agree_on_leader)

@@ -35,18 +35,68 @@ def test_that_is_marked_wrongly(raft_cluster):
     pass
 """
 
+SHARES = """
+import pytest
+from statemachines.kv import KeyValue
+
+
+def count(cluster):
+    assert not cluster.has_faults
+    with cluster.client(deadline=60) as client:
+        client.call(KeyValue.put, str(client.call(KeyValue.count)), b"")
+        return client.call(KeyValue.count)
+
+
+@pytest.mark.raft_cluster(nodes=1, scope="module")
+@pytest.mark.parametrize("uses, leave", [(1, "pause"), (2, "check"), (3, "kill")])
+def test_of_the_module(raft_cluster, uses, leave):
+    assert count(raft_cluster) == uses
+    getattr(raft_cluster, leave)()
+
+
+@pytest.fixture(scope="module")
+def wide(shared_raft_cluster):
+    return shared_raft_cluster(nodes=1, disk="local")
+
+
+def test_by_a_fixture(wide):
+    assert count(wide) == (1 if __name__ == "test_a" else 3)
+    wide.kill()
+
+
+@pytest.mark.raft_cluster(nodes=1, scope="session")
+def test_of_the_run(raft_cluster):
+    assert count(raft_cluster) == (2 if __name__ == "test_a" else 4)
+    raft_cluster.pause()
+
+
+@pytest.mark.raft_cluster(scope="galaxy")
+def test_of_no_scope(raft_cluster):
+    pass
+"""
+
 
 @pytest.mark.real
 @pytest.mark.slow
 def test_the_page_runs_as_it_is_printed(tmp_path: Path) -> None:
     files = dict(BLOCK.findall(PAGE))
-    assert list(files) == ["test_greeting.py", "test_counter.py"]
+    assert list(files) == ["test_greeting.py", "test_counter.py", "test_shared.py", "test_app.py"]
     body = files["test_greeting.py"].partition("def ")[2]
     assert len(body.splitlines()) <= 10, "the first test is for a newcomer to copy"
     for name, text in files.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
     output = run_pytest(tmp_path, "-q", "--strict-markers")
-    assert "2 passed" in output, output
+    assert "5 passed" in output, output
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_tests_share_a_cluster_within_their_scope_and_find_it_healed(tmp_path: Path) -> None:
+    for name in ("test_a.py", "test_b.py"):
+        (tmp_path / name).write_text(SHARES, encoding="utf-8")
+    output = run_pytest(tmp_path, "--tb=short", "-q")
+    assert "10 passed, 2 errors" in output, output
+    assert "no scope 'galaxy': take 'function', 'module' or 'session'" in output
 
 
 def test_a_machine_that_cannot_be_served_is_refused_before_anything_starts(tmp_path: Path) -> None:
@@ -79,6 +129,7 @@ def test_every_fault_lasts_until_heal(raft_cluster: RaftCluster, monkeypatch: py
     with raft_cluster.client() as client:
         client.call(KeyValue.put, "key", b"1")
         assert raft_cluster.partition("leader") == ((alone,), tuple(others))
+        assert raft_cluster.has_faults
         client.call(KeyValue.put, "key", b"2")
         assert raft_cluster.leader() in others
         raft_cluster.heal()
