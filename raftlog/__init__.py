@@ -6,7 +6,7 @@
   `FollowsVersion`.
 - To start a cluster on this machine: `LocalCluster`.
 - To look at a cluster's past: `Archive`, `Past`, `ArchiveError` (`raftlog docs history`).
-- To receive the events of machines: `Event`, `Subscription`, `Position`, `Compacted` (`raftlog docs events`).
+- To receive the events of machines: `Event`, `Subscription`, `Position`, `NOW`, `Compacted` (`raftlog docs events`).
 - To test a machine: `check_machine`, and after a change `check_upgrade`.
 - To print text from users: `printable`. To read their files: `decode_text`, `read_lines`, `SqlScript`.
 - For exceptions of your own that leave a process: `Portable`.
@@ -28,6 +28,7 @@ from raftlog.client import (
     Outcome,
     Subscription,
     SubscriptionRefused,
+    disconnected,
 )
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.calls import (
@@ -48,7 +49,7 @@ from raftlog.machine.calls import (
 from raftlog.machine.checking.check import CheckFailed, check_machine
 from raftlog.machine.contract import AnswerBeside, AnswerLater, Context, StateMachine
 from raftlog.machine.errors import MachineError
-from raftlog.machine.event import EmittedTooMuch, Event, Position
+from raftlog.machine.event import NOW, EmittedTooMuch, Event, Now, Position, parse_start
 from raftlog.machine.method import Method, command, query
 from raftlog.machine.protocols import (
     ComparedInParts,
@@ -100,6 +101,7 @@ else:  # few programs need them, and importing what they stand on takes long
     )
 
 __all__ = [
+    "NOW",
     "AnswerBeside",
     "AnswerGone",
     "AnswerLater",
@@ -138,6 +140,7 @@ __all__ = [
     "NeedsThread",
     "NotReplicable",
     "NotText",
+    "Now",
     "Ok",
     "OutOfOrder",
     "Outcome",
@@ -166,7 +169,9 @@ __all__ = [
     "command",
     "decode_result",
     "decode_text",
+    "disconnected",
     "encode_call",
+    "parse_start",
     "printable",
     "query",
     "read_lines",

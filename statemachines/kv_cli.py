@@ -12,7 +12,7 @@ from typing import BinaryIO
 
 import click
 
-from raftlog import Client, Invocation, Level, Position, Seconds, printable
+from raftlog import Client, Invocation, Level, Now, Position, Seconds, parse_start, printable
 from statemachines.arguments import ParsedType, TextCommand, level_option
 from statemachines.kv import MAX_TTL, KeyValue, Mismatch
 from statemachines.kv_watch import Watch
@@ -169,11 +169,11 @@ def range_(raftlog: Invocation, prefix: str, limit: int, after: str | None, leve
 @click.option(
     "--from",
     "start",
-    type=ParsedType("position", Position.parse),
-    help="Only changes from this position on, as printed before.",
+    type=ParsedType("position", parse_start),
+    help="Only changes from this position on, as printed before, or from `now` on.",
 )
 @click.pass_obj
-def watch(raftlog: Invocation, prefix: str, start: Position | None) -> None:
+def watch(raftlog: Invocation, prefix: str, start: Position | Now | None) -> None:
     """Print what keys that start with PREFIX hold, then every change, until interrupted.
 
     Each change is a line: where to go on after it, the key, and its value; nothing after the key if it was removed.

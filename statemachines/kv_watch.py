@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections import deque
 from typing import Self
 
-from raftlog import Client, Position
+from raftlog import Client, Now, Position
 from statemachines.kv import Changed, KeyValue, Page
 
 PAGE_KEYS = 1_000
@@ -53,21 +53,24 @@ class Watch:
     """Changes of the keys that begin with a prefix, as they happen: `async for change in Watch(client, "user/"):`.
 
     The current values of the keys come first, as if they had just been written; with `start`, there are only the
-    changes from there on. A value of None means that the key was removed. Errors are those of `Subscription`. Without
-    an event loop: `for change in blocking_client.follow(lambda client: Watch(client, "user/")):`.
+    changes from there on, with `NOW` from the first wait on. A value of None means that the key was removed. Errors are
+    those of `Subscription`. Without an event loop:
+    `for change in blocking_client.follow(lambda client: Watch(client, "user/")):`.
     """
 
-    def __init__(self, client: Client, prefix: str = "", *, start: Position | None = None) -> None:
+    def __init__(self, client: Client, prefix: str = "", *, start: Position | Now | None = None) -> None:
         self._client = client
         self._prefix = prefix
         self._initial = Present()
         self._ready: deque[Changed] = deque()
+        self._has_position = not isinstance(start, Now)
         self._changes = None if start is None else client.subscribe(Changed, start=start, prefix=prefix)
 
     @property
     def position(self) -> Position | None:
-        """The `start` with which a later watch goes on; None until the current values have been given."""
-        changes = self._changes
+        """The `start` with which a later watch goes on; None until the current values have been given, or from `NOW`
+        the first change."""
+        changes = self._changes if self._has_position else None
         return changes.position if changes is not None and self._initial.passed(changes.position) else None
 
     def __aiter__(self) -> Self:
@@ -88,6 +91,7 @@ class Watch:
                 self._ready.extend(self._initial.add(page, position))
         while True:
             change = await self._changes.__anext__()
+            self._has_position = True
             if not self._initial.shows(change.key, self._changes.at):
                 return change
 

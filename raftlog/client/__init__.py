@@ -7,6 +7,7 @@ from raftlog.client.limits import ClientLimits
 from raftlog.client.outcome import Failed, Ok, Outcome, Unknown
 from raftlog.client.pipeline import Pipeline
 from raftlog.client.subscription import Batch, Compacted, Subscription, SubscriptionRefused
+from raftlog.client.until import disconnected
 from raftlog.transport.clients.levels import Level
 
 __all__ = [
@@ -27,6 +28,7 @@ __all__ = [
     "Subscription",
     "SubscriptionRefused",
     "Unknown",
+    "disconnected",
 ]
 
 Limits = ClientLimits

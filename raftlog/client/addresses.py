@@ -6,6 +6,7 @@ A client's connection has one `Addresses`, and so has each subscription.
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from random import Random
+from typing import TypeGuard
 
 from raftlog.transport.address import BadAddress
 from raftlog.transport.backoff import Backoff
@@ -20,18 +21,33 @@ _ROUNDS = 2
 """Failed rounds over all members, after which the addresses given to the client are tried again, too."""
 
 
+def checked_target(target: object) -> tuple[str, ...] | Path:
+    """What a client is given: addresses, or a directory, which is read when the client opens.
+
+    A module may make its client before the cluster is started, and a server may change its working directory after.
+
+    Raises:
+        BadAddress: as `checked_addresses`, but for directories.
+    """
+    return Path(target).absolute() if _is_directory(target) else checked_addresses(target)
+
+
+def _is_directory(target: object) -> TypeGuard[str | Path]:
+    return isinstance(target, Path) or (isinstance(target, str) and ":" not in target)
+
+
 def checked_addresses(addresses: object) -> tuple[str, ...]:
-    """The addresses given to a client, checked to be a non-empty collection of strings.
+    """The addresses given to a client, checked to be a non-empty collection of strings, or one text with commas.
 
     The directory of a cluster on this machine (`raftlog cluster --dir`) stands for those of its nodes.
 
     Raises:
-        BadAddress: it is a single address, no such directory, empty, or anything else.
+        BadAddress: it is no such directory, empty, or anything else.
     """
-    if isinstance(addresses, str) and ":" in addresses:
-        raise BadAddress(f"give a list of addresses, even of a single one: [{addresses!r}]")
-    if isinstance(addresses, str | Path):
+    if _is_directory(addresses):
         return _local_addresses(Path(addresses))
+    if isinstance(addresses, str):
+        addresses = [each.strip() for each in addresses.split(",") if each.strip()]
     given = tuple(addresses) if isinstance(addresses, Iterable) else (addresses,)
     if not given:
         raise BadAddress("a client needs the address of at least one node, such as ['127.0.0.1:7001']")
@@ -52,8 +68,8 @@ def _local_addresses(directory: Path) -> tuple[str, ...]:
         raise BadAddress(str(error)) from None
     if found is None:
         raise BadAddress(
-            f"{str(directory)!r} is no address such as '127.0.0.1:7001', and there is no directory of that name with a "
-            "cluster in it"
+            f"{directory.name!r} is no address such as '127.0.0.1:7001', and there is no directory {directory} with a "
+            "cluster in it: `raftlog cluster --dir` starts one"
         )
     return tuple(node.address for node in found.nodes)
 

@@ -7,25 +7,25 @@ from random import Random
 from types import TracebackType
 from typing import Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
-from raftlog.client.addresses import checked_addresses
-from raftlog.client.calls import Calls, Proxy
+from raftlog.client.addresses import checked_target
+from raftlog.client.calls import Calls, MachineProxy
 from raftlog.client.client import Client
 from raftlog.client.engine import ANY_CLUSTER, SESSION_TTL
 from raftlog.client.hosted import HostedClient
+from raftlog.client.hosting import Hosting
 from raftlog.client.limits import ClientLimits
 from raftlog.client.outcome import Outcome
 from raftlog.client.pipeline import Pipeline
 from raftlog.client.subscription import Batch, Subscription
+from raftlog.client.until import becomes_true
 from raftlog.core.ids import ClusterId, GroupId, Index
-from raftlog.machine.event import BEGINNING, Event, Position
+from raftlog.machine.event import BEGINNING, Event, Now, Position
 from raftlog.machine.method import Method
 from raftlog.machine.result import Result
 from raftlog.machine.typed import Machine
 from raftlog.transport.clients.levels import Level
 from raftlog.transport.clients.link import Dialer
-from raftlog.transport.forks import check_same_process, fork_count
 from raftlog.transport.tls import TlsFiles
-from raftlog.worker import refuse_if_importing
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -90,8 +90,7 @@ class BlockingCalls:
             named = object.__new__(type(self))  # `copy` would pickle
             vars(named).update(vars(self), _calls=lambda: self._calls().machine(machine))
             return named
-        self._calls().machine(machine)
-        return BlockingProxy(self._run, lambda: self._calls().machine(machine))
+        return BlockingProxy(self.call, machine)
 
     def execute(self, body: bytes) -> Result:
         """See `Calls.execute`."""
@@ -102,20 +101,8 @@ class BlockingCalls:
         return self._run(self._calls().read(body))
 
 
-class BlockingProxy:
+class BlockingProxy(MachineProxy[Any]):
     """Calls of one machine, by attribute."""
-
-    def __init__(self, run: Run, proxy: Callable[[], Proxy]) -> None:
-        self._run = run
-        self._proxy = proxy
-
-    def __getattr__(self, name: str) -> Callable[..., Any]:
-        method = getattr(self._proxy(), name)
-
-        async def call(*args: Any, **kwargs: Any) -> Any:
-            return await method(*args, **kwargs)
-
-        return lambda *args, **kwargs: self._run(call(*args, **kwargs))
 
 
 class BlockingPipeline(BlockingCalls):
@@ -202,10 +189,13 @@ async def _next(stream: AsyncIterator[T]) -> T:
 
 
 class BlockingClient(BlockingCalls):
-    """A client whose methods block; used with `with`, from any number of threads.
+    """A client whose methods block, for any number of threads.
 
         with BlockingClient(["10.0.0.1:7001"]) as client:
             client.call(Counter.add, 3)
+
+    Without `with`, as at the top of a module, it opens with the first call, and closes when the process ends or the
+    client is dropped. After a `with` block it is closed until it is entered again.
 
     One thread runs the event loop of one `Client`; concurrent calls of many threads are sent in batches. An interrupt
     (Ctrl-C) gives up the call that waits; it may have happened.
@@ -233,17 +223,14 @@ class BlockingClient(BlockingCalls):
     ) -> None:
         """See `Client`. `dialer` may also be a function that makes one on the client's thread; that one is closed
         with the client."""
-        super().__init__(self._wait_for, self._running)
-        self._dialer: Dialer | None = None
-        self._make_dialer: Callable[[], Dialer] | None = None
-        if isinstance(dialer, type) or not hasattr(dialer, "dial"):
-            self._make_dialer = cast("Callable[[], Dialer] | None", dialer)
-        else:
-            self._dialer = cast("Dialer", dialer)
-        self._make = partial(
+        is_maker = isinstance(dialer, type) or not hasattr(dialer, "dial")
+        make_dialer = cast("Callable[[], Dialer] | None", dialer) if is_maker else None
+        given = None if is_maker else cast("Dialer", dialer)
+        make = partial(
             Client,
-            checked_addresses(addresses),
+            checked_target(addresses),
             tls=tls,
+            dialer=given,
             random=random,
             deadline=deadline,
             level=level,
@@ -255,19 +242,13 @@ class BlockingClient(BlockingCalls):
             cluster_id=cluster_id,
             limits=limits,
         )
-        self._host = partial(HostedClient, self._make, self._make_dialer)
-        self._hosted: dict[int, HostedClient] = {}
-        """By `forks()`: that of this process, and those of the processes that it was forked from."""
-        self._closed = False
-        if self._make_dialer is None:
-            self._make(dialer=self._dialer)  # says what is wrong with the arguments
+        if make_dialer is None:
+            make()  # says what is wrong with the arguments
+        self._hosting = Hosting(partial(HostedClient, make, make_dialer), survives_forks=given is None)
+        super().__init__(self._hosting.run, self._hosting.client)
 
     def __enter__(self) -> Self:
-        if self._hosted:
-            raise RuntimeError("a client is entered once: make another")
-        refuse_if_importing()
-        self._hosted[fork_count()] = hosted = self._host()
-        hosted.start()
+        self._hosting.enter()
         return self
 
     def __reduce__(self) -> NoReturn:
@@ -276,26 +257,44 @@ class BlockingClient(BlockingCalls):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._closed = True
-        hosted = self._hosted.get(fork_count())
-        failure = None if hosted is None else hosted.close()
+        failure = self._hosting.leave()
         if failure is not None and kind is None:
             raise failure
 
+    def close(self) -> None:
+        """Close the session and the connections of this process now. The next call opens new ones."""
+        if (failure := self._hosting.close()) is not None:
+            raise failure
+
     def subscribe(
-        self, *kinds: type[Happened], start: Position = BEGINNING, prefix: str = ""
+        self,
+        *kinds: type[Happened],
+        start: Position | Now = BEGINNING,
+        prefix: str = "",
+        until: Callable[[], object] | None = None,
     ) -> BlockingSubscription[Happened]:
-        """See `Client.subscribe`."""
-        subscription = self._client.subscribe(*kinds, start=start, prefix=prefix)
-        return BlockingSubscription(self._current().run, subscription)
+        """See `Client.subscribe`. `NOW` is the moment of this call.
+
+        `until` is a condition, such as `stop.is_set`: it is asked ten times a second on the client's thread, and must
+        neither block nor call the client.
+        """
+        if until is not None and not callable(until):
+            raise TypeError(f"until is {until!r}: give a function, as in until=stop.is_set")
+        client, run = self._client, _BoundRun(self._hosting)
+
+        async def enter() -> Subscription[Happened]:
+            awaited = None if until is None else becomes_true(until)
+            return await client.subscribe(*kinds, start=start, prefix=prefix, until=awaited).__aenter__()
+
+        return BlockingSubscription(run, run(enter()))
 
     def follow(self, make: Callable[[Client], AsyncIterator[T]]) -> BlockingStream[T]:
         """Iterate over what an asyncio class gives: `for change in client.follow(Watch):`."""
-        return BlockingStream(self._current().run, make(self._client))
+        return BlockingStream(_BoundRun(self._hosting), make(self._client))
 
     def pipeline(self) -> BlockingPipeline:
         """See `Client.pipeline`."""
-        return BlockingPipeline(self._current().run, self._client.pipeline())
+        return BlockingPipeline(_BoundRun(self._hosting), self._client.pipeline())
 
     @property
     def applied(self) -> Index:
@@ -312,21 +311,13 @@ class BlockingClient(BlockingCalls):
         """That of this process, for the machine that this one names."""
         return cast("Client", self._calls())
 
-    def _running(self) -> Client:
-        return self._current().client
 
-    def _wait_for(self, work: Coroutine[Any, Any, T]) -> T:
-        return self._current().run(work)
+class _BoundRun:
+    """A `Run` on the thread that serves a client now, and on no later one. The client stays open while this is kept."""
 
-    def _current(self) -> HostedClient:
-        """The client that serves this process: one that was forked gets its own with the first call."""
-        hosted = self._hosted.get(fork_count())
-        if hosted is None and self._hosted and self._dialer is None:
-            hosted = self._hosted.setdefault(fork_count(), self._host())  # of several threads, one succeeds
-        if hosted is None or self._closed:
-            if self._hosted and not self._closed:
-                check_same_process(min(self._hosted))
-            why = "is closed" if self._closed else "has not been entered"
-            raise RuntimeError(f"the client {why}: write `with BlockingClient(...) as client:`")
-        hosted.start()
-        return hosted
+    def __init__(self, hosting: Hosting) -> None:
+        self._hosting = hosting
+        self._hosted = hosting.current()
+
+    def __call__(self, work: Coroutine[Any, Any, T], /) -> T:
+        return self._hosted.run(work)

@@ -6,7 +6,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
-from typing import Any, ParamSpec, Self, TypeVar, overload
+from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
 
 from raftlog.client.engine import Engine
 from raftlog.client.engine.pending import COMMAND
@@ -226,27 +226,40 @@ def _now() -> float:
     return asyncio.get_running_loop().time()
 
 
-class Proxy:
-    """Calls of one machine, by attribute."""
+class MachineProxy(Generic[R]):
+    """The commands and queries of a class as attributes, each with its parameters for `help`. They return an `R`."""
 
-    def __init__(self, calls: Calls, machine: type[Machine]) -> None:
-        self._calls = calls
+    def __init__(self, call: Callable[..., R], machine: type[Machine]) -> None:
+        self._call = call
         self._machine = machine
         self._methods = machine_methods(machine)
 
-    def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
+    def __dir__(self) -> list[str]:
+        return list(self._methods)
+
+    def __getattr__(self, name: str) -> Callable[..., R]:
         method = self._methods.get(name)
         if method is None:
             known = ", ".join(self._methods) or "none"
             raise AttributeError(
                 f"{self._machine.__name__} has no command or query {name!r}; it has: {known}"
             )
-        found = method
+        send = self._call
 
-        def call(*args: Any, **kwargs: Any) -> Awaitable[Any]:
-            return self._calls.call(found, *args, **kwargs)
+        def call(*args: Any, **kwargs: Any) -> R:
+            return send(method, *args, **kwargs)
 
+        call.__name__, call.__qualname__, call.__doc__ = name, method.__qualname__, method.__doc__
+        vars(call)["__signature__"] = method.call.signature
+        vars(self)[name] = call
         return call
+
+
+class Proxy(MachineProxy[Awaitable[Any]]):
+    """Calls of one machine, by attribute."""
+
+    def __init__(self, calls: Calls, machine: type[Machine]) -> None:
+        super().__init__(calls.call, machine)
 
 
 def _outcome(method: Method[..., ..., R], result: Result) -> Outcome[R]:

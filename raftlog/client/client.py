@@ -1,8 +1,10 @@
 """`Client`, the asyncio client of a cluster, which also makes pipelines and subscriptions."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+import inspect
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -10,7 +12,7 @@ from types import TracebackType
 from typing import Self
 from weakref import WeakValueDictionary
 
-from raftlog.client.addresses import checked_addresses
+from raftlog.client.addresses import checked_addresses, checked_target
 from raftlog.client.calls import USER_MACHINE, Calls
 from raftlog.client.engine import ANY_CLUSTER, SESSION_TTL, Engine, EngineOptions, OrderedEngine
 from raftlog.client.limits import ClientLimits
@@ -19,7 +21,9 @@ from raftlog.client.router import Router
 from raftlog.client.subscription import E, Subscription
 from raftlog.clock import SystemClock
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
-from raftlog.machine.event import BEGINNING, Event, Position
+from raftlog.machine.calls import call_error
+from raftlog.machine.event import BEGINNING, Event, Now, Position
+from raftlog.machine.result import Result
 from raftlog.machine.session_table.sessions import LONGEST_TTL, SHORTEST_TTL
 from raftlog.transport.address import check_ports
 from raftlog.transport.clients.client_frames import Routing
@@ -29,6 +33,8 @@ from raftlog.transport.forks import check_same_process, fork_count, grpc_works
 from raftlog.transport.relay import RelayDialer
 from raftlog.transport.tls import TlsFiles
 from raftlog.worker import refuse_if_importing
+
+ENTERED_TWICE = "a client is entered once at a time: leave it first, or make another"
 
 
 class Client(Calls):
@@ -40,7 +46,10 @@ class Client(Calls):
     One reachable address is enough. The client finds the machine that has a call's method, follows hints to its
     leader, and goes to the next node when one fails; it has one stream to a node at most.
     With a session (the default) a command whose answer was lost is sent again and still
-    applied once. Concurrent calls are sent in batches. A client belongs to the event loop it was entered on.
+    applied once. Concurrent calls are sent in batches.
+
+    A client belongs to the event loop it was entered on. Once it was left it can be entered again, on any loop, with a
+    new session; the copies that `machine` and `options` have made go with it.
 
     Invariants: one task per link end, all in one TaskGroup that ends with the block; nothing is sent after it.
     """
@@ -62,8 +71,8 @@ class Client(Calls):
         cluster_id: ClusterId = ANY_CLUSTER,
         limits: ClientLimits | None = None,
     ) -> None:
-        """A client of the nodes at `addresses` (`host:port`); one is enough to find the others. For a cluster on this
-        machine, its directory will do.
+        """A client of the nodes at `addresses` (`host:port`, in a list or with commas between); one is enough to find
+        the others. For a cluster on this machine, its directory will do: it is read when the client is entered.
 
         `deadline`: seconds for each call. `level`: the consistency of queries. `tls`: the
         authority to trust, and the certificate or token to show. `dialer`: by default gRPC, closed with the client; one
@@ -89,7 +98,8 @@ class Client(Calls):
             raise ValueError("a machine has one group: give its name or its number, not both")
         if not SHORTEST_TTL <= session_ttl * 1_000 <= LONGEST_TTL:
             raise ValueError(f"session_ttl is {session_ttl:g} s: a session is kept for 1 to 86,400 s")
-        self._addresses = checked_addresses(addresses)
+        self._target = checked_target(addresses)
+        self._addresses = () if isinstance(self._target, Path) else self._target
         if tls is not None and dialer is not None:
             raise ValueError(
                 "tls is for the client's own connections: give it to the dialer, or give no dialer"
@@ -111,7 +121,9 @@ class Client(Calls):
         self._router: Router | None = None
         self._root = self
         """The client that is entered; `machine` makes copies of it."""
-        self._tasks = asyncio.TaskGroup()
+        self._is_entered = self._is_closing = False
+        """The first holds until it has closed."""
+        self._tasks: asyncio.TaskGroup
         self._subscriptions: WeakValueDictionary[int, Subscription[Event]] = WeakValueDictionary()
         """By their number; the client keeps none alive that its user has dropped."""
         self._subscribed = count(1)
@@ -119,19 +131,34 @@ class Client(Calls):
         self._opened_at = fork_count()
 
     async def __aenter__(self) -> Self:
-        if self._router is not None or self._root is not self:
-            raise RuntimeError("a client is entered once: make another")
-        refuse_if_importing()
-        self._check()
-        self._opened_at = fork_count()
-        if self._dialer is None:
-            self._dialer = self._own_dialer = self._default_dialer()
-        self._loop = asyncio.get_running_loop()
-        await self._tasks.__aenter__()
-        self._router = Router(self._addresses, self._dialer, self._random, self._options, self._tasks)
+        await self._root._open()
         return self
 
     async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        root = self._root
+        root._is_closing = True
+        try:
+            await root._close(kind, error, trace)
+        finally:
+            root._is_entered = False
+
+    async def _open(self) -> None:
+        if self._is_entered:
+            raise RuntimeError(ENTERED_TWICE)
+        refuse_if_importing()
+        self._addresses = checked_addresses(self._target)
+        self._check()
+        self._opened_at = fork_count()
+        if self._dialer is None or self._dialer is self._own_dialer:
+            self._dialer = self._own_dialer = self._default_dialer()
+        self._loop = asyncio.get_running_loop()
+        self._tasks = await asyncio.TaskGroup().__aenter__()
+        self._router = Router(self._addresses, self._dialer, self._random, self._options, self._tasks)
+        self._is_entered, self._is_closing = True, False
+
+    async def _close(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         assert self._router is not None, "left without being entered"
@@ -156,25 +183,37 @@ class Client(Calls):
         return Pipeline(
             self._root._running_router,
             self._root._ordered_engine,
-            self._tasks,
             deadline=self._deadline,
             machine=self._machine,
             version=self._version,
             name=self._name,
         )
 
-    def subscribe(self, *kinds: type[E], start: Position = BEGINNING, prefix: str = "") -> Subscription[E]:
+    def subscribe(
+        self,
+        *kinds: type[E],
+        start: Position | Now = BEGINNING,
+        prefix: str = "",
+        until: Awaitable[object] | None = None,
+    ) -> Subscription[E]:
         """Events of these kinds from a position on: `async for sold in client.subscribe(Sold)` (`raftlog docs events`).
 
         `start`: a position from an earlier subscription or from `call_with_position`; by default the first event of
-        all. `prefix`: only events whose keys begin with it.
+        all. `NOW` skips the history: it is the moment at which the subscription is entered, or else first waited for.
+        `prefix`: only events whose keys begin with it. `until`: the subscription ends when this is done, such as
+        `disconnected(socket)`; a coroutine runs from the first wait on, and is cancelled if the subscription ends
+        first.
         """
+        if not isinstance(start, Position | Now):
+            raise TypeError(f"start is {start!r}: give NOW, or a Position, as from Position.parse('17.0.2')")
+        if until is not None and not inspect.isawaitable(until):
+            raise TypeError(f"until is {until!r}: give something to await, as in until=stop.wait()")
         root = self._root
-        root._running_router()
+        router = root._running_router()
         assert root._dialer is not None, "a client that was entered has a dialer"
         subscription = Subscription(
             root._dialer,
-            self._addresses,
+            root._addresses,
             Random(self._random.getrandbits(64)),
             kinds,
             start=start,
@@ -183,9 +222,21 @@ class Client(Calls):
             cluster_id=self._options.cluster_id,
             follow=self._options.follow,
             abandon=root._abandon,
+            find_end=partial(self._end_of_events, router),
+            until=until,
+            tasks=router.tasks,
         )
+        subscription.closed = root._is_closing  # nothing would close it later
         self._subscriptions[next(self._subscribed)] = subscription
         return subscription
+
+    async def _end_of_events(
+        self, router: Router, kinds: Sequence[str]
+    ) -> tuple[ClusterId, GroupId, Position]:
+        found = await router.end_of_events(self._name, kinds, self._deadline)
+        if isinstance(found, Result):
+            raise call_error("subscribe(start=NOW)", found)
+        return found
 
     def _abandon(self, link: Link) -> None:
         """Close the link of a subscription that its user has dropped, in whichever thread."""

@@ -36,6 +36,8 @@ class HostedClient:
         self._opened_at = fork_count()
         self._ready, self._ended = make_flag(), make_flag()
         self._failure: BaseException | None = None
+        self._stop = asyncio.Event()
+        self._stopping = False
         self._starts = [True]
         """Empty once a thread has begun to start it."""
 
@@ -79,10 +81,22 @@ class HostedClient:
 
     def close(self) -> BaseException | None:
         """Close the client and end its thread; returns what has ended it before."""
-        self._call_soon(self._stop.set)
-        while not self._ended.wait(_INTERRUPT_SECONDS):
+        self.stop()
+        while not self._starts and not self._ended.wait(_INTERRUPT_SECONDS):
             pass
         return self._failure
+
+    def stop(self) -> None:
+        """Begin to close the client, from any thread; also one that is just starting."""
+        self._stopping = True
+        if hasattr(self, "_loop"):
+            self._call_soon(self._stop.set)
+
+    def join(self, timeout: float) -> None:
+        """After `stop`: wait until its thread has ended, for so many seconds at most."""
+        ends = time.monotonic() + timeout
+        while not (self._starts or self._ended.is_set) and time.monotonic() < ends:
+            time.sleep(_POLL_SECONDS)
 
     def _call_soon(self, what: Callable[[], object]) -> bool:
         """Call something on the client's thread; False: that has ended."""
@@ -115,12 +129,12 @@ class HostedClient:
 
     async def _serve(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._stop = asyncio.Event()
         made = None if self._make_dialer is None else self._make_dialer()
         try:
             async with self._make() if made is None else self._make(dialer=made) as self.client:
                 self._ready.set()
-                await self._stop.wait()
+                if not self._stopping:
+                    await self._stop.wait()
         finally:
             if made is not None:
                 await made.close()

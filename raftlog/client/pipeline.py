@@ -38,14 +38,13 @@ class Pipeline(Calls):
         self,
         router: Callable[[], Router],
         make: MakeEngine,
-        tasks: asyncio.TaskGroup,
         *,
         deadline: float,
         machine: int,
         version: int,
         name: str,
     ) -> None:
-        self._route = _PipelineRoute(router, make, tasks)
+        self._route = _PipelineRoute(router, make)
         super().__init__(
             self._route.running,
             deadline=deadline,
@@ -71,10 +70,9 @@ class Pipeline(Calls):
 class _PipelineRoute:
     """The one engine of a pipeline, made for its first command. No call waits for it, or others would pass."""
 
-    def __init__(self, router: Callable[[], Router], make: MakeEngine, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, router: Callable[[], Router], make: MakeEngine) -> None:
         self._router = router
         self._make = make
-        self._tasks = tasks
         self._entered = self._closed = False
         self._running: tuple[OrderedEngine, asyncio.Task[None]] | None = None
         self._called: dict[tuple[str, str], None] = {}
@@ -104,7 +102,10 @@ class _PipelineRoute:
             self._called[name, owner] = None
             if self._running is None:
                 engine = self._make(replace(self._router().options, group=group), self._on_directory)
-                self._running = engine, self._tasks.create_task(engine.run(), name="raftlog pipeline")
+                self._running = (
+                    engine,
+                    self._router().tasks.create_task(engine.run(), name="raftlog pipeline"),
+                )
         return None if self._running is None else self._running[0]
 
     async def find(self, name: str, owner: str, timeout: float) -> Result:

@@ -1,7 +1,7 @@
 """`Router`: finds the group that a client's call is for, and has an engine for each group."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from random import Random
 from typing import Protocol
@@ -10,9 +10,10 @@ import msgspec
 
 from raftlog.client.engine import Engine, EngineOptions
 from raftlog.client.shared_links import SharedLinks
-from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.machine.contract import GROUPS
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine
+from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.transport.clients.client_frames import MISROUTED, Routing
 from raftlog.transport.clients.levels import Level
@@ -52,7 +53,8 @@ class Router:
         self._addresses = addresses
         self._random = random
         self._options = options
-        self._tasks = tasks
+        self.tasks = tasks
+        """Those of the client, which end with its block."""
         self._links = SharedLinks(dialer, tasks, options.limits.silence_timeout)
         self._engines: dict[GroupId, tuple[Engine, asyncio.Task[None]]] = {}
         self._routes: dict[tuple[str, str], Engine] = {}
@@ -68,7 +70,42 @@ class Router:
         return self._routes.get((name, owner)) if name or self._only is None else self._only
 
     async def find(self, name: str, owner: str, timeout: float) -> Engine | Result:
-        """See `Routes.find`. A machine that the directory lacks may be new: any node is asked, then the leader."""
+        """See `Routes.find`."""
+        if isinstance(group := await self._find_group(lambda: self.group_of(name, owner), timeout), Result):
+            return group
+        engine = self._routes[name, owner] = self._engine_of(group)
+        return engine
+
+    async def end_of_events(
+        self, name: str, kinds: Sequence[str], timeout: float
+    ) -> tuple[ClusterId, GroupId, Position] | Result:
+        """Where the stream of the machine that has this name, or else emits these kinds, ends now; or why not.
+
+        That is the position of a linearizable read: all that was committed before lies before it, and it lies before
+        all that is proposed afterwards. The read is one of the directory, which every role may make in every group.
+        Nodes of releases without a directory answer that they have none, after the same wait.
+        """
+        ends = self.first.time + timeout
+        while True:
+            group = await self._find_group(lambda: self._emitter(name, kinds), ends - self.first.time)
+            if isinstance(group, Result):
+                return group
+            engine = self._engine_of(group)
+            result, position = await engine.ask_with_position(
+                b"", Level.LINEARIZABLE, ends - engine.time, GROUPS, 1
+            )
+            if result.kind in (Kind.OK, Kind.BAD_COMMAND):
+                return engine.cluster_id, group, position
+            if result != MISROUTED:
+                return result
+
+    def _emitter(self, name: str, kinds: Sequence[str]) -> GroupId:
+        if name or self._only is not None or self.directory is None:
+            return self.group_of(name, "")
+        return self.directory.emitting(kinds).group
+
+    async def _find_group(self, choose: Callable[[], GroupId], timeout: float) -> GroupId | Result:
+        """A machine that the directory lacks may be new: any node is asked, then the leader."""
         ends, why = self.first.time + timeout, ""
         for level in (None, Level.LOCAL, Level.LINEARIZABLE):
             if (
@@ -77,21 +114,18 @@ class Router:
             ):
                 return failed
             try:
-                return self._known_engine(name, owner)
+                return choose()
             except NoSuchMachine as error:
                 why = str(error)
         return refusal(Kind.FAILED, why)
 
-    def _known_engine(self, name: str, owner: str) -> Engine:
-        """The engine for a call, by the present directory. Raises NoSuchMachine."""
-        group = self.group_of(name, owner)
+    def _engine_of(self, group: GroupId) -> Engine:
         if self._closed:
             return self.first  # which says so
         if group not in self._engines:
             options = replace(self.options, group=group, routing=Routing.BY_DIRECTORY)
             self._start(options, self._links.dialer_of(group), Random(self._random.getrandbits(64)))
-        engine = self._routes[name, owner] = self._engines[group][0]
-        return engine
+        return self._engines[group][0]
 
     def started_engine(self, name: str) -> Engine | None:
         """That of the machine of this name, or of the first; None: there is none yet."""
@@ -149,7 +183,7 @@ class Router:
 
     def _start(self, options: EngineOptions, dialer: Dialer, random: Random) -> Engine:
         engine = Engine(self._addresses, dialer, random, options, self.learn)
-        self._engines[options.group] = engine, self._tasks.create_task(engine.run(), name="raftlog client")
+        self._engines[options.group] = engine, self.tasks.create_task(engine.run(), name="raftlog client")
         return engine
 
     async def close(self) -> None:

@@ -5,7 +5,8 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from random import Random
 from types import TracebackType
 from typing import Generic, Self, TypeVar
@@ -13,9 +14,11 @@ from typing import Generic, Self, TypeVar
 import msgspec
 
 from raftlog.client.addresses import Addresses
+from raftlog.client.until import Until
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
+from raftlog.machine.calls import CallError
 from raftlog.machine.directory import event_name
-from raftlog.machine.event import Emitted, Event, Position
+from raftlog.machine.event import BEGINNING, NOW, Emitted, Event, Now, Position
 from raftlog.portable import Portable
 from raftlog.transport.clients.client_frames import encode_rows
 from raftlog.transport.clients.event_frames import (
@@ -79,15 +82,19 @@ class Subscription(Generic[E]):
         random: Random,
         kinds: Sequence[type[E]],
         *,
-        start: Position,
+        start: Position | Now,
         prefix: str,
         group: GroupId | str,
         cluster_id: ClusterId,
         follow: bool,
         abandon: Callable[[Link], None],
+        find_end: Callable[[Sequence[str]], Awaitable[tuple[ClusterId, GroupId, Position]]],
+        until: Awaitable[object] | None,
+        tasks: asyncio.TaskGroup,
     ) -> None:
         """Made by `Client.subscribe`. `group` may be the name of a machine or, if empty, mean the one that emits these
-        kinds. `abandon` closes a link soon, from any thread."""
+        kinds. `abandon` closes a link soon, from any thread. `find_end` says where the stream of some kinds ends
+        now. `until` is awaited among `tasks`."""
         if not kinds:
             raise TypeError("name the kinds of events to subscribe to, such as client.subscribe(Sold)")
         self._dialer = dialer
@@ -101,12 +108,9 @@ class Subscription(Generic[E]):
         self._kinds = tuple(map(event_name, kinds))
         self._cluster_id = cluster_id
         self._follows = follow
-        self.position = start
-        """Where to go on after the last event that was handed over. It also advances while there are no events; save
-        it, and subscribe from it later."""
-        self.at = start
-        """The position of the last event that was handed over."""
-        self._next = start
+        self._find_end = find_end if start is NOW else None
+        """None once it is known where the subscription begins."""
+        self._position = self._at = self._next = BEGINNING if start is NOW else start
         """The position from which the next frame goes on."""
         self._received: deque[Emitted] = deque()
         self._link: Link | None = None
@@ -116,13 +120,44 @@ class Subscription(Generic[E]):
         """Nodes that failed since the last useful frame: the first position that each still keeps, or None if it
         failed for another reason."""
         self.closed = False
+        self._until = None if until is None else Until(until, tasks, self._end)
+
+    @property
+    def position(self) -> Position:
+        """Where to go on after the last event that was handed over. It also advances while there are no events; save
+        it, and subscribe from it later."""
+        return self._once_begun(self._position)
+
+    @property
+    def at(self) -> Position:
+        """The position of the last event that was handed over."""
+        return self._once_begun(self._at)
+
+    def _once_begun(self, position: Position) -> Position:
+        if self._find_end is not None:
+            raise RuntimeError(
+                "a subscription from NOW has a position once it is entered: write `async with`"
+            )
+        return position
 
     def __del__(self) -> None:
         """Close the connection of a loop that was left without `close`: `async for ... break` is all it takes."""
         if (link := getattr(self, "_link", None)) is not None:
             self._abandon(link)
+        if (until := getattr(self, "_until", None)) is not None:
+            until.abandon()
 
     async def __aenter__(self) -> Self:
+        """With `start=NOW` this is the moment: no event of a command that is called afterwards is missed.
+
+        Raises:
+            CallFailed: no majority has said within the client's deadline where the stream ends.
+        """
+        try:
+            await self._begin()
+        except BaseException:
+            await self.close()
+            raise
         return self
 
     async def __aexit__(
@@ -134,18 +169,20 @@ class Subscription(Generic[E]):
         return self
 
     async def __anext__(self) -> E:
-        """The next event; ends when the subscription or its client is closed.
+        """The next event; ends when the subscription or its client is closed, or `until` has happened.
 
         Raises:
             Compacted: the events that come next are gone.
             SubscriptionRefused: no node will serve this.
             ValueError: an event is not what its class says: client and machine do not fit.
+            CallFailed: as on entering, if it was not entered.
+            Exception: what `until` has raised.
         """
         while not self._received:
             await self._receive()
         row = self._received.popleft()
         event = self._decoders[row.kind].decode(row.body)
-        self.at, self.position = row.position, row.next if self._received else self._next
+        self._at, self._position = row.position, row.next if self._received else self._next
         return event
 
     async def batch(self) -> Batch[E]:
@@ -160,22 +197,50 @@ class Subscription(Generic[E]):
         events = tuple(self._decoders[row.kind].decode(row.body) for row in self._received)
         places = tuple(row.position for row in self._received)
         self._received.clear()
-        self.position = self._next
-        return Batch(events, places, self.position)
+        self._position = self._next
+        return Batch(events, places, self._position)
 
     async def close(self) -> None:
         """End the subscription. A task that waits for an event gets none."""
         self.closed = True
-        link, self._link = self._link, None
-        if link is not None:
-            await link.close()
+        try:
+            if self._until is not None:
+                await self._until.cancel()
+        finally:
+            link, self._link = self._link, None
+            if link is not None:
+                await link.close()
+
+    async def _end(self) -> None:
+        """`until` has happened: events that have arrived are not handed over either."""
+        self._received.clear()
+        with suppress(LinkBroken):
+            await self.close()
+
+    async def _begin(self) -> None:
+        """Replace `NOW` by a position, and stay with the group in which that means something."""
+        if self._find_end is None or self.closed:
+            return
+        try:
+            self._cluster_id, self._group, start = await self._find_end(self._kinds)
+        except CallError:
+            if self.closed:
+                return  # type: ignore[unreachable] # it was closed meanwhile
+            raise
+        self._position = self._at = self._next = start
+        self._find_end = None
 
     async def _receive(self) -> None:
         """Wait for a useful frame, from any node."""
+        if self._until is not None and not self.closed:
+            self._until.begin()
+        await self._begin()
         while not self.closed:
             frame = await self._frame()
             if frame is not None and await self._accept(frame):
                 return
+        if self._until is not None and self._until.error is not None:
+            raise self._until.error
         raise StopAsyncIteration
 
     async def _frame(self) -> EventsFrame | None:
@@ -198,11 +263,14 @@ class Subscription(Generic[E]):
         return None
 
     async def _accept(self, frame: EventsFrame) -> bool:
-        """Take a frame's events. False: the frame does not continue the stream, so this node was left.
+        """Take a frame's events. False: the frame does not continue the stream, so this node was left; or
+        the subscription was closed while it came.
 
         Raises:
             Compacted, SubscriptionRefused: no other node would answer differently.
         """
+        if self.closed:
+            return False
         if frame.refusal and not (frame.gone or frame.elsewhere):
             raise SubscriptionRefused(frame.refusal)
         if self._follows and self._address in frame.members:
@@ -222,7 +290,7 @@ class Subscription(Generic[E]):
         self._next = frame.next
         self._received.extend(rows)
         if not rows:
-            self.position = frame.next
+            self._position = frame.next
         return True
 
     async def _dial(self) -> Link | None:

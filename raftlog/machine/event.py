@@ -1,7 +1,8 @@
 """Events that state machines emit to subscribers while they apply commands, each with its position in one stream."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Self
+from enum import Enum
+from typing import Any, Final, Self
 
 import msgspec
 
@@ -65,6 +66,34 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, gc=Fals
 
 BEGINNING = Position(1)
 """Before the first event there can be."""
+
+
+class Now(Enum):
+    """The type of `NOW`."""
+
+    NOW = "now"
+
+    def __repr__(self) -> str:
+        return "NOW"
+
+    def __str__(self) -> str:
+        return "now"
+
+
+NOW: Final = Now.NOW
+"""In the place of a position: skip the events of all commands that were answered before the subscription is entered."""
+
+
+def parse_start(text: str) -> Position | Now:
+    """Where a subscription begins: a position, or `now`.
+
+    Raises:
+        ValueError: it is neither.
+    """
+    try:
+        return NOW if text == NOW.value else Position.parse(text)
+    except ValueError as error:
+        raise ValueError(f"{error}, or now") from None
 
 
 class Emitted(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -1,10 +1,12 @@
 """`BlockingClient`: used by many threads, run by one event loop thread, and closed cleanly."""
 
 import asyncio
+import gc
 import signal
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from inspect import getmembers, isfunction, signature
 from random import Random
 from typing import Any
@@ -12,7 +14,9 @@ from typing import Any
 import pytest
 
 from raftlog.client import BlockingClient, Client, Failed, Level, Ok, Pipeline, Subscription
+from raftlog.client.addresses import checked_addresses
 from raftlog.client.blocking import BlockingCalls, BlockingPipeline, BlockingSubscription
+from raftlog.client.cluster_file import ClusterFile, NodeEntry
 from raftlog.machine.result import Kind
 from raftlog.transport.clients.link import Link, Purpose
 from tests.client.cluster import Cluster, Register, Taken
@@ -105,14 +109,75 @@ def test_many_threads_share_one_client() -> None:
         assert sorted(places) == list(range(1, threads * 25 + 1))
 
 
-def test_a_blocking_client_works_inside_its_block_only() -> None:
-    client = BlockingClient(["a"], dialer=Dialers(), random=Random(1))
-    with pytest.raises(RuntimeError, match="has not been entered"):
-        client.call(Register.count)
+def test_a_blocking_client_is_closed_after_its_block_until_it_is_entered_again() -> None:
+    dialers = Dialers()
+    client = BlockingClient(["a"], dialer=dialers, random=Random(1))
+    copies = client, client.machine(""), client.options(deadline=5.0)
+    for _ in range(2):
+        with client:
+            assert [each.call(Register.add, f"{n}") for n, each in enumerate(copies)] == [1, 2, 3]
+            with pytest.raises(RuntimeError, match="entered once at a time"):
+                client.__enter__()
+        for each in copies:
+            with pytest.raises(RuntimeError, match="is closed"):
+                each.call(Register.count)
+    assert [each.closed for each in dialers.made] == [True, True]
+
+
+def test_without_a_block_the_first_call_opens_one_client_for_all_threads() -> None:
+    dialers = Dialers()
+    client = BlockingClient(["a"], dialer=dialers, random=Random(1))
+    add = client.options(deadline=60.0).machine(Register).add
+    assert not dialers.made, "nothing is opened at import"
+    with ThreadPoolExecutor(8) as pool:
+        assert sorted(pool.map(add, "abcdefgh")) == list(range(1, 9))
+    client.close()
+    assert add("a") == 1
     with client:
-        assert client.call(Register.count) == 0
-    with pytest.raises(RuntimeError, match="is closed"):
+        assert add("b") == 2
+    assert [each.closed for each in dialers.made] == [True, True]
+
+
+def test_a_client_that_is_dropped_closes_once_nothing_uses_it() -> None:
+    async def counts(client):
+        while True:
+            yield await client.call(Register.count)
+
+    dialers = Dialers()
+    stream = BlockingClient(["a"], dialer=dialers).follow(counts)
+    gc.collect()
+    assert next(stream) == 0
+    del stream
+    gc.collect()
+    ends = time.monotonic() + 60
+    while not dialers.made[0].closed:
+        assert time.monotonic() < ends
+        time.sleep(0.01)
+
+
+def test_a_directory_is_read_when_the_client_opens_and_again_after_a_failure(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    client = BlockingClient("demo", dialer=Dialers())
+    monkeypatch.chdir("/")
+    with pytest.raises(ValueError, match=f"no directory {tmp_path}/demo with a cluster in it"):
         client.call(Register.count)
+    (tmp_path / "demo").mkdir()
+    ClusterFile(1, (NodeEntry("n1", "a"),)).write(tmp_path / "demo")
+    assert client.call(Register.count) == 0
+    client.close()
+
+
+def test_a_dialer_that_is_given_is_used_and_stays_open() -> None:
+    dialer = LocalDialer()
+    with BlockingClient(["a"], dialer=dialer) as client:
+        assert client.call(Register.add, "x") == 1
+    assert not dialer.closed
+
+
+def test_addresses_may_be_one_text_as_in_the_environment() -> None:
+    assert checked_addresses("a:1, b:2,") == ("a:1", "b:2")
+    with pytest.raises(ValueError, match="b:port"):
+        BlockingClient("a:1,b:port")
 
 
 def test_a_client_that_cannot_start_leaves_no_thread() -> None:

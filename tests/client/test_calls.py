@@ -2,14 +2,18 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from inspect import signature
+from pydoc import plaintext, render_doc
 from random import Random
 from typing import Any
 
 import pytest
 
+from raftlog import Context, Event, Machine, command
 from raftlog.client import BlockingClient, Client, ClientLimits, Failed, Ok
 from raftlog.core.entry import Command
 from raftlog.machine.calls import MachineFault
+from raftlog.testing.loop import run as run_in_virtual_time
 from statemachines.counter import Counter
 from tests.client.cluster import Cluster, Done, Register, Taken, client_test, run_scenario
 
@@ -26,7 +30,7 @@ def user_commands(batches: Sequence[Sequence[Command]]) -> list[list[Command]]:
     "addresses, right",
     [
         ([], r"\['127.0.0.1:7001'\]"),
-        ("127.0.0.1:7001", r"\['127.0.0.1:7001'\]"),
+        ("127.0.0.1:7001,localhost", "'localhost' .*host:port"),
         (["localhost"], "'localhost' .*host:port"),
         (["http://127.0.0.1:7001"], "'http:.*host:port"),
         (["127.0.0.1:7001", "127.0.0.1:99999"], "99999' .*host:port"),
@@ -97,6 +101,42 @@ def test_a_client_works_inside_its_block_only() -> None:
     run_scenario(scenario)
     with pytest.raises(ValueError, match="at least one node"):
         run_scenario(scenario, addresses=[])
+
+
+def test_a_client_and_its_copies_are_entered_again_on_another_loop(monkeypatch) -> None:
+    dialers = []
+    monkeypatch.setattr(Client, "_default_dialer", lambda self: dialers.append(Cluster("a:1")) or dialers[-1])
+    client = Client(["a:1"], random=Random(1))
+    named, hasty = client.machine(""), client.options(deadline=5.0)
+
+    async def use(entered: Client) -> None:
+        async with entered as same, named.pipeline() as pipeline:
+            assert same is entered
+            callers = client, named, hasty, pipeline
+            assert [await each.call(Register.add, f"{n}") for n, each in enumerate(callers)] == [1, 2, 3, 4]
+        assert [event async for event in named.subscribe(Event, until=asyncio.sleep(9))] == []
+        await dialers[-1].__aexit__()
+
+    for entered in (client, named, client):
+        run_in_virtual_time(use(entered))
+    assert len(dialers) == 3
+
+
+def test_help_shows_the_parameters_of_a_method_and_of_its_proxy() -> None:
+    class Till(Machine):
+        @command
+        def pay(self, context: Context, cents: int, note: str = "") -> int:
+            """Take money."""
+            return cents
+
+    assert list(signature(Till.pay).parameters) == ["self", "context", "cents", "note"]
+    assert "cents: int, note: str = '') -> int\n    Take money." in render_doc(Till.pay, renderer=plaintext)
+    for client in (Client(["a:1"]), BlockingClient(["a:1"])):
+        till = client.machine(Till)
+        assert dir(till) == ["pay"]
+        assert "pay(cents: int, note: str = '') -> int\n    Take money." in render_doc(
+            till.pay, renderer=plaintext
+        )
 
 
 # Batches and windows.

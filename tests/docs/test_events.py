@@ -2,13 +2,14 @@
 
 import asyncio
 
+from raftlog import parse_start
 from raftlog.node.snapshots.retention import Retention
 from statemachines.kv import KeyValue
 from tests.docs.pages import run_blocks
 from tests.simulation.cluster import client_of, cluster_test
 from tests.simulation.world import World
 
-PAGE = run_blocks("docs/events.md", 6)
+PAGE = run_blocks("docs/events.md", 8)
 
 
 @cluster_test(machine=PAGE["Shop"], retention=Retention(event_bytes=32 << 10))
@@ -22,9 +23,29 @@ async def test_the_shop_example_emits_events(world: World) -> None:
             await shopper.call(PAGE["Shop"].sell, "x" * 1000, 10)
         assert await following == 1008
         assert await follow(shopper, 0, position(1), 1008) == 1008, "the first events are gone"
+        stop = asyncio.Event()
+        listening = asyncio.get_running_loop().create_task(PAGE["sales_until"](shopper, stop))
+        await asyncio.sleep(1)
+        assert await PAGE["own_sale"](shopper) == sold("milk", 2)
+        await asyncio.sleep(1)
+        stop.set()
+        assert await listening == [sold("milk", 2)]
 
 
 @cluster_test(machine=KeyValue)
 async def test_a_key_watch_begins_with_the_current_values(world: World) -> None:
     async with client_of(world, "user") as user:
         assert await PAGE["settings"](user) == {"app/colour": b"green"}
+
+
+@cluster_test(machine=KeyValue)
+async def test_a_key_watch_from_now_has_neither_values_nor_earlier_changes(world: World) -> None:
+    async with client_of(world, "user") as user:
+        await user.call(KeyValue.put, "old", b"")
+        watch = PAGE["Watch"](user, start=parse_start("now"))
+        assert watch.position is None
+        first = asyncio.get_running_loop().create_task(anext(watch))
+        await asyncio.sleep(1)
+        await user.call(KeyValue.put, "new", b"")
+        assert (await first).key == "new"
+        assert watch.position is not None

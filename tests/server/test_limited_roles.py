@@ -10,7 +10,7 @@ import aiohttp
 import msgspec
 import pytest
 
-from raftlog import CallFailed, Client, Kind, SubscriptionRefused, command, encode_call
+from raftlog import NOW, CallFailed, Client, Kind, SubscriptionRefused, command, encode_call
 from raftlog.machine.contract import GROUPS, SESSIONS, TIMERS
 from raftlog.machine.session_table.sessions import Sessions
 from raftlog.machine.timer_table import Timers
@@ -309,6 +309,8 @@ async def test_open_streams_lose_a_machine_and_keep_the_others(tmp_path):
         written, events = clerk.subscribe(Written), await http.get("/machines/notes/events")
         assert (await anext(written)).line == "before"
         await events.content.readuntil(b"before")
+        async with clerk.subscribe(Written, start=NOW) as later:
+            assert later.position > written.at
 
         change_list(server, tmp_path, clerk=["write:sql"])
         await admin.call(Notes.note, "after")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog import Context, Machine, MachineFault, command
+from raftlog import NOW, Context, Machine, MachineFault, command
 from raftlog.client import BlockingClient, Client
 from raftlog.machine.event import Position
 from statemachines.kv import Changed, KeyValue
@@ -65,6 +65,20 @@ async def test_a_subscription_resumes_after_its_server_has_restarted(tmp_path: P
         assert await waiting == third
         async with client.subscribe(Changed, start=position) as later:
             assert await anext(later) == third
+
+
+async def test_a_blocking_subscription_begins_with_its_call_and_ends_by_its_condition(tmp_path: Path) -> None:
+    def follow(address: str) -> list[str]:
+        seen: list[str] = []
+        with BlockingClient(address) as client:
+            client.call(KeyValue.put, "before", b"")
+            changes = client.subscribe(Changed, start=NOW, until=lambda: seen)
+            client.call(KeyValue.put, "after", b"")
+            seen.extend(change.key for change in changes)
+        return seen
+
+    async with member(tmp_path, KeyValue) as server:
+        assert await asyncio.to_thread(follow, server.advertised) == ["after"]
 
 
 async def test_leaving_a_subscription_loop_early_closes_its_connection(tmp_path: Path) -> None:

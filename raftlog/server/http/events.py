@@ -1,13 +1,14 @@
 """A machine's events over HTTP, as server-sent events: `GET /events`."""
 
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 
 import msgspec
 from aiohttp import web
 
 from raftlog.client import Compacted, Subscription, SubscriptionRefused
-from raftlog.machine.event import BEGINNING, Event, Position
+from raftlog.machine.calls import CallFailed
+from raftlog.machine.event import BEGINNING, Event, Now, Position, parse_start
 from raftlog.server.access import AccessRole, Scope
 from raftlog.server.http.machines import HttpMachines, also_by_name
 from raftlog.server.http.routes import PERMIT, HttpRefused, Route, refuse_if
@@ -17,7 +18,8 @@ def event_routes(machines: HttpMachines) -> Sequence[Route]:
     """A stream of one machine's events from a position on, each once and in the order of its log.
 
     An event's id is the position after it: a browser's EventSource, and everyone who sends the last id as
-    `Last-Event-ID`, goes on from there at any node. Parameters: `from`, `prefix` (of keys), `kind` (may be repeated).
+    `Last-Event-ID`, goes on from there at any node. Parameters: `from` (a position, or `now`: no event of a command
+    that is called after the response has begun is missed), `prefix` (of keys), `kind` (may be repeated).
     """
 
     async def stream(request: web.Request) -> web.StreamResponse:
@@ -34,9 +36,12 @@ def event_routes(machines: HttpMachines) -> Sequence[Route]:
         check_role()
         calls, wanted = found.client, _kinds(request, {kind.__name__: kind for kind in found.kind.emits})
         start = _start(request)
-        async with calls.subscribe(*wanted, start=start, prefix=request.query.get("prefix", "")) as events:
+        events = calls.subscribe(*wanted, start=start, prefix=request.query.get("prefix", ""))
+        async with AsyncExitStack() as stack:
             try:
-                text = await _next(events)
+                text = await _next(await stack.enter_async_context(events))
+            except CallFailed as failed:
+                raise HttpRefused(503, str(failed)) from None
             except SubscriptionRefused as refused:
                 raise HttpRefused(400, str(refused)) from None
             response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
@@ -95,9 +100,9 @@ def _kinds(request: web.Request, kinds: dict[str, type[Event]]) -> Sequence[type
     return [kinds[name] for name in names]
 
 
-def _start(request: web.Request) -> Position:
+def _start(request: web.Request) -> Position | Now:
     text = request.headers.get("Last-Event-ID") or request.query.get("from")
     try:
-        return Position.parse(text) if text else BEGINNING
+        return parse_start(text) if text else BEGINNING
     except ValueError as error:
         raise HttpRefused(400, str(error)) from None

@@ -128,6 +128,10 @@ async def test_an_event_stream_resumes_after_the_last_event_id(tmp_path):
         first, second = await read(2)
         assert [first[1], second[1]] == [{"item": "tea", "left": 8}, {"item": "tea", "left": 7}]
         assert await read(1, **{"Last-Event-ID": first[0]}) == [second]
+        async with session.get(f"{url}/events?from=now&kind=Sold") as answer:
+            await call("take", item="cups")
+            await answer.content.readuntil(b"data: ")
+            assert json.loads(await answer.content.readline()) == {"item": "cups", "left": 7}
         async with session.get(f"{url}/events?kind=Bought") as answer:
             assert answer.status == 400
         async with session.get(f"{url}/events?from=then") as answer:
