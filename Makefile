@@ -10,10 +10,10 @@ CODE := $(wildcard raftlog statemachines jepsen_like tests bench examples hatch_
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv run test test-slow test-lowest sim soak accept check fix bench docs site clean
+.PHONY: help venv run test test-slow test-lowest test-pythons sim soak accept check fix bench docs site clean
 
 help: ## list these targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-11s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
+	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 
 # An environment does not survive being moved: its second line names the place it was made for.
 ifneq ($(shell sed -n 2p $(STAMP) 2>/dev/null),$(realpath $(CURDIR)))
@@ -41,6 +41,9 @@ test-slow: $(STAMP) ## the tests that `make test` leaves out because they take l
 
 test-lowest: $(STAMP) ## the demonstration and some tests with the oldest dependencies that pyproject.toml allows
 	@$(RUN) tests/gate/lowest.py
+
+test-pythons: $(STAMP) ## the demonstration and some tests on each other Python that is claimed (ARGS=3.13)
+	@$(RUN) tests/gate/pythons.py $(ARGS)
 
 sim: $(STAMP) ## whole clusters under 200 seeds of faults (ARGS="--tier node --seeds 50 --workers 2")
 	@$(RUN) -m jepsen_like sim $(ARGS)

@@ -14,6 +14,7 @@ from raftlog.machine.contract import Context, StateMachine
 from raftlog.machine.errors import MachineError, encode_error, is_declared, type_of_any
 from raftlog.machine.event import Event
 from raftlog.machine.method import Call, CommandMethod, Method, QueryMethod
+from raftlog.machine.nesting import is_deeper
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.saving.chosen import choose_state
 from raftlog.machine.saving.state import ClassState
@@ -30,6 +31,8 @@ _MIN_DEEP_BYTES = 256
 """Bodies below this many bytes cannot nest deep enough to overflow a stack."""
 _EXTRA_FRAMES = 150
 """Python frames by which applying may lie deeper in the stack than the check did."""
+_MAX_DEPTH: int | None = 500 if sys.version_info >= (3, 12) else None
+"""Later Pythons limit C code by the size of its stack, not by frames: there the depth itself is limited."""
 
 
 class _Table:
@@ -266,7 +269,11 @@ def _declared_error(row: Call, error: MachineError, level: int) -> Result:
 def _decode_deeper(frames: int, decode: Callable[[bytes], object], body: bytes) -> None:
     # How deep decoding may go depends on the stack below it, which differs from node to node and from call to
     # call: what passes here must pass in `apply`, so it is tried with fewer frames left.
-    if frames:
+    if _MAX_DEPTH is not None:
+        if is_deeper(body, _MAX_DEPTH):
+            raise RecursionError
+        decode(body)
+    elif frames:
         _decode_deeper(frames - 1, decode, body)
     else:
         decode(body)

@@ -5,6 +5,7 @@ import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -59,11 +60,12 @@ def test_a_database_is_exported_as_a_file_and_as_statements(address: str, tmp_pa
     assert sql(address, ".schema", "nothing").error == "there is no table 'nothing'"
     file = tmp_path / "copy.db"
     assert sql(address, ".backup", file).code == 0
-    assert sqlite3.connect(file).execute("select * from kept").fetchall() == [("é",)]
+    with closing(sqlite3.connect(file)) as copy:
+        assert copy.execute("select * from kept").fetchall() == [("é",)]
     assert "File exists" in sql(address, ".backup", file).error
-    with sqlite3.connect(":memory:") as copy:
+    with closing(sqlite3.connect(":memory:")) as copy:
         copy.executescript(sql(address, ".dump").out)
-    assert copy.execute("select * from kept").fetchall() == [("é",)]
+        assert copy.execute("select * from kept").fetchall() == [("é",)]
 
 
 def test_a_script_may_have_commands(address: str, tmp_path: Path) -> None:
@@ -191,7 +193,7 @@ def test_the_shell_goes_on_after_an_error(address: str, tmp_path: Path) -> None:
     assert "\n    42\n" in output
     assert "error: .tables x is no command" in output
     history = tmp_path / ".raftlog_sql_history"
-    assert "* 7;" in history.read_text()
+    assert "* 7;" in history.read_text().replace("\\040", " ")  # as libedit writes a space
     assert history.stat().st_mode & 0o77 == 0
 
 

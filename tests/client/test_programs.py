@@ -133,6 +133,7 @@ async def run_program(program: str, directory: Path, before: str = "") -> tuple[
     async with member(directory, KeyValue) as server:
         process = await asyncio.create_subprocess_exec(
             sys.executable,
+            "-Wignore:This process:DeprecationWarning",  # of a fork beside threads, from Python 3.12 on
             "-c",
             before + BEGIN + program,
             str(server.address),

@@ -2,6 +2,7 @@
 
 import resource
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 from raftlog import SqlMachine, command, encode_call
@@ -49,4 +50,5 @@ def test_state_is_rebuilt_once_there_is_space(tmp_path: Path, monkeypatch) -> No
 def test_sqlite_uses_the_scratch_folder_for_sorting(tmp_path: Path) -> None:
     applier = Applier(Notes, folder=tmp_path)
     applier.apply(Log().entry(sessionless(encode_call(Notes.add, "a note"))))
-    assert sqlite3.connect(":memory:").execute("pragma temp_store_directory").fetchall() == [(str(tmp_path),)]
+    with closing(sqlite3.connect(":memory:")) as other:
+        assert other.execute("pragma temp_store_directory").fetchall() == [(str(tmp_path),)]

@@ -154,6 +154,6 @@ async def test_the_http_port_reloads_certificates_too(tmp_path):
         await replace_files([node], new, used, "ca.pem", "node.pem", "node.key")
         assert await asyncio.to_thread(get, server, new) == 200
         shutil.copy(new / "ca.pem", old / "ca.pem")
-        with pytest.raises(OSError, match=r"closed|reset|alert") as refused:
+        with pytest.raises(OSError, match=r"closed|reset|alert|Broken pipe") as refused:
             await asyncio.to_thread(get, server, old)
         assert not isinstance(refused.value, HTTPError), "it was let in, as far as the roles"

@@ -2,6 +2,7 @@
 
 import json
 import sqlite3
+from contextlib import closing
 from urllib.parse import quote
 from urllib.request import Request, urlopen
 
@@ -121,7 +122,7 @@ def test_a_file_in_wal_mode_can_be_loaded(tmp_path):
 def test_dumps_and_files_are_loaded(url, tmp_path):
     """The second takes the place of everything."""
     file = tmp_path / "texts.db"
-    with sqlite3.connect(file) as database:
+    with closing(sqlite3.connect(file)) as database, database:
         database.execute("create virtual table texts using fts5(x)")
         database.execute("insert into texts values ('some words')")
 

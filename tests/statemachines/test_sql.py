@@ -1,6 +1,7 @@
 """The replicated SQLite database: transactions of several statements, values of every kind, and its errors."""
 
 import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -181,7 +182,8 @@ def test_a_dump_loads_with_child_tables_before_their_parents():
 def test_a_large_database_is_not_read_for_an_answer_that_cannot_be_sent(monkeypatch):
     monkeypatch.setattr("statemachines.sql.machine.MOST_BYTES", 10_000)
     machine = database("create table t (a)")
-    assert sqlite3.connect(":memory:").deserialize(machine.file()) is None
+    with closing(sqlite3.connect(":memory:")) as other:
+        assert other.deserialize(machine.file()) is None
     machine.execute([Statement("insert into t values (zeroblob(9000))")])
     monkeypatch.delattr(type(machine.db), "view")
     with pytest.raises(SqlError, match="take a backup, and export that"):

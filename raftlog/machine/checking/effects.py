@@ -59,7 +59,7 @@ _MEASURES: Final = frozenset(
 _BY_LOCALE: Final = frozenset(("strxfrm", "strcoll"))
 _CALLS_ITS_KEY: Final = frozenset(("sorted", "sort", "min", "max", "map", "cmp_to_key"))
 """Functions that call others which are written in C, too: no event tells of that."""
-_PURE = frozenset(("fspath", "_path_normpath", "strerror"))
+_PURE = frozenset(("fspath", "_path_normpath", "_path_splitroot_ex", "strerror"))
 _READS: Final[dict[CodeType, str]] = {
     **{method.__code__: "os.environ" for method in (type(os.environ).__getitem__, type(os.environ).__iter__)},
     **{

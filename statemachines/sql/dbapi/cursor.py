@@ -2,6 +2,7 @@
 
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing
 from functools import lru_cache
 from typing import Any, Protocol, Self
 
@@ -163,4 +164,5 @@ def _decoded(answer: StepAnswer, text: Any, converters: Sequence[Convert | None]
 def _described(columns: tuple[str, ...]) -> sqlite3.Cursor:
     """`sqlite3.Row` takes the names of columns from a cursor of its own kind."""
     names = ", ".join('null as "' + name.replace('"', '""') + '"' for name in columns)
-    return sqlite3.connect(":memory:", check_same_thread=False).execute(f"select {names}")
+    with closing(sqlite3.connect(":memory:", check_same_thread=False)) as connection:
+        return connection.execute(f"select {names}")

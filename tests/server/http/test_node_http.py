@@ -20,7 +20,8 @@ def fetch(url, body=None):
         with urlopen(Request(url, data=data), timeout=30) as answer:
             return answer.status, answer.read()
     except HTTPError as answer:
-        return answer.code, answer.read()
+        with answer:
+            return answer.code, answer.read()
 
 
 def test_probes_status_metrics_and_calls(tmp_path):

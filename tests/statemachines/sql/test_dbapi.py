@@ -56,11 +56,12 @@ def outcome(connection: Any, sql: str) -> Any:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_random_programs_have_the_results_of_sqlite3(seed: int) -> None:
+def test_random_programs_have_the_results_of_sqlite3(seed: int, request: pytest.FixtureRequest) -> None:
     random = Random(seed)
     client = LocalClient(replicas=1)
     level = random.choice(["", None, "IMMEDIATE"])
     ours, theirs = connect(client, isolation_level=level), sqlite3.connect(":memory:", isolation_level=level)
+    request.addfinalizer(theirs.close)
     theirs.execute("pragma foreign_keys = on")
     for each in (ours, theirs):
         each.executescript(TABLES)
@@ -68,6 +69,7 @@ def test_random_programs_have_the_results_of_sqlite3(seed: int) -> None:
     for _ in range(60):
         sql = random.choice(STATEMENTS).format(random.randrange(4), random.randrange(4))
         done.append(sql)
+        theirs.execute("select 1")  # or Python 3.15 repeats the last error for an empty statement
         assert outcome(ours, sql) == outcome(theirs, sql), "\n".join(done)
     view, copy = (b"".join(each.write(each.capture())) for each in (client.machine, *client.replicas))
     assert view == copy, "what was tried and undone left a trace on one node"

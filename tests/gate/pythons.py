@@ -1,0 +1,91 @@
+"""Tests raftlog on the Pythons that pyproject.toml claims, but for this one: `make test-pythons`.
+
+Arguments name versions instead. Each gets an environment with the package as users install it.
+"""
+
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+PLACE = ROOT / "build" / "pythons"
+TESTS = (
+    "tests/machine",  # they look into annotations, bytecode, frames and the standard library
+    "tests/user",
+    "tests/golden",
+    "tests/storage",
+    "tests/transport",
+    "tests/client",
+    "tests/statemachines/sql",
+    "tests/test_parsers.py",
+)
+
+
+def claimed() -> list[str]:
+    """The versions in the classifiers, such as "3.12"."""
+    classifiers = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["classifiers"]
+    return [
+        each.split()[-1] for each in classifiers if each.startswith("Programming Language :: Python :: 3.")
+    ]
+
+
+def find_python(version: str) -> str | None:
+    """An interpreter of that version: in PATH, or from conda-forge where micromamba is installed."""
+    found = shutil.which(f"python{version}")
+    if (
+        found
+        and subprocess.run([found, "-c", "import ensurepip"], capture_output=True, check=False).returncode
+        == 0
+    ):
+        return found
+    if shutil.which("micromamba") is None:
+        return None
+    prefix = PLACE / f"conda-{version}"
+    create = ["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", f"python={version}"]
+    return str(prefix / "bin" / "python") if subprocess.run(create, check=False).returncode == 0 else None
+
+
+def passes(interpreter: str, version: str) -> bool:
+    """Whether the installed package shows its manual and runs the demonstration, and the tests pass."""
+    folder = PLACE / version
+    python, raftlog = folder / "bin" / "python", folder / "bin" / "raftlog"
+    pytest = [
+        python,
+        "-m",
+        "pytest",
+        "-q",
+        "-n",
+        "auto",
+        "--maxprocesses",
+        "8",
+        "-m",
+        "not slow and not accept",
+    ]
+    steps = (
+        ([interpreter, "-m", "venv", "--clear", folder], ROOT),
+        ([python, "-m", "pip", "install", "--quiet", "."], ROOT),
+        ([raftlog, "docs", "installing#python"], folder),
+        ([raftlog, "demo"], folder),
+        ([python, "-m", "pip", "install", "--quiet", "--no-compile", ".[dev]"], ROOT),
+        ([*pytest, *TESTS], ROOT),
+    )
+    return all(subprocess.run(step, cwd=place, check=False).returncode == 0 for step, place in steps)
+
+
+def main(versions: list[str]) -> int:
+    """The exit code: 1 if any fails. A version that cannot be had is named, and fails nothing."""
+    own = f"{sys.version_info.major}.{sys.version_info.minor}"
+    results = {}
+    for version in versions or [each for each in claimed() if each != own]:
+        if interpreter := find_python(version):
+            results[version] = "ok" if passes(interpreter, version) else "FAILED"
+        else:
+            results[version] = f"not tested: install python{version}, or micromamba"
+    print("\n".join(f"Python {version}: {result}" for version, result in results.items()))
+    return int("FAILED" in results.values())
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
