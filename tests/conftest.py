@@ -37,7 +37,7 @@ collect_ignore = [] if sys.platform == "linux" else ["bench"]
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if sys.platform != "linux" and item.get_closest_marker("linux"):
-        pytest.skip("it needs what only Linux has: /proc, /dev/full or 127.0.0.2")
+        pytest.skip("it needs Linux: /proc, /dev/full, 127.0.0.2, or syncs by fsync")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -51,7 +51,7 @@ class Watched:
         self.events.append(Wrote(self._files[descriptor], at, bytes(content[:written])))
         return written
 
-    def fsync(self, descriptor: int) -> None:
+    def sync_file(self, descriptor: int) -> None:
         if self._syncs:
             self.events.append(Synced(self._files[descriptor]))
 
@@ -74,6 +74,7 @@ def states(
     watched = Watched(syncs=syncs)
     with monkeypatch.context() as patch:
         patch.setattr(writing, "os", watched)
+        patch.setattr(writing, "sync_file", watched.sync_file)
         patch.setattr(writing, "sync_directory", watched.sync_directory)
         write(directory / "b", replace=True)
     platter, random = (

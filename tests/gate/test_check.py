@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import shutil
 import subprocess
 
 import pytest
@@ -41,6 +42,7 @@ def test_ci_runs_every_part_and_fails_when_one_fails(tmp_path: pathlib.Path, fai
     make = tmp_path / "make"
     make.write_text(f'#!/bin/sh\necho "ran $1"\n[ "$1" != {failing} ]\n')
     make.chmod(0o755)
+    (tmp_path / "micromamba").symlink_to(shutil.which("false"))  # or the test would download programs
     path = f"{tmp_path}{os.pathsep}{os.environ['PATH']}"
     done = subprocess.run(
         ["bash", str(ROOT / ".ci" / "run")],
@@ -50,6 +52,6 @@ def test_ci_runs_every_part_and_fails_when_one_fails(tmp_path: pathlib.Path, fai
         check=False,
     )
     assert done.returncode == code
-    parts = ["check", "test", "sim", "test-slow", "test-lowest"]
+    parts = ["check", "site", "test", "sim", "test-slow", "test-lowest", "test-pythons"]
     ends = [f"make {part}: exit code {int(part == failing)}" for part in parts]
     assert done.stdout.splitlines() == [*(f"ran {part}" for part in parts), *ends]

@@ -116,6 +116,7 @@ def test_a_directory_belongs_to_one_process(tmp_path: Path) -> None:
     asyncio.run(again.close())
 
 
+@pytest.mark.linux
 def test_the_name_of_a_new_directory_is_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Else a power failure may take it away with everything in it that was synced."""
     synced: list[Path] = []

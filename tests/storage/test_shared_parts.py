@@ -176,6 +176,7 @@ async def test_shared_files_are_kept_while_no_snapshot_is_intact():
         assert len(shared_names(await after.names())) == 1
 
 
+@pytest.mark.linux
 async def test_a_file_whose_sync_failed_is_copied_and_compared(tmp_path, monkeypatch):
     path = tmp_path / "records"
     path.write_bytes(content(1))
