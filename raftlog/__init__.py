@@ -13,6 +13,7 @@
 - To have another process work for a machine, which then must not wait for it: `Worker`, `ParentProcess`.
 - What a machine's front end gets of its node: `OwnNode` (`raftlog docs topics`), over HTTP `FrontEndNode`
   (`raftlog docs rqlite`).
+- What a machine's view fills: `ConsolePage` (`raftlog docs console`).
 - What a command of another package gets: `Invocation` (`raftlog docs cli`).
 """
 
@@ -83,6 +84,7 @@ if TYPE_CHECKING:
     from raftlog.cluster.local import LocalCluster
     from raftlog.operations.upgrades import check_upgrade
     from raftlog.server.front_end import OwnNode
+    from raftlog.server.http.console.page import ConsolePage
     from raftlog.server.http.front_end import FrontEndNode
 else:  # few programs need them, and importing what they stand on takes long
     __getattr__ = on_demand(
@@ -91,6 +93,7 @@ else:  # few programs need them, and importing what they stand on takes long
             "Archive": "raftlog.archive",
             "ArchiveError": "raftlog.archive",
             "Past": "raftlog.archive",
+            "ConsolePage": "raftlog.server.http.console.page",
             "FrontEndNode": "raftlog.server.http.front_end",
             "Invocation": "raftlog.cli.invocation",
             "LocalCluster": "raftlog.cluster.local",
@@ -118,6 +121,7 @@ __all__ = [
     "Client",
     "Compacted",
     "ComparedInParts",
+    "ConsolePage",
     "Context",
     "Database",
     "EmittedTooMuch",

@@ -21,6 +21,7 @@ _GROUPED: Mapping[str, str] = {
     "raftlog.node.applying": "events",
     "raftlog.node.snapshots": "retention",
     "raftlog.server.grpc": "health",
+    "raftlog.server.http.console": "entries history",
     "raftlog.storage.directory": "identity restored",
     "raftlog.storage.recovery": "inspect repair",
     "raftlog.storage.segments": "batch format group records segment",

@@ -79,6 +79,7 @@ class KeyValue(Machine, emits=[Changed]):
     """
 
     version = 1
+    console_view = "statemachines.console:keys"
 
     def __init__(self) -> None:
         self._items: dict[str, Versioned] = {}

@@ -1,5 +1,6 @@
 """Locks with leases and fencing tokens, and resources that refuse writes with an old token."""
 
+import heapq
 from collections.abc import Set
 from contextlib import suppress
 from itertools import islice
@@ -27,6 +28,7 @@ _FEW_LOCKS = 1_000
 """Up to so many locks, ended leases are not looked for."""
 
 Ttl = Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL)]
+Limit = Annotated[int, msgspec.Meta(ge=1, le=1000)]
 Token = Annotated[int, msgspec.Meta(ge=1)]
 
 
@@ -155,6 +157,8 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
     `sessions` has exactly the sessions that are named in some lock, each with the names of those locks, and for ended
     ones maybe more; stored leases end by `Context.monotonic`, those in answers by the log time.
     """
+
+    console_view = "statemachines.console:holders"
 
     locks: dict[str, Lock]
     """What is stored; `_lock_now` leaves out the sessions that have ended."""
@@ -316,6 +320,20 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
         if lease is None or lease != self.locks[name].lease or name in self.untold:
             return Holding(None, len(lock.waiting) + (lease is not None))
         return Holding(_with_log_time(lease, self.left_out or 0), len(lock.waiting))
+
+    @query
+    def held_locks(
+        self, prefix: str = "", *, after: str | None = None, limit: Limit = 50
+    ) -> list[tuple[str, Lease, int]]:
+        """The first locks by name that `look` shows as held: the name, the lease, and how many clients wait.
+
+        It looks at the names of all locks.
+        """
+        names = (name for name in self.locks if name.startswith(prefix) and (after is None or name > after))
+        if self._ended_sessions:
+            names = (name for name in names if self._lock_now(name).lease is not None)
+        found = ((name, self.look(name)) for name in heapq.nsmallest(limit, names))
+        return [(name, lock.lease, len(lock.waiting)) for name, lock in found if lock.lease is not None]
 
     @query
     def resource(self, name: str) -> Resource | None:

@@ -2,6 +2,7 @@
 
 import heapq
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
 from typing import Annotated, Any
 
 import msgspec
@@ -18,6 +19,7 @@ _BLOCK_BITS = 10
 """Claims are kept in blocks of 1,024 items with consecutive numbers: so many are put back at a time."""
 
 Ttl = Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL)]
+Limit = Annotated[int, msgspec.Meta(ge=1, le=1000)]
 Delay = Annotated[int, msgspec.Meta(ge=0, le=MAX_DELAY)]
 
 
@@ -73,6 +75,8 @@ class Queue(Machine):
     `_first_end`; `_ready`, `_expiries` and `_expired` are heaps, and the last two may have blocks without
     claims.
     """
+
+    console_view = "statemachines.console:items"
 
     def __init__(self) -> None:
         self._values: dict[int, bytes] = {}
@@ -176,6 +180,22 @@ class Queue(Machine):
     def delayed(self) -> int:
         """The number of items whose delay has not ended, in the same way."""
         return self._delayed_items - sum(claim < 0 for claim in self._ended_claims())
+
+    @query
+    def first_items(self, limit: Limit = 50) -> list[Item]:
+        """The items that are taken next, each with the first 1,000 bytes of its value."""
+        ended = (self._claims[claim] for claim in self._ended_claims())
+        return [self._in_short(number) for number in heapq.nsmallest(limit, chain(self._ready, ended))]
+
+    @query
+    def oldest_claims(self, limit: Limit = 50) -> list[tuple[int, Item]]:
+        """The numbers of claims, each with its item in the same way."""
+        ended = set(self._ended_claims())
+        claims = heapq.nsmallest(limit, (each for each in self._claims if each > 0 and each not in ended))
+        return [(claim, self._in_short(self._claims[claim])) for claim in claims]
+
+    def _in_short(self, number: int) -> Item:
+        return Item(number, self._values[number][:1000])
 
     def capture(self) -> object:
         """Copies of the items and claims, sharing the values: about 30 ms per million."""

@@ -26,6 +26,8 @@ _OWN_COMMANDS = {
     "init": "Make waiting nodes into a cluster.",
     "serve": "Run one node.",
     "cluster": "Run several nodes on this machine, supervised.",
+    "kill": "Kill the leader, or another node, of such a cluster.",
+    "restart": "Restart its nodes one by one, as for a changed class.",
     "demo": "See three nodes lose their leader, and no write.",
     "status": "Show every node: role, term, indexes, lag.",
     "member": "Show, add, remove and replace members of a running cluster.",

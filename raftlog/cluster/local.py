@@ -412,7 +412,7 @@ class LocalCluster:
         if front_end := self._front_end(node.entry):
             flags += ["--front-end", front_end]
         if http := self._http(node.entry):
-            flags += ["--http", http]
+            flags += ["--http", http, "--http-on-demand"]
         node.start(flags)
 
     def _front_end(self, entry: NodeEntry) -> str:

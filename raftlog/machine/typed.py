@@ -71,6 +71,8 @@ class Machine(StateMachine):
     """`module:function` with routes for the HTTP port (`raftlog.server.http.front_end`), inherited by subclasses."""
     tcp_front_end: ClassVar[str] = ""
     """`module:Class` that speaks a protocol of its own on another port (`raftlog.server.front_end`), inherited too."""
+    console_view: ClassVar[str] = ""
+    """`module:function` that fills the machine's page in the console (`raftlog.ConsolePage`). Inherited too."""
     part_roles: ClassVar[str] = ""
     """`module:function` that says which parts of the machine a call touches, for roles that are limited to parts
     (`raftlog.server.access.permit`). Inherited too."""

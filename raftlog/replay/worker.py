@@ -7,7 +7,6 @@ import queue
 import signal
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
 from decimal import setcontext
 from pathlib import Path
 
@@ -25,6 +24,7 @@ from raftlog.storage.snapshots import Manifest
 from raftlog.storage.snapshots.writing import SnapshotWriter
 from raftlog.text import describe_error
 from raftlog.worker import ParentProcess, load_machine_factory
+from raftlog.worker.priority import yield_to_node
 
 NICE = 5
 """Below the nodes: about a quarter of a processor that others want too. Lower, and a busy machine would starve it while
@@ -40,16 +40,9 @@ def main() -> None:
     job = node.receive(SnapshotJob)
     if job is None:
         return
-    _lower_priority(job)
+    yield_to_node(0 if job.urgent else NICE)
     node.send(_run_job(job, _receive_stretches(node, job.stretches)))
     os._exit(0)  # nothing here is worth the time of tidying up
-
-
-def _lower_priority(job: SnapshotJob) -> None:
-    """Lower this process's priority, and have the kernel kill it first when memory runs out."""
-    os.nice(0 if job.urgent else NICE)
-    with suppress(OSError):  # Linux alone has it
-        Path("/proc/self/oom_score_adj").write_text("1000")
 
 
 def _receive_stretches(node: ParentProcess, count: int) -> Iterator[Stretch]:

@@ -4,7 +4,7 @@ import socket
 
 from raftlog.transport.address import Address, BadAddress
 
-__all__ = ["Address", "BadAddress", "why_not_bound"]
+__all__ = ["Address", "BadAddress", "no_http_at", "why_not_bound"]
 
 
 def why_not_bound(address: Address) -> str:
@@ -26,3 +26,8 @@ def why_not_bound(address: Address) -> str:
         except OSError as error:
             return error.strerror or str(error)
     return "no reason is known"
+
+
+def no_http_at(address: Address) -> str:
+    """The sentence for an HTTP port that could not be opened."""
+    return f"cannot listen for HTTP at {address}: {why_not_bound(address)}; choose another port"

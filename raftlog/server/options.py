@@ -58,6 +58,9 @@ class ServeOptions:
     """The address at which clients and other nodes reach it; None: the one where it listens."""
     http: Address | None = None
     """Where it also listens for HTTP: probes, status, metrics and calls (`raftlog docs metrics`). None: nowhere."""
+    http_on_demand: bool = False
+    """Load what answers HTTP with the first connection, which waits for that: the node starts a quarter of a second
+    sooner. Not for a node that runs on while raftlog is upgraded on its disk."""
     front_end: Address | None = None
     """Where it also listens for clients of a front end, such as Kafka's (`raftlog docs topics`): that of the earliest
     machine that has one, also if it is added later. None: nowhere."""

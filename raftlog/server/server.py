@@ -30,7 +30,7 @@ from raftlog.storage import Wal
 from raftlog.transport.nodes.events import OnEvent, ignore
 
 if TYPE_CHECKING:
-    from raftlog.server.http.node_http import NodeHttp
+    from raftlog.server.http.listener import HttpListener
 
 
 class Server:
@@ -77,7 +77,7 @@ class Server:
         self._stack = AsyncExitStack()
         self._context: ServerContext
         self._port: GrpcPort
-        self._http: NodeHttp | None = None
+        self._http: HttpListener | None = None
         self._front_end: FrontEndPort | None = None
         self._runner: NodeRunner | None = None
         self._enrolment: Enrolment
@@ -166,9 +166,9 @@ class Server:
         return await self._stack.__aexit__(kind, error, trace)
 
     async def _open_http(self, listen: Address, stack: AsyncExitStack) -> None:
-        from raftlog.server.http.node_http import NodeHttp  # aiohttp takes long to import, and few need it
+        from raftlog.server.http.listener import HttpListener  # few need it
 
-        self._http = NodeHttp(listen, self._context, self._port, self)
+        self._http = HttpListener(listen, self._context, self._port, self)
         stack.push_async_callback(self._http.close)
         await self._http.open()
 

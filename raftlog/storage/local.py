@@ -405,6 +405,14 @@ def _lock(directory: Path, *, read_only: bool) -> int | None:
     return descriptor
 
 
+def locking_process(directory: Path) -> int | None:
+    """The id of the process that has held the directory last; None if that cannot be told."""
+    try:
+        return int((directory / LOCK).read_bytes())
+    except (OSError, ValueError):
+        return None
+
+
 def make_directory(directory: Path) -> None:
     """Make the directory and those above it, each name durable: what is synced in it must not go with it."""
     missing = [each for each in (directory, *directory.parents) if not each.exists()]

@@ -24,7 +24,7 @@ _OBSERVERS = frozenset(
 """Modules whose use of clocks does not affect a simulation: log records carry a time, and debuggers wait for people."""
 
 _SCRATCH_FILES = frozenset(
-    f"raftlog.machine.sql.{name}" for name in ("database", "files", "rules", "transactions")
+    f"raftlog.machine.sql.{name}" for name in ("database", "files", "rules", "statements", "transactions")
 )
 """Modules whose clocks stand still and whose entropy is zeros: no query is a long one, and names of files are free."""
 

@@ -65,6 +65,7 @@ class Sql(LinkedTables):
     """An SQLite database on all nodes."""
 
     http_front_end = "statemachines.rqlite:routes"
+    console_view = "statemachines.sql.console:view"
 
     @command(errors=[SqlError])
     def execute(self, statements: list[Statement]) -> list[Rows]:

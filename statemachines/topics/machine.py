@@ -38,6 +38,7 @@ class Topics(Machine):
 
     version = 3
     tcp_front_end = "statemachines.topics.kafka:FrontEnd"
+    console_view = "statemachines.topics.console:view"
     part_roles = "statemachines.topics.roles:part_roles"
     consistency_check = "statemachines.topics.links.fitting:ends_ahead"
 

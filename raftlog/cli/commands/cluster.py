@@ -139,7 +139,7 @@ def commands_to_try(cluster: LocalCluster, machines: Sequence[GroupView]) -> str
         "The cluster runs until Ctrl-C. To play with it, from another terminal:\n"
         f"  {program} status {where} --watch\n"
         f"{calls}"
-        f"  kill -9 {cluster.pids[0]}    # it is started again, and catches up\n"
+        f"  {program} kill leader {where}    # it is started again, and catches up\n"
         f"What the nodes say is in {cluster.directory}/*.log"
     )
 

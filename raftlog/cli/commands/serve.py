@@ -108,6 +108,9 @@ from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
 )
 @click.option("--log-json", is_flag=True, help="Write the log as JSON lines.")
 @click.option("--parent-fd", type=click.IntRange(0), hidden=True, help="Stop when this pipe closes.")
+@click.option(
+    "--http-on-demand", is_flag=True, hidden=True, help="Load the HTTP server when it is first asked."
+)
 @click.option("--disk-factory", hidden=True, help="module:callable that opens the data directory; for tests.")
 @click.pass_obj
 def command(

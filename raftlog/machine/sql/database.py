@@ -173,7 +173,7 @@ class Database(Transactions):
         """The present state of a scratch file, for a long query in another thread."""
         assert self._file is not None, "what is in memory has no second connection"
         reader = Database(None, max_steps, pinned=self._pin(self._file))
-        reader.time = self.time
+        reader.time, reader.slow = self.time, self.slow
         return reader
 
     def reader(self) -> "Database | None":
@@ -195,7 +195,7 @@ class Database(Transactions):
             reader._execute_own("commit")
         reader._execute_own("begin")
         reader._execute_own("select 1 from sqlite_schema").fetchone()
-        reader.time = self.time
+        reader.time, reader.slow = self.time, self.slow
         return reader
 
     def return_reader(self, reader: "Database") -> None:

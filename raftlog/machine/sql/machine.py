@@ -18,6 +18,7 @@ from raftlog.machine.sql.errors import NeedsThread
 from raftlog.machine.sql.files import DatabaseView
 from raftlog.machine.sql.pages import digests_by_name
 from raftlog.machine.sql.rules import SAME_ON_ALL_BUILDS_LEVEL
+from raftlog.machine.sql.slow import SlowStatement
 from raftlog.machine.typed import Machine, _declared_error, _state_hints, machine_methods
 from raftlog.machine.wire import MachineRefused
 
@@ -83,6 +84,10 @@ class SqlMachine(Machine):
             self._database = self._open_database()
             self.reach_version(self.version)
         return self._database
+
+    def slowest_statements(self) -> list[SlowStatement]:
+        """Those that took a millisecond or more on this node since it started; may be asked from any thread."""
+        return [] if self._database is None else self._database.slow.slowest()
 
     def _open_database(self) -> Database:
         return Database(self._folder, self.max_steps)

@@ -4,6 +4,8 @@
 
 import re
 import sqlite3
+import sys
+import time
 import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -20,6 +22,7 @@ from raftlog.machine.sql.functions import DATES, Functions
 from raftlog.machine.sql.library_functions import LibraryFunctions
 from raftlog.machine.sql.row_ids import LAST_ID, RowIds
 from raftlog.machine.sql.rules import SAME_ON_ALL_BUILDS_LEVEL, STEPS_PER_CHECK, StatementRules
+from raftlog.machine.sql.slow import SLOW, SlowStatements
 
 T = TypeVar("T")
 
@@ -63,13 +66,20 @@ class Cursor(sqlite3.Cursor):
     def __init__(self, connection: sqlite3.Connection, statements: "Statements") -> None:
         super().__init__(connection)
         self._statements = statements
+        # Checks of a machine watch its commands as profilers do, and find the clock or count the lines.
+        self._clock: Callable[[], float] = float if sys.getprofile() or sys.gettrace() else time.perf_counter
+        self._sql = ""
+        self._seconds = self._counted = 0.0
+        """That its statement has taken, and how many of them the slow statements have."""
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         """See `sqlite3.Cursor.execute`."""
+        self._sql, self._seconds, self._counted = sql, 0.0, 0.0
         return self._guarded(super().execute, sql, parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
         """See `sqlite3.Cursor.executemany`."""
+        self._sql, self._seconds, self._counted = sql, 0.0, 0.0
         return self._guarded(super().executemany, sql, parameters)
 
     def fetchone(self) -> Any:
@@ -88,10 +98,19 @@ class Cursor(sqlite3.Cursor):
         return self._guarded(super().__next__)
 
     def _guarded(self, call: Callable[..., T], *arguments: Any) -> T:
+        began = self._clock()
         try:
-            return call(*arguments)
+            result = call(*arguments)
         except sqlite3.Error as error:
-            raise self._statements.explained(error) from error
+            explained = self._statements.explained(error)
+            if isinstance(explained, TooManySteps):
+                self._statements.slow.add(self._sql, self._seconds + self._clock() - began, self._counted)
+            raise explained from error
+        self._seconds += self._clock() - began
+        if self._seconds >= 1.1 * self._counted + SLOW:
+            self._statements.slow.add(self._sql, self._seconds, self._counted)
+            self._counted = self._seconds
+        return result
 
 
 class SingleCursor(Cursor):
@@ -133,6 +152,7 @@ class Statements:
     def __init__(self, max_steps: int) -> None:
         self.max_steps = max_steps
         """How many steps a command or query may take."""
+        self.slow = SlowStatements()
         self._rules = StatementRules()
         self._in_command = False
         """A command runs."""

@@ -51,6 +51,13 @@ def normalise(statement: str) -> str:
     return _VALUE.sub(lambda found: found[1] or "null", statement)
 
 
+def without_values(statement: str) -> str:
+    """The statement with `?` in the place of its parameters and literals, and without comments."""
+    return _VALUE.sub(
+        lambda found: "?" if found[1] is None else " " if found[1][0] in "-/" else found[1], statement
+    )
+
+
 def without_parameters(statement: str) -> str:
     """The statement with null in the place of its parameters."""
     return _MARK.sub(lambda found: "null" if found[1] else found[0], statement)

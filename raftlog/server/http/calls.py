@@ -53,16 +53,14 @@ def _method(kind: type[StateMachine], name: str) -> Method[..., ..., Any]:
 async def _call(
     request: web.Request, machine: Reached, method: Method[..., ..., Any], content: bytes
 ) -> web.Response:
-    permit, role = request[PERMIT], AccessRole.READ if is_query(method) else AccessRole.WRITE
-    refuse_if(permit.refusal_within(role, machine.name))
+    refuse_if(request[PERMIT].refusal_within(_role_for(method), machine.name))
     try:
         arguments = decode_arguments(method, content)
         options = machine.client.options(deadline=_deadline(request), level=_level(request))
     except ValueError as error:
         return _error_response(400, "failed", str(error))
+    refuse_without_role(request, machine, method, arguments)
     try:
-        if permit.refusal(role, Scope(machine.name)) is not None:  # it has the role for some parts
-            refuse_if(permit.call_refusal(role, machine.name, machine.kind, method.call.encode(*arguments)))
         value = await options.call(method, *arguments)
     except MachineError as error:
         return _error_response(409, "error", type(error).__name__, fields=fields_of(error))
@@ -75,6 +73,19 @@ async def _call(
     answer = json_response(plain_value(method, value))
     answer.headers["Raftlog-Index"] = str(machine.client.reflected)
     return answer
+
+
+def refuse_without_role(
+    request: web.Request, machine: Reached, method: Method[..., ..., Any], arguments: Sequence[object]
+) -> None:
+    """Raises HttpRefused unless the caller has the role for the machine, or for the parts that the call touches."""
+    permit, role = request[PERMIT], _role_for(method)
+    if permit.refusal(role, Scope(machine.name)) is not None:
+        refuse_if(permit.call_refusal(role, machine.name, machine.kind, method.call.encode(*arguments)))
+
+
+def _role_for(method: Method[..., ..., Any]) -> AccessRole:
+    return AccessRole.READ if is_query(method) else AccessRole.WRITE
 
 
 def _error_response(status: int, outcome: str, error: str, **more: object) -> web.Response:

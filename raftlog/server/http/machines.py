@@ -47,6 +47,11 @@ class HttpMachines:
         node = self._node()
         return [] if node is None else running_machines(node)
 
+    def replica(self, name: str) -> StateMachine | None:
+        """This node's instance of a machine."""
+        node, groups = self._node(), [each.group for each in self.running if each.name == name]
+        return node.replica(groups[0]).applier.machine if node is not None and groups else None
+
     def find(self, request: web.Request, fits: Callable[[type[StateMachine]], bool], what: str) -> Reached:
         """The machine that the request names, or else that fits it: see `find_machine`. Raises HttpRefused."""
         if (node := self._node()) is None:

@@ -1,7 +1,8 @@
 """`NodeHttp`: the HTTP port of a server, with all its routes."""
 
-from collections.abc import Iterator, Sequence
-from contextlib import AsyncExitStack
+import socket
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 
 from raftlog import __version__
 from raftlog.client import Client
@@ -12,7 +13,10 @@ from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.port import GrpcPort
 from raftlog.server.http.calls import call_routes
-from raftlog.server.http.console import Console
+from raftlog.server.http.console.cluster import ClusterPage
+from raftlog.server.http.console.machines import MachinePages
+from raftlog.server.http.console.past import PastReader
+from raftlog.server.http.console.watch import ClusterWatch
 from raftlog.server.http.events import event_routes
 from raftlog.server.http.front_end import FrontEndRoutes
 from raftlog.server.http.guard import Guard
@@ -32,7 +36,12 @@ class NodeHttp:
     """Serves a node that runs, and one that waits to become a member: probes, status and metrics tell which it is."""
 
     def __init__(
-        self, listen: Address, context: ServerContext, grpc: GrpcPort, server: Administration
+        self,
+        listen: Address,
+        context: ServerContext,
+        grpc: GrpcPort,
+        server: Administration,
+        watch: ClusterWatch,
     ) -> None:
         """`grpc` has the services through which the calls of machines go too; `server` is what the status is of."""
         self._listen = listen
@@ -44,43 +53,35 @@ class NodeHttp:
         self._listener: Client
         """Follows events."""
         self._machines = HttpMachines(lambda: server.node, lambda: self._client)
-        self.address = listen
-        """Where it listens; once open, with the actual port."""
-        self._stack = AsyncExitStack()
+        self._watch = watch
 
-    @property
-    def url(self) -> str:
-        """Where others reach it: at the host that the node advertises, if it listens on all."""
-        host, port = self.address.host, self.address.port
-        if host in ("0.0.0.0", "::"):
-            host = Address.parse(self._grpc.advertised).host
-        return f"{'http' if self._context.tls is None else 'https'}://{Address(host, port)}"
-
-    async def open(self) -> None:
-        """Listen and answer.
+    @asynccontextmanager
+    async def serve(self, bound: socket.socket | None) -> AsyncIterator[Address]:
+        """Listen, unless `bound` does, and answer; gives the address with the actual port.
 
         Raises:
             CannotServe: the operating system refuses; the message has its reason.
         """
-        context, tls = self._context, self._context.tls
+        context, options, tls = self._context, self._context.options, self._context.tls
         advertised = Address.parse(self._grpc.advertised)
         guard = Guard(context.access, frozenset({advertised.host.lower(), self._listen.host.lower()}))
         async with AsyncExitStack() as stack:
             dialer = await stack.enter_async_context(LocalDialer(self._grpc.log.serve_local))
             client = Client([self._grpc.advertised], dialer=dialer, follow=False)
             self._client = await stack.enter_async_context(client)
-            options = context.options
-            console = Console(options.display_name, self._grpc.advertised, options.tls, self._newest_entries)
-            await stack.enter_async_context(console)
+            cluster = ClusterPage(options.display_name, self._watch, self._newest_entries)
+            past = await stack.enter_async_context(aclosing(PastReader(self._watch)))
+            machines = MachinePages(self._machines, past, context.log)
             given = (options.machine, *options.further_machines.values())
             port = HttpPort(
                 self._listen,
-                [*self._routes(), *console.routes()],
+                [*self._routes(), *cluster.routes(), *machines.routes()],
                 guard,
                 fail=context.fail,
                 tls=None if tls is None else tls.http_context,
                 connections=context.connections,
-                find_route=FrontEndRoutes(given, self._machines, console.nodes, context.log).find,
+                find_route=FrontEndRoutes(given, self._machines, cluster.nodes, context.log).find,
+                bound=bound,
             )
             try:
                 await stack.enter_async_context(port)
@@ -89,13 +90,7 @@ class NodeHttp:
             # Closed before the port, which would wait for streams that nothing ends.
             listener = Client([self._grpc.advertised], dialer=dialer, follow=False)
             self._listener = await stack.enter_async_context(listener)
-            self.address = port.address
-            self._stack = stack.pop_all()
-        context.log("answers HTTP requests", url=f"{'http' if tls is None else 'https'}://{self.address}")
-
-    async def close(self) -> None:
-        """Refuse new requests, and end those in flight within two seconds. Idempotent."""
-        await self._stack.aclose()
+            yield port.address
 
     def _routes(self) -> Iterator[Route]:
         yield from probes(self._server.status)

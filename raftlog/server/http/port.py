@@ -1,15 +1,17 @@
 """Listens for HTTP beside gRPC, in the same event loop, and answers by a table of routes."""
 
 import asyncio
+import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from types import TracebackType
 from typing import Self
 
 from aiohttp import web
 
 from raftlog.server.access import AccessRole
-from raftlog.server.address import Address, why_not_bound
+from raftlog.server.address import Address, no_http_at
 from raftlog.server.connections import Connections
 from raftlog.server.http.guard import Guard
 from raftlog.server.http.head_and_options import end_at_headers, with_head_and_options
@@ -58,9 +60,12 @@ class HttpPort:
         tls: ssl.SSLContext | None = None,
         connections: Connections | None = None,
         find_route: Callable[[web.Request], Awaitable[Route | None]] | None = None,
+        bound: socket.socket | None = None,
     ) -> None:
         """`fail` takes errors of handlers that are defects; the caller gets a 500 without details. `connections` are
-        those of the whole server. `find_route` is asked for requests that none of `routes` takes."""
+        those of the whole server. `find_route` is asked for requests that none of `routes` takes. `bound`: a socket
+        that listens there already, and is closed with the port."""
+        self._bound = bound
         self._listen = listen
         self._guard = guard
         self._fail = fail
@@ -86,16 +91,16 @@ class HttpPort:
 
     async def __aenter__(self) -> Self:
         await self._runner.setup()
+        listen = partial(asyncio.get_running_loop().create_server, self._accept, ssl=self._tls)
         try:
-            self._server = await asyncio.get_running_loop().create_server(
-                self._accept, self._listen.host, self._listen.port, ssl=self._tls
+            self._server = await (
+                listen(self._listen.host, self._listen.port)
+                if self._bound is None
+                else listen(sock=self._bound)
             )
         except (OSError, UnicodeError):  # the latter for what is no name at all
             await self._runner.cleanup()
-            reason = why_not_bound(self._listen)
-            raise CannotListen(
-                f"cannot listen for HTTP at {self._listen}: {reason}; choose another --http"
-            ) from None
+            raise CannotListen(no_http_at(self._listen)) from None
         self.address = Address(self._listen.host, self._server.sockets[0].getsockname()[1])
         return self
 

@@ -56,7 +56,7 @@ def test_probes_status_metrics_and_calls(tmp_path):
         with running_node(tmp_path / "n2", "--http", taken) as other:
             assert other.end() == 1
             assert (
-                f"cannot listen for HTTP at {taken}: Address already in use; choose another --http"
+                f"cannot listen for HTTP at {taken}: Address already in use; choose another port"
                 in other.lines[-1]
             )
 

@@ -1,13 +1,17 @@
-"""The last minutes of a cluster as series for the console's plots: rates and latencies, from counters of the nodes."""
+"""The last hours of a cluster as series for the console's plots: rates and latencies, from counters of the nodes."""
 
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import pairwise
 
 import msgspec
 
 SECONDS = 600.0
-"""How long a sample is kept."""
+"""For so long every sample is kept."""
+LONGEST = 6 * 3600.0
+"""For so long one in `SPACING` seconds is kept."""
+SPACING = 15.0
+_GAP = 3 * SPACING
+"""Nothing is known of a longer time between two samples: the process was stopped, or the machine slept."""
 
 Series = dict[str, dict[str, list[tuple[float, float | None]]]]
 """Points of (Unix time, value) by line, by plot."""
@@ -35,35 +39,59 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 class History:
-    """Keeps samples, and gives what happened between them."""
+    """Keeps what happened between samples."""
 
     def __init__(self) -> None:
-        self._samples: deque[Sample] = deque()
+        self._fine = _Track(0.0, SECONDS)
+        self._coarse = _Track(SPACING - 1, LONGEST)
 
     def add(self, sample: Sample) -> None:
-        """Keep one more; old ones go."""
-        self._samples.append(sample)
-        while self._samples[0].time < sample.time - SECONDS:
-            self._samples.popleft()
+        """Take one more; old ones go."""
+        self._fine.add(sample)
+        self._coarse.add(sample)
 
-    def series(self) -> Series:
-        """A value for each line of each plot and each interval; None where it cannot be known."""
+    def series(self, seconds: float = SECONDS) -> Series:
+        """For so long back, a value for each line of each plot and each interval; None where it cannot be known."""
+        track = self._fine if seconds <= SECONDS else self._coarse
+        points = [(time, values) for time, values in track.points if time > track.points[-1][0] - seconds]
         made: Series = {"commands": {}, "commit": {}, "sync": {}, "behind": {}}
-        names = sorted({name for sample in self._samples for name in sample.nodes})
-        for before, now in pairwise(self._samples):
-            pairs = {name: (before.nodes.get(name), now.nodes.get(name)) for name in names}
-            for plot, line, value in _interval(pairs, now.time - before.time):
-                made[plot].setdefault(line, []).append((now.time, value))
+        for plot, line in sorted({key for _, values in points for key in values}):
+            made[plot][line] = [(time, values.get((plot, line))) for time, values in points]
         return made
 
 
-_Pairs = Mapping[str, tuple[NodeLoad | None, NodeLoad | None]]
+class _Track:
+    """The values of all lines, at the end of intervals of at least `spacing` seconds, for `seconds`."""
+
+    def __init__(self, spacing: float, seconds: float) -> None:
+        self._spacing = spacing
+        self._seconds = seconds
+        self._last: Sample | None = None
+        self.points: deque[tuple[float, dict[tuple[str, str], float | None]]] = deque()
+
+    def add(self, sample: Sample) -> None:
+        before = self._last
+        if before is not None and 0 <= sample.time - before.time <= self._spacing:
+            return
+        self._last = sample
+        if before is None or sample.time < before.time:  # the clock was set back
+            self.points.clear()
+            return
+        pairs = {name: (before.nodes.get(name), load) for name, load in sample.nodes.items()}
+        found = _interval(pairs, seconds) if (seconds := sample.time - before.time) <= _GAP else ()
+        values = {(plot, line): value and float(f"{value:.4g}") for plot, line, value in found}
+        self.points.append((round(sample.time, 1), values))
+        while self.points[0][0] < sample.time - self._seconds:
+            self.points.popleft()
+
+
+_Pairs = Mapping[str, tuple[NodeLoad | None, NodeLoad]]
 """The load of each node at the beginning and at the end of an interval."""
 
 
 def _interval(pairs: _Pairs, seconds: float) -> Iterator[tuple[str, str, float | None]]:
     """Plot, line and value."""
-    both = {name: (old, new) for name, (old, new) in pairs.items() if old and new}
+    both = {name: (old, new) for name, (old, new) in pairs.items() if old}
     rates = [
         (new.applied - old.applied) / seconds for old, new in both.values() if new.applied >= old.applied
     ]
@@ -75,7 +103,7 @@ def _interval(pairs: _Pairs, seconds: float) -> Iterator[tuple[str, str, float |
         yield "commit", name, quantile(bounds, commits, share)
     for name, (_, new) in pairs.items():
         yield "sync", f"{name} p99", _interval_quantile(both.get(name), "syncs", 0.99)
-        yield "behind", name, new.behind if new else None
+        yield "behind", name, new.behind
 
 
 def _interval_quantile(pair: tuple[NodeLoad, NodeLoad] | None, what: str, share: float) -> float | None:

@@ -44,6 +44,8 @@ def _call(command: Command) -> str:
         name, *arguments = split_call(command.body)
     except (ValueError, RecursionError):
         return f"{len(command.body)} bytes"
+    if command.machine == GROUPS:
+        del arguments[2:]  # name and class; its members follow
     of = {SESSIONS: "session ", TIMERS: "timer ", GROUPS: "machine "}.get(command.machine, "")
     return _shorten(f"{of}{name}({', '.join(map(_argument, arguments))})")
 

@@ -1,32 +1,40 @@
-"""The console: a page that shows the cluster as this node sees it, and lets administrators act."""
+"""The console's page of the cluster: its state as this node sees it, and the actions of administrators."""
 
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib.resources import files
-from types import TracebackType
-from typing import Self
 
 import msgspec
 from aiohttp import web
 
-from raftlog.admin import Operator, Refused, StatusReply, Unreachable
+from raftlog.admin import Operator, Refused, Unreachable
 from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.operations.groups import GroupView, group_views, select_groups
 from raftlog.operations.snapshot import NoSnapshot, take_snapshot
-from raftlog.operations.status import Answers, as_values, ask_cluster, machine_values, remarks, verdict
+from raftlog.operations.status import (
+    archive_sentence,
+    as_values,
+    known_archives,
+    machine_values,
+    remarks,
+    verdict,
+)
 from raftlog.server.access import AccessRole
-from raftlog.server.http.entries import entry_rows
-from raftlog.server.http.history import History, NodeLoad, Sample
+from raftlog.server.http.console.entries import entry_rows
+from raftlog.server.http.console.history import SECONDS
+from raftlog.server.http.console.watch import ClusterWatch
 from raftlog.server.http.routes import CALLER_ROLE, Handler, HttpRefused, Route, json_response
-from raftlog.transport.tls import TlsFiles
+from raftlog.transport.tls import BadTlsFiles
 
 ENTRIES_SHOWN = 30
-_FRESH_SECONDS = 0.9
-"""Seconds for which the members' answers serve further requests."""
 _SNAPSHOT_SECONDS = 60.0
-_ADVICE = ". Start it again, or give its place to another with `raftlog member replace`"
+_WITH_QUORUM = ". Start it again, or give its place to another with `raftlog member replace`"
+_WITHOUT_QUORUM = (
+    ". Start it again: no member can be replaced while there is no leader. If a majority is gone for good, see "
+    "`raftlog docs lost-quorum`"
+)
 _TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 
 
@@ -40,32 +48,16 @@ class ActionTarget(msgspec.Struct, frozen=True):
     """Its name; None: all, one after the other."""
 
 
-class Console:
-    """Asks the members for their status while someone looks, and keeps what the plots need.
-
-    Entered with `async with`.
-    """
+class ClusterPage:
+    """The routes of the page."""
 
     def __init__(
-        self, name: str, address: str, tls: TlsFiles | None, newest: Callable[[GroupId, int], Sequence[Entry]]
+        self, name: str, watch: ClusterWatch, newest: Callable[[GroupId, int], Sequence[Entry]]
     ) -> None:
-        """`name` and `address` are this node's own; `newest` gives so many of the last applied entries of a group."""
+        """`name` is this node's own; `newest` gives so many of the last applied entries of a group."""
         self._name = name
-        self._address = address
+        self._watch = watch
         self._newest = newest
-        self._operator = Operator(tls)
-        self._history = History()
-        self._answered_at = 0.0
-        self._answers: Answers = {}
-
-    async def __aenter__(self) -> Self:
-        await self._operator.__aenter__()
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        await self._operator.__aexit__(kind, error, trace)
 
     def routes(self) -> Sequence[Route]:
         """The page, its state and its actions."""
@@ -78,43 +70,39 @@ class Console:
 
     async def nodes(self) -> Sequence[Mapping[str, object]]:
         """The status of every member, at most a second old, as `raftlog status --json` has it."""
-        return list(as_values(await self._statuses()))
+        return list(as_values(await self._watch.answers()))
 
     async def _state(self, request: web.Request) -> web.Response:
-        answers = await self._statuses()
-        nodes = list(as_values(answers))
+        answers = await self._watch.answers()
+        nodes, views = list(as_values(answers)), group_views(answers.values())
         trouble, machines = verdict(answers), machine_values(answers)
-        names = {view.name: view.group for view in group_views(answers.values())}
+        names = {view.name: view.group for view in views}
         shown = names.get(request.query.get("machine", ""), META_GROUP)  # it may have been removed
+        advice = _WITH_QUORUM if views and all(view.is_led for view in views) else _WITHOUT_QUORUM
         return json_response(
             {
                 "now": time.time(),
                 "self": self._name,
                 "cluster": next((node["cluster"] for node in nodes if node.get("cluster")), None),
                 "machine": next((node["machine"] for node in nodes if node.get("machine")), None),
+                "names": list(names),
                 "healthy": trouble is None,
                 "verdict": trouble,
-                "problems": list(remarks(answers, if_unreachable=_ADVICE)),
+                "problems": list(remarks(answers, if_unreachable=advice)),
                 "nodes": nodes,
                 **({"machines": machines} if machines else {}),
-                "series": self._history.series(),
+                "archives": list(map(archive_sentence, known_archives(answers))),
+                "series": self._watch.history.series(_seconds(request)),
                 "entries": entry_rows(self._newest(shown, ENTRIES_SHOWN), ENTRIES_SHOWN),
                 "may_act": request[CALLER_ROLE] >= AccessRole.ADMIN,
             }
         )
 
-    async def _statuses(self) -> Answers:
-        """The members' answers, at most a second old."""
-        if time.monotonic() - self._answered_at > _FRESH_SECONDS:
-            self._answered_at = time.monotonic()
-            self._answers = await ask_cluster(self._operator, [self._address])
-            self._history.add(_sample(self._answers))
-        return self._answers
-
     async def _chosen(self, target: ActionTarget) -> list[GroupView]:
         """The groups that an action is for."""
-        if not (views := group_views((await self._statuses()).values())):
-            raise HttpRefused(503, verdict(self._answers) or "no node runs a machine yet")
+        answers = await self._watch.answers()
+        if not (views := group_views(answers.values())):
+            raise HttpRefused(503, verdict(answers) or "no node runs a machine yet")
         try:
             return select_groups(views, target.machine)
         except NoSuchMachine as error:
@@ -124,10 +112,11 @@ class Console:
         target = await _read(request)
         done: list[str] = []
         for view in await self._chosen(target):
-            asked = self._address if view.leader is None else view.leader.node.client_address
+            asked = self._watch.address if view.leader is None else view.leader.node.client_address
             try:
-                reply = await self._operator.transfer(asked, view.group, NodeId(int(target.node, 16)))
-            except (Unreachable, Refused) as error:
+                async with Operator(self._watch.tls) as operator:
+                    reply = await operator.transfer(asked, view.group, NodeId(int(target.node, 16)))
+            except (BadTlsFiles, Unreachable, Refused) as error:
                 raise HttpRefused(503, " ".join([*done, str(error)])) from None
             if preferred := view.newest.preferred:  # there are several machines
                 returns = (
@@ -135,20 +124,21 @@ class Console:
                 )
                 done.append(f"{view.name_of(reply.leader)} leads {view.name} now{returns}.")
             else:
-                done.append(f"Node {reply.leader:016x} leads now.")
+                done.append(f"{view.name_of(reply.leader)} leads now.")
         return json_response({"done": " ".join(done)})
 
     async def _snapshot(self, request: web.Request) -> web.Response:
         target = await _read(request)
         chosen, taken = await self._chosen(target), []
-        if target.address not in self._answers:
+        if target.address not in await self._watch.answers():
             raise HttpRefused(400, f"{target.address} is no member's address")
         for view in chosen:
             try:
-                reply = await take_snapshot(
-                    self._operator, target.address, view.group, stall_timeout=_SNAPSHOT_SECONDS
-                )
-            except (Unreachable, Refused, NoSnapshot) as error:
+                async with Operator(self._watch.tls) as operator:
+                    reply = await take_snapshot(
+                        operator, target.address, view.group, stall_timeout=_SNAPSHOT_SECONDS
+                    )
+            except (BadTlsFiles, Unreachable, Refused, NoSnapshot) as error:
                 raise HttpRefused(503, str(error)) from None
             of = f"of {view.name} " if target.machine or len(chosen) > 1 else ""
             taken.append(f"{of}at entry {reply.index}")
@@ -164,27 +154,17 @@ async def _read(request: web.Request) -> ActionTarget:
     return node
 
 
-def _sample(answers: Answers) -> Sample:
-    replies = [answer for answer in answers.values() if isinstance(answer, StatusReply) and answer.groups]
-    views: dict[int, GroupView] = {view.group: view for view in group_views(replies)}
-    return Sample(
-        time.time(),
-        {
-            reply.name: NodeLoad(
-                applied=reply.load.applied,
-                bounds=list(reply.load.bounds),
-                commits=list(reply.load.commits),
-                syncs=list(reply.load.syncs),
-                behind=sum(views[each.group].lag(each) for each in reply.groups if each.group in views),
-            )
-            for reply in replies
-        },
-    )
+def _seconds(request: web.Request) -> float:
+    """How far back the plots go."""
+    try:
+        return float(request.query.get("seconds", SECONDS))
+    except ValueError:
+        raise HttpRefused(400, "seconds is no number") from None
 
 
 def _static_routes() -> Iterator[Route]:
     """The page and its files. The page asks for a role, so that a browser asks its user for a token at once."""
-    for file in files("raftlog.server.http").joinpath("static").iterdir():
+    for file in files("raftlog.server.http.console").joinpath("static").iterdir():
         answer = _file(file.read_bytes(), file.name.rpartition(".")[2])
         if file.name == "index.html":
             yield Route("GET", "/", AccessRole.READ, answer)

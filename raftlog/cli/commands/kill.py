@@ -1,0 +1,61 @@
+"""`raftlog kill`: kills a node of a cluster on this machine, to see what comes of it."""
+
+import asyncio
+import signal
+import time
+from pathlib import Path
+
+import click
+
+from raftlog.admin import Operator, StatusReply
+from raftlog.cli.exits import CommandFailed
+from raftlog.cli.invocation import Invocation, json_option
+from raftlog.cli.local_nodes import LocalNodes, directory_option
+from raftlog.cli.terminal import busy
+from raftlog.operations.groups import group_views, select_groups
+from raftlog.operations.status import Answers, verdict
+
+
+@click.command("kill")
+@click.argument("node", default="leader")
+@directory_option
+@click.option("--machine", metavar="NAME", help="Whose leader.  [default: the first]")
+@json_option
+@click.pass_obj
+def command(invocation: Invocation, node: str, directory: Path, machine: str | None) -> None:
+    """Kill NODE (n1, n2, ...; by default the leader) with SIGKILL, and wait until the cluster serves.
+
+    `raftlog cluster` starts it again, and it catches up.
+    """
+    asyncio.run(_kill(invocation, node.lower(), directory, machine))
+
+
+async def _kill(invocation: Invocation, name: str, directory: Path, machine: str | None) -> None:
+    async with Operator() as operator:
+        nodes = LocalNodes(directory, operator)
+        answers = await nodes.ask()
+        if (trouble := verdict(answers)) is not None:
+            raise CommandFailed(f"{trouble}: nothing was done")
+        running = {each.name: each for each in answers.values() if isinstance(each, StatusReply)}
+        if (victim := _leader(answers, machine) if name == "leader" else running.get(name)) is None:
+            raise CommandFailed(f"there is no node {name} that runs; these do: {', '.join(running)}")
+        nodes.send(victim, signal.SIGKILL)
+        began = time.monotonic()
+
+        def serves(now: Answers) -> bool:
+            leaders = [each.leader for each in group_views(now.values())]
+            return verdict(now) is None and all(each and each.node.boot != victim.boot for each in leaders)
+
+        with busy("waiting for a leader"):
+            leader = _leader(await nodes.until(victim, serves), machine)
+    assert leader is not None, "all machines have one"
+    seconds = time.monotonic() - began
+    invocation.report(
+        {"killed": victim.name, "pid": victim.pid, "leader": leader.name, "seconds": seconds},
+        f"killed {victim.name}; {leader.name} leads after {seconds:.1f} s",
+    )
+
+
+def _leader(answers: Answers, machine: str | None) -> StatusReply | None:
+    leader = select_groups(group_views(answers.values()), machine)[0].leader
+    return None if leader is None else leader.node

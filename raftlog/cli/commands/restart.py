@@ -1,0 +1,45 @@
+"""`raftlog restart`: restarts the nodes of a cluster on this machine one by one, as for a changed class."""
+
+import asyncio
+import signal
+from functools import partial
+from pathlib import Path
+
+import click
+
+from raftlog.admin import Operator, StatusReply
+from raftlog.cli.exits import CommandFailed
+from raftlog.cli.invocation import Invocation, json_option
+from raftlog.cli.local_nodes import LocalNodes, directory_option, is_back
+from raftlog.cli.terminal import busy
+
+
+@click.command("restart")
+@directory_option
+@json_option
+@click.pass_obj
+def command(invocation: Invocation, directory: Path) -> None:
+    """Restart the nodes of `raftlog cluster` one after the other, leaders last, while it serves.
+
+    They import the machine's class anew. Exit code 1: a node is down, or has refused the changed class; the others run
+    on as they were.
+    """
+    names = asyncio.run(_restart(directory))
+    invocation.report({"restarted": names}, f"restarted {', '.join(names)}")
+
+
+async def _restart(directory: Path) -> list[str]:
+    async with Operator() as operator:
+        nodes = LocalNodes(directory, operator)
+        answers = await nodes.ask()
+        running = [each for each in answers.values() if isinstance(each, StatusReply) and each.serving]
+        if len(running) < len(answers):
+            raise CommandFailed(
+                f"not all nodes serve, so none was stopped: see `raftlog status --dir {directory}`"
+            )
+        running.sort(key=lambda each: sum(group.role == "leader" for group in each.groups))
+        for node in running:
+            nodes.send(node, signal.SIGTERM)
+            with busy(f"restarting {node.name}"):
+                await nodes.until(node, partial(is_back, node))
+    return [each.name for each in running]

@@ -1,0 +1,82 @@
+"""`LocalNodes`: sends signals to the nodes of `raftlog cluster`, from another terminal."""
+
+import asyncio
+import os
+import signal
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import click
+
+from raftlog.admin import Operator, StatusReply
+from raftlog.cli.exits import CommandFailed, Exit
+from raftlog.cli.parameters import DIRECTORY
+from raftlog.cli.targets import targets
+from raftlog.client.cluster_file import NodeEntry
+from raftlog.cluster.process import NodeProcess
+from raftlog.operations.status import Answers, verdict
+from raftlog.storage.local import locking_process
+
+_POLL_SECONDS = 0.1
+_SILENT_SECONDS = 60.0
+"""For which a node may not answer at all; one that reads its log answers."""
+
+directory_option = click.option(
+    "--dir", "directory", type=DIRECTORY, required=True, help="That of `raftlog cluster`."
+)
+
+
+class LocalNodes:
+    """The nodes of a cluster's directory, which the process that runs them starts again when they end."""
+
+    def __init__(self, directory: Path, operator: Operator) -> None:
+        """Raises click.UsageError: it holds no cluster."""
+        self._directory = directory
+        self._operator = operator
+        self._addresses = targets((), directory, None)
+
+    async def ask(self) -> Answers:
+        """The answers of all. Raises CommandFailed: there is none."""
+        answers = await self._operator.statuses(self._addresses)
+        if not any(isinstance(each, StatusReply) for each in answers.values()):
+            start = f"`raftlog cluster --dir {self._directory}` starts it"
+            raise CommandFailed(f"the cluster does not run: {start}", Exit.UNREACHABLE)
+        return answers
+
+    def send(self, node: StatusReply, number: signal.Signals) -> None:
+        """Raises CommandFailed: the process that has answered is not the one in the directory, or not ours."""
+        if locking_process(self._directory / node.name) != node.pid:
+            raise CommandFailed(
+                f"the node at {node.client_address} does not run in {self._directory}: nothing was done"
+            )
+        try:
+            os.kill(node.pid, number)
+        except OSError as error:
+            raise CommandFailed(
+                f"{node.name}, process {node.pid}, takes no signal: {error.strerror}"
+            ) from error
+
+    async def until(self, ended: StatusReply, reached: Callable[[Answers], bool]) -> Answers:
+        """Wait for something after a node's end. Raises CommandFailed: it does not start again."""
+        process = NodeProcess(self._directory, NodeEntry(ended.name, ended.client_address))
+        seen_at = time.monotonic()
+        while not reached(answers := await self._operator.statuses(self._addresses)):
+            if isinstance(answers[ended.client_address], StatusReply):
+                seen_at = time.monotonic()
+            elif error := process.final_error():
+                raise CommandFailed(f"{ended.name} does not start: {error}")
+            elif time.monotonic() - seen_at > _SILENT_SECONDS:
+                raise CommandFailed(
+                    f"{ended.name} is not started again, as `raftlog cluster` would; see {process.log}"
+                )
+            await asyncio.sleep(_POLL_SECONDS)
+        return answers
+
+
+def is_back(ended: StatusReply, answers: Answers) -> bool:
+    """Whether another process runs the node, which has caught up, and the cluster serves."""
+    now = answers[ended.client_address]
+    return (
+        isinstance(now, StatusReply) and now.boot != ended.boot and now.serving and verdict(answers) is None
+    )

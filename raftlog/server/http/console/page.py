@@ -1,0 +1,203 @@
+"""`ConsolePage`: what a machine's view fills with tables, links and buttons. All of it reaches the browser as text."""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from itertools import islice
+from typing import Any, Final, ParamSpec, TypeVar
+
+import msgspec
+
+from raftlog.machine.calls import is_query
+from raftlog.machine.contract import StateMachine
+from raftlog.machine.method import Method
+from raftlog.text import printable
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+MOST_ROWS: Final = 200
+"""Of a table."""
+_CELL_CHARACTERS = 200
+_TEXT_CHARACTERS = 100_000
+
+
+class Action(msgspec.Struct, frozen=True):
+    """A command that a button calls."""
+
+    question: str
+    method: str
+    given: str
+    """Arguments by name, as a JSON object. As text, because a browser would round large numbers."""
+    ask: Mapping[str, str]
+    """The other arguments, each with what its field begins with."""
+
+
+class Cell(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A short text in a table or a line."""
+
+    text: str
+    style: str = ""
+    """`number`, `faint` or `time`, which the browser writes in its own zone."""
+    link: Mapping[str, str] | None = None
+    action: Action | None = None
+
+
+class ConsolePage:
+    """The page of one machine in the console, as one visitor sees it now or at an earlier moment.
+
+    The function that `Machine.console_view` names gets one, asks queries, and adds what is to be shown:
+
+        async def view(page: ConsolePage) -> None:
+            stock = await page.call(Shop.stock)
+            page.table("Stock", ["Item", "Count"], stock.items())
+
+    It runs again every few seconds, in the node's event loop: ask for a screenful, not for all there is.
+    """
+
+    def __init__(
+        self,
+        ask: Callable[..., Awaitable[Any]],
+        parameters: Mapping[str, str],
+        *,
+        may_write: bool = False,
+        replica: StateMachine | None = None,
+    ) -> None:
+        """`ask` answers a query with its arguments, as `Client.call` does."""
+        self._ask = ask
+        self._parameters = parameters
+        self.may_write = may_write
+        """The visitor may call commands; never in the past."""
+        self.replica = replica
+        """This node's instance, for figures that are not replicated; None in the past. Commands change it meanwhile."""
+        self.refreshes = True
+        """Set it to False for a page that is too dear to be made again and again."""
+        self.blocks: list[dict[str, object]] = []
+
+    async def call(self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Ask a query. Its errors are shown unless the view catches them.
+
+        Raises:
+            TypeError: it is a command, which only an `action` calls.
+        """
+        if not is_query(query):
+            raise TypeError(f"{query.call.where} is a command: a view offers it with page.action")
+        value: R = await self._ask(query, *args, **kwargs)
+        return value
+
+    def get(self, name: str) -> str | None:
+        """A parameter of the page, as a `link` has set it."""
+        return self._parameters.get(name)
+
+    def number(self, name: str) -> int:
+        """The same as a number; 0 if it is none."""
+        text = self._parameters.get(name, "")
+        return int(text) if text.isascii() and text.isdigit() and len(text) < 19 else 0
+
+    # -- what is shown, from top to bottom
+
+    def field(self, name: str, label: str, *, button: str = "Show", lines: int = 1) -> str:
+        """A field whose button opens the page with this parameter alone; returns what was typed."""
+        value = self._parameters.get(name, "")
+        self._add("field", name=name, label=label, value=value, button=button, lines=lines)
+        return value
+
+    def table(
+        self, title: str, columns: Sequence[str], rows: Iterable[Iterable[object]], *, empty: str = "None."
+    ) -> None:
+        """The first 200 rows. A cell is any value, a `link` or an `action`; long ones are cut."""
+        cells = [list(map(as_cell, row)) for row in islice(rows, MOST_ROWS + 1)]
+        self._add(
+            "table",
+            title=printable(title),
+            columns=list(map(printable, columns)),
+            rows=cells[:MOST_ROWS],
+            empty=empty,
+        )
+        if len(cells) > MOST_ROWS:
+            self.line(f"These are the first {MOST_ROWS} rows.")
+
+    def line(self, *parts: object) -> None:
+        """Sentences, links and actions side by side; None is left out."""
+        cells = [
+            Cell(printable(each)) if isinstance(each, str) else as_cell(each)
+            for each in parts
+            if each is not None
+        ]
+        if cells := [each for each in cells if each.text]:
+            self._add("line", cells=cells)
+
+    def text(self, title: str, value: str | bytes) -> None:
+        """A long value with its lines, up to 100,000 characters."""
+        text = _text_of(value, _TEXT_CHARACTERS)
+        self._add(
+            "text", title=printable(title), text="\n".join(map(printable, text.expandtabs(4).split("\n")))
+        )
+
+    def error(self, sentence: str) -> None:
+        """What went wrong."""
+        self._add("error", text=printable(_text_of(sentence, _TEXT_CHARACTERS)))
+
+    # -- cells
+
+    @staticmethod
+    def link(label: object, /, **parameters: object) -> Cell:
+        """Opens the page with these parameters; None is left out."""
+        given = {name: str(value) for name, value in parameters.items() if value is not None}
+        return msgspec.structs.replace(as_cell(label), link=given)
+
+    def action(
+        self,
+        label: str,
+        question: str,
+        command: Method[..., ..., Any],
+        given: Mapping[str, object],
+        ask: Mapping[str, str] | None = None,
+    ) -> Cell:
+        """A button that asks the question, and then calls the command. Nothing for a visitor who may not.
+
+        `given` are arguments by name; for each in `ask` there is a field, which begins with that text.
+        """
+        if not self.may_write:
+            return Cell("")
+        arguments = msgspec.json.encode(given).decode()
+        return Cell(label, action=Action(printable(question), command.name, arguments, ask or {}))
+
+    @staticmethod
+    def time(micros: int | None) -> Cell:
+        """A log time, which the browser shows in its own zone."""
+        try:
+            return Cell("") if micros is None else as_cell(datetime.fromtimestamp(micros / 1e6, UTC))
+        except (ValueError, OverflowError, OSError):  # a client's clock may be anywhere
+            return as_cell(micros)
+
+    def _add(self, kind: str, **content: object) -> None:
+        self.blocks.append({"kind": kind, **content})
+
+
+def as_cell(value: object) -> Cell:
+    """Any value in short, on one line."""
+    match value:
+        case Cell():
+            return value
+        case None:
+            return Cell("null", "faint")
+        case int() | float() if type(value) in (int, float):
+            return Cell(str(value), "number")
+        case datetime() if value.tzinfo is not None:
+            return Cell(value.isoformat(), "time")
+        case "" | b"":
+            return Cell("empty", "faint")
+        case _:
+            return Cell(
+                printable(_text_of(value if isinstance(value, str | bytes) else str(value), _CELL_CHARACTERS))
+            )
+
+
+def _text_of(value: str | bytes, most: int) -> str:
+    """Bytes as the text that they are, or else in hexadecimal."""
+    if isinstance(value, bytes):
+        try:
+            value = value.decode()
+        except UnicodeDecodeError:
+            value = f"0x{bytes(value[:most]).hex()}"
+    return value if len(value) <= most else f"{value[:most]}…"

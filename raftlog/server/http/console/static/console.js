@@ -1,0 +1,86 @@
+// The console: asks this node for the cluster's state once a second, and shows it around the page that is chosen.
+
+import { consoleOf, showCluster } from "./cluster.js";
+import { $, ask, make, showAll, showOptions, text, withCode } from "./dom.js";
+import { place, refreshMachine, showMachine } from "./machine.js";
+import { secondsWanted, showPlots } from "./plots.js";
+import { clock } from "./units.js";
+
+let last = null;
+
+function showProblems(lines, links = []) {
+  $("#problems").hidden = lines.length === 0;
+  showAll($("#problems ul"), [...lines.map((line) => ({ line })), ...links], ({ line, href }) =>
+    make("li", {}, ...(href ? [make("a", { href }, line)] : withCode(line))),
+  );
+}
+
+function showHealth(state) {
+  const good = state.healthy && state.problems.length === 0;
+  $("#health").className = `health ${good ? "good" : state.healthy ? "fair" : "bad"}`;
+  text("#health", state.healthy ? (good ? "Serving" : "Serving, with remarks") : "Not serving");
+  $("#problems").className = state.healthy ? "fair" : "";
+  showProblems(state.verdict ? [state.verdict, ...state.problems] : state.problems);
+}
+
+function showSilence(error) {
+  $("#health").className = "health bad";
+  text("#health", "No answer");
+  const since = last ? ` What you see is of ${clock(last.now)}.` : "";
+  const others = (last?.nodes ?? []).filter((node) => consoleOf(node) && node.node !== last.self);
+  $("#problems").className = "";
+  showProblems(
+    [`${last?.self ?? "This node"} does not answer: ${error.message}.${since}`],
+    others.map((node) => ({ line: `Open the console of ${node.node}`, href: consoleOf(node) })),
+  );
+}
+
+function showTabs(state, machine) {
+  const tabs = ["", ...state.names].map((name) => ({ name, current: name === machine }));
+  showAll($("nav"), tabs, ({ name, current }) => make("a", { href: `#/${name}`, ariaCurrent: current ? "page" : null }, name || "Cluster"), true);
+  showOptions("#entries-machine", state.names);
+  $("#entries-choice").hidden = Boolean(machine) || state.names.length < 2;
+  text("#cluster", state.cluster ? `cluster ${state.cluster}, through ${state.self}` : state.self);
+  document.title = `${state.healthy ? "" : "⚠ "}${machine || "Cluster"} · raftlog`;
+}
+
+function showEntries(state) {
+  showAll($("#entries"), state.entries, (entry) =>
+    make("li", {}, make("span", { className: "at" }, `${entry.index} ${clock(entry.time)}`), make("span", { className: "what" }, entry.text)),
+  );
+}
+
+async function refresh() {
+  const { machine } = place();
+  const seconds = machine ? 0 : secondsWanted();
+  const state = await ask("state", { machine: machine || $("#entries-machine").value, seconds }, null, 12).catch(showSilence);
+  document.body.classList.toggle("silent", !state);
+  if (!state || machine !== place().machine) return;
+  last = state;
+  showTabs(state, machine);
+  showHealth(state);
+  showEntries(state);
+  if (machine) return refreshMachine(state);
+  showCluster(state);
+  showPlots(state, seconds);
+}
+
+function showPlace() {
+  const { machine, at } = place();
+  $("#cluster-page").hidden = Boolean(machine);
+  $("#machine-page").hidden = !machine;
+  $("#entries-section").hidden = Boolean(at);
+  if (last) showTabs(last, machine);
+  if (machine) showMachine(true);
+}
+
+addEventListener("hashchange", () => (showPlace(), refresh()));
+$("#entries-machine").onchange = $("#span").onchange = refresh;
+$("#notice button").onclick = () => ($("#notice").hidden = true);
+$("#confirm-cancel").onclick = () => $("#confirm").close("no");
+
+showPlace();
+while (true) {
+  if (!document.hidden) await refresh();
+  await new Promise((done) => setTimeout(done, 1000));
+}

@@ -1,0 +1,93 @@
+// Makes and changes elements. All text is set as text, never as HTML.
+
+export const $ = (selector) => document.querySelector(selector);
+
+/** An element with these properties; children are elements or texts, and those that are false or null are left out. */
+export function make(name, properties = {}, ...children) {
+  const made = Object.assign(document.createElement(name), properties);
+  made.append(...children.filter((child) => child !== false && child != null));
+  return made;
+}
+
+/** The parts of a sentence, with what stands between backticks as code. */
+export const withCode = (sentence) => sentence.split("`").map((part, n) => (n % 2 ? make("code", {}, part) : part));
+
+export function text(selector, value) {
+  const target = $(selector);
+  if (target.textContent !== value) target.textContent = value;
+}
+
+const shown = new WeakMap();
+const FOCUSABLE = "a, button, input, select, textarea, summary, [tabindex]";
+
+/**
+ * Give `parent` a child for each item. Only those of items that have changed are made anew, so what a person has typed
+ * stays, and the keyboard's focus goes to the same place in the new child. `force`: also where text is selected.
+ */
+export function showAll(parent, items, makeChild, force = false) {
+  const selection = getSelection();
+  if (!force && !selection.isCollapsed && parent.contains(selection.anchorNode)) return;
+  items.forEach((item, number) => {
+    const old = parent.children[number];
+    const content = JSON.stringify(item);
+    if (old && shown.get(old) === content) return;
+    const child = makeChild(item);
+    shown.set(child, content);
+    if (!old) return parent.append(child);
+    const places = (within) => [within, ...within.querySelectorAll(FOCUSABLE)];
+    const focused = places(old).indexOf(document.activeElement);
+    const scrolled = old.querySelector(".scroll")?.scrollLeft;
+    old.replaceWith(child);
+    if (scrolled) child.querySelector(".scroll")?.scrollTo(scrolled, 0);
+    places(child)[focused]?.focus({ preventScroll: true });
+  });
+  while (parent.children.length > items.length) parent.lastElementChild.remove();
+}
+
+export function showOptions(selector, names) {
+  const select = $(selector);
+  if ([...select.options].map((option) => option.value).join() === names.join()) return;
+  const chosen = select.value;
+  select.replaceChildren(...names.map((name) => new Option(name, name, false, name === chosen)));
+}
+
+let noteEnds;
+
+/** Say what an action has come to. Bad news stays until it is clicked away. */
+export function note(sentence, bad = false) {
+  clearTimeout(noteEnds);
+  text("#note", sentence);
+  $("#notice").className = bad ? "bad" : "";
+  $("#notice").hidden = false;
+  if (!bad) noteEnds = setTimeout(() => ($("#notice").hidden = true), 8000);
+}
+
+/** Ask a question, with further elements below it; the answer is whether the button `yes` was pressed. */
+export async function confirmed(question, yes, ...details) {
+  const dialog = $("#confirm");
+  text("#confirm-text", question);
+  text("#confirm .primary", yes);
+  $("#confirm-details").replaceChildren(...details);
+  dialog.returnValue = "no";
+  dialog.showModal();
+  await new Promise((done) => dialog.addEventListener("close", done, { once: true }));
+  return dialog.returnValue === "yes";
+}
+
+/** The node has answered with an error. */
+export class Refused extends Error {}
+
+/** Ask the node; with a body, by POST. */
+export async function ask(path, parameters, body, seconds = 320) {
+  const post = body && { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };
+  // By the origin: `fetch` refuses a page's address that has a token in it.
+  const url = new URL(`console/${path}?${new URLSearchParams(parameters)}`, location.origin + location.pathname);
+  const answer = await fetch(url, { ...post, signal: AbortSignal.timeout(seconds * 1000) });
+  const said = await answer.json();
+  if (!answer.ok) throw new Refused(said.error);
+  return said;
+}
+
+/** What to say of an action that has thrown. */
+export const failure = (error) =>
+  error instanceof Refused ? error.message : `No answer (${error.message}): it may have happened. Look before you repeat it.`;

@@ -1,0 +1,159 @@
+"""The page of `Sql` in the console: a line for statements, the tables with their rows, the slowest statements."""
+
+import secrets
+import time
+from collections.abc import Iterable, Sequence
+from itertools import islice
+
+from raftlog import ConsolePage, SqlMachine, SqlScript
+from statemachines.sql.errors import Writes
+from statemachines.sql.machine import Sql, Statement
+from statemachines.sql.steps import Step, StepAnswer, Transaction
+from statemachines.sql.subscribers import OWN_TABLES
+from statemachines.sql.values import Blob, Value, quoted
+
+_ROWS = 50
+_SLOWEST = 15
+_TABLES = f"""
+    select name, type from sqlite_schema where type in ('table', 'view') and name not like 'sqlite~_%' escape '~'
+    and name not in {OWN_TABLES} and name > ? order by name limit {_ROWS}
+"""
+_DEFINITIONS = "select sql || ';' from sqlite_schema where sql is not null and tbl_name = ?"
+
+
+async def view(page: ConsolePage) -> None:
+    """What a statement gives, the rows of a table, or else the overview."""
+    if sql := page.field("sql", "SQL", button="Run", lines=3).strip():
+        page.refreshes = False
+        await _statement(page, sql)
+    elif (table := page.get("table")) is not None:
+        await _table(page, table)
+    else:
+        await _tables(page)
+        _slowest(page)
+
+
+async def _tables(page: ConsolePage) -> None:
+    [found] = await page.call(Sql.select, [Statement(_TABLES, [page.get("after") or ""])])
+    page.table(
+        "Tables",
+        ["Name", "Kind", ""],
+        (
+            [
+                page.link(name, table=name),
+                kind,
+                page.link("Count rows", sql=f"select count(*) from {quoted(str(name))}"),
+            ]
+            for name, kind in found.rows
+        ),
+        empty="There are none yet.",
+    )
+    page.line(page.link("Next tables", after=found.rows[-1][0]) if len(found.rows) == _ROWS else None)
+
+
+def _slowest(page: ConsolePage) -> None:
+    if not isinstance(page.replica, SqlMachine):
+        return
+    slowest = [each for each in page.replica.slowest_statements() if "sqlite_schema" not in each.text]
+    page.table(
+        "Slowest statements on this node",
+        ["Statement", "Slow runs", "In all, ms", "Longest, ms"],
+        (
+            [each.text, each.runs, round(each.seconds * 1000), round(each.longest * 1000)]
+            for each in slowest[:_SLOWEST]
+        ),
+        empty="None has taken a millisecond.",
+    )
+    page.line("Writes run on every node. A query counts where it was answered, mostly at the leader.")
+
+
+async def _table(page: ConsolePage, table: str) -> None:
+    skip = page.number("skip")
+    page.line(page.link("All tables"))
+    answer = await page.call(
+        Sql.ask, _transaction(), Step(f"select * from {quoted(table)} limit {_ROWS + 1} offset {skip}")
+    )
+    if answer.failure is not None:
+        page.error(answer.failure.reason)
+        return
+    shown = answer.rows[:_ROWS]
+    _rows(
+        page,
+        f"{table}, rows {skip + 1:,} to {skip + len(shown):,}" if shown else table,
+        answer.columns or (),
+        shown,
+    )
+    page.line(
+        page.link("Previous rows", table=table, skip=max(skip - _ROWS, 0)) if skip else None,
+        page.link("Next rows", table=table, skip=skip + len(shown))
+        if answer.more or len(answer.rows) > _ROWS
+        else None,
+    )
+    [definitions] = await page.call(Sql.select, [Statement(_DEFINITIONS, [table])])
+    page.text("Definition", "\n".join(str(text) for (text,) in definitions.rows))
+
+
+async def _statement(page: ConsolePage, sql: str) -> None:
+    """Show what a query gives. What writes is only offered."""
+    page.line(page.link("All tables"))
+    if len(list(islice(SqlScript.spans(sql), 2))) > 1:
+        _offer(page, sql, "These are several statements. They run in one transaction, all or none.")
+        return
+    try:
+        answer = await page.call(Sql.ask, _transaction(), Step(sql))
+    except Writes:
+        if not page.may_write:
+            _offer(page, sql, "This statement writes.")
+            return
+        answer = await _try_out(page, sql)
+    if answer.failure is not None:
+        page.error(answer.failure.reason)
+    elif answer.changed:
+        rows = f"{answer.changes:,} row{'s'[answer.changes == 1 :]}"
+        _offer(
+            page,
+            sql,
+            f"This statement would change {rows} now."
+            if answer.changes >= 0
+            else "This statement changes the database.",
+        )
+    elif answer.columns is None:
+        page.line("This statement does nothing by itself.")
+    else:
+        _rows(
+            page,
+            f"Rows: {'more than ' if answer.more else ''}{len(answer.rows):,}",
+            answer.columns,
+            answer.rows,
+        )
+
+
+async def _try_out(page: ConsolePage, sql: str) -> StepAnswer:
+    """Run it on this node alone, and undo it."""
+    transaction = _transaction()
+    try:
+        return await page.call(Sql.step, transaction, 0, Step(sql))
+    finally:
+        await page.call(Sql.leave, transaction.id)
+
+
+def _offer(page: ConsolePage, sql: str, effect: str) -> None:
+    if not page.may_write:
+        page.line(f"{effect} That takes the role write, and the present.")
+        return
+    page.text("To be run", sql)
+    question = f"{effect} Run it on all nodes?"
+    page.line(
+        f"{effect} Nothing is changed yet.",
+        page.action("Run it", question, Sql.execute, {"statements": [Statement(sql)]}),
+    )
+
+
+def _rows(page: ConsolePage, title: str, columns: Sequence[str], rows: Iterable[Sequence[Value]]) -> None:
+    cells = ([each.data if isinstance(each, Blob) else each for each in row] for row in rows)
+    page.table(title, columns, cells, empty="No rows.")
+
+
+def _transaction() -> Transaction:
+    """One that waits for no other, and holds up none."""
+    return Transaction(secrets.randbits(63), time.time_ns() // 1000, mode="concurrent")
