@@ -2,8 +2,7 @@
 
 import pkgutil
 import re
-import subprocess
-import sys
+import shutil
 from pathlib import Path
 
 import pytest
@@ -15,7 +14,7 @@ from raftlog.node.limits import NodeLimits
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.storage.wal import SEGMENT_SIZE
 from raftlog.transport.limits import TransportLimits
-from tests.cli.running import TIMEOUT
+from tests.docs.reader import follow
 
 ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text()
@@ -31,24 +30,11 @@ def blocks(text: str, language: str) -> list[str]:
 
 
 @pytest.mark.real
-def test_the_readme_example_prints_the_documented_output(tmp_path: Path) -> None:
-    (example,) = blocks(README, "python")
-    assert len([line for line in example.splitlines() if line.strip()]) <= 25
-    (tmp_path / "counter.py").write_text(example)
-    promised = [
-        found[1] for line in README.splitlines() if (found := re.search(r"counter\.py +# prints (\d+)", line))
-    ]
-    assert promised == ["3", "6"]
-    for figure in promised:
-        ran = subprocess.run(
-            [sys.executable, "counter.py"],
-            cwd=tmp_path,
-            capture_output=True,
-            text=True,
-            timeout=TIMEOUT,
-            check=False,
-        )
-        assert (ran.returncode, ran.stdout) == (0, f"{figure}\n"), ran.stderr
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
+@pytest.mark.parametrize("page, outputs", [("README.md", 4), ("docs/tutorial.md", 5)])
+def test_a_reader_gets_what_the_page_promises(tmp_path: Path, page: str, outputs: int) -> None:
+    assert follow(page, tmp_path) == outputs
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)

@@ -85,6 +85,31 @@ class Page:
                 "Input.dispatchKeyEvent", type=kind, key=key, code=key, windowsVirtualKeyCode=code, **more
             )
 
+    async def click(self, label: str, within: str = "body") -> None:
+        """With the mouse, on the first link, button or summary in sight whose text begins so."""
+        found = (
+            f"[...document.querySelectorAll({json.dumps(within + ' :is(a, button, summary, code)')})]"
+            f".find(each => each.checkVisibility() && each.innerText.startsWith({json.dumps(label)}))"
+        )
+        await self.until(f"Boolean({found})")
+        await self.run(f"{found}.scrollIntoView({{block: 'center'}})")
+        box = await self.run(f"{found}.getClientRects()[0].toJSON()")
+        place = {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2}
+        for kind in ("mousePressed", "mouseReleased"):
+            await self.send("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **place)
+
+    async def type(self, selector: str, text: str) -> None:
+        """In the place of what a field has."""
+        field = f"document.querySelector({json.dumps(selector)})"
+        await self.until(f"Boolean({field}?.checkVisibility())")
+        await self.run(f"{field}.focus(), {field}.select()")
+        await self.send("Input.insertText", text=text)
+
+    async def shows(self, text: str, within: str = "#view") -> None:
+        """Wait for a text; cells are separated by a space."""
+        shown = f"document.querySelector({json.dumps(within)}).innerText.replace(/\\s+/g, ' ')"
+        await self.until(f"{shown}.includes({json.dumps(text)})")
+
     async def picture(self) -> bytes:
         """The whole page as PNG."""
         answer = await self.send("Page.captureScreenshot", captureBeyondViewport=True)

@@ -1,4 +1,4 @@
-"""The web console in a real browser: an unreachable node, actions by keyboard, and escaped text."""
+"""The web console in a real browser: unreachable nodes, actions by keyboard, and escaped text."""
 
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -29,9 +29,14 @@ async def start(stack: AsyncExitStack, root: Path, name: str, ports: dict[str, i
 
 async def test_the_console_shows_and_controls_the_cluster(tmp_path: Path) -> None:
     ports = dict(zip(NODES, free_ports(3), strict=True))
-    async with AsyncExitStack() as rest, AsyncExitStack() as third, browser() as page:
+    async with (
+        AsyncExitStack() as rest,
+        AsyncExitStack() as second,
+        AsyncExitStack() as third,
+        browser() as page,
+    ):
         first = await start(rest, tmp_path, "n1", ports)
-        await start(rest, tmp_path, "n2", ports)
+        await start(second, tmp_path, "n2", ports)
         await start(third, tmp_path, "n3", ports)
         await serving(str(first.address))
         async with Client([str(first.address)]) as client:
@@ -52,15 +57,27 @@ async def test_the_console_shows_and_controls_the_cluster(tmp_path: Path) -> Non
         await page.press("Enter")
         await page.until("document.querySelector('#note').innerText.includes('has a snapshot at entry')")
 
+        await page.click("Make leader")
+        await page.click("Make leader", "#confirm")
+        await page.shows("leads now", "#note")
+
         await third.aclose()
         await page.until("document.querySelector('#health').innerText == 'Serving, with remarks'")
         await page.until(ROW.format("n3") + ".innerText.includes('unreachable')")
+
+        await page.shows("raftlog member replace", "#problems")
+        await second.aclose()
+        await page.shows("no member can be replaced", "#problems")
+        assert "member replace" not in await page.run("document.body.innerText")
 
         await page.size(360, 700)
         assert await page.run("document.documentElement.scrollWidth") == 360, (
             "a phone need not scroll sideways"
         )
         assert page.errors == []
+        await rest.aclose()
+        await page.shows("n1 does not answer", "#problems")
+        assert await page.run("import('./units.js').then(units => units.duration(0.9999))") == "1 s"
 
 
 async def test_the_console_shows_and_controls_each_machine(tmp_path: Path) -> None:

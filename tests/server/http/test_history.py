@@ -1,6 +1,6 @@
 """The console's plots: rates and latencies computed from the nodes' counters."""
 
-from raftlog.server.http.history import History, NodeLoad, Sample, quantile
+from raftlog.server.http.console.history import History, NodeLoad, Sample, quantile
 
 
 def test_a_quantile_lies_within_its_bucket():
@@ -29,4 +29,13 @@ def test_rates_omit_a_node_that_was_unreachable_or_restarted():
     assert [value for _, value in series["commit"]["p50"]] == [0.5, None, 0.5]
     assert series["behind"]["b"] == [(2.0, 0), (4.0, None), (5.0, 0)]
     add(700.0, a=20)
-    assert not history.series()["commands"], "old samples are gone"
+    assert history.series()["commands"] == {}, "old samples are gone, and nothing is known of a long gap"
+
+
+def test_hours_are_kept_coarsely():
+    history = History()
+    for time in range(0, 8 * 3600, 5):
+        history.add(Sample(float(time), {"a": NodeLoad(applied=3 * time)}))
+    points = history.series(24 * 3600)["commands"]["applied"]
+    assert ({value for _, value in points}, len(points)) == ({3.0}, 6 * 240 + 1)
+    assert len(history.series(600)["commands"]["applied"]) == 120
