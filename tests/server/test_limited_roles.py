@@ -298,10 +298,14 @@ async def test_each_page_is_for_its_roles_only(tmp_path):
 
 async def test_the_console_goes_by_the_same_roles(tmp_path):
     async with guarded(tmp_path) as server, AsyncExitStack() as stack:
-        sessions = {name: await stack.enter_async_context(http_of(server, tmp_path, name)) for name in CALLERS}
+        sessions = {
+            name: await stack.enter_async_context(http_of(server, tmp_path, name)) for name in CALLERS
+        }
 
         async def allowed(path, **wanted):
-            answers = {name: await http.post(f"/console/{path}", json=wanted) for name, http in sessions.items()}
+            answers = {
+                name: await http.post(f"/console/{path}", json=wanted) for name, http in sessions.items()
+            }
             return " ".join(name for name, answer in answers.items() if answer.status != 403)
 
         assert await allowed("view?machine=sql") == "admin reader clerk"
@@ -309,7 +313,11 @@ async def test_the_console_goes_by_the_same_roles(tmp_path):
         assert await allowed("call?machine=notes", method="all", at="latest") == "admin"
         assert await allowed("call?machine=kv", method="delete", typed={"key": "k"}) == "admin"
         assert await allowed("call?machine=topics", method="delete", typed={"name": "a"}) == "admin broker"
-        view = await (await sessions["reader"].post("/console/view?machine=sql", json={"parameters": {"sql": "create table t (a)"}})).text()
+        view = await (
+            await sessions["reader"].post(
+                "/console/view?machine=sql", json={"parameters": {"sql": "create table t (a)"}}
+            )
+        ).text()
         assert ('"action"' in view, "takes the role write" in view) == (False, True)
 
 

@@ -125,6 +125,10 @@ class Model:
         waiting = tuple(lock.Waiting(*each) for each in self.queues[name])
         return lock.Lock(self.leases.get(name), waiting)
 
+    def held_locks(self, time: int, prefix: str) -> list[tuple[str, Lease, int]]:
+        names = [name for name in sorted(self.leases) if name.startswith(prefix)]
+        return [(name, self.leases[name], len(self.queues[name])) for name in names]
+
 
 def draw_call(model: Model, random: Random) -> tuple[str, tuple[Any, ...]]:
     name, holder, ttl = random.choice(NAMES), random.choice(HOLDERS), random.randint(1, 5)
@@ -138,6 +142,7 @@ def draw_call(model: Model, random: Random) -> tuple[str, tuple[Any, ...]]:
             ("leave", (name, holder)),
             ("use", (name, token, holder.encode())),
             ("look", (name,)),
+            ("held_locks", (name[: ttl % 2],)),
             ("resource", (name,)),
         )
     )

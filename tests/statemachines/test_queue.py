@@ -97,6 +97,13 @@ class Model:
     def delayed(self, time: int) -> int:
         return sum(claim is not None and claim[0] == DELAYED for _, _, claim in self.items)
 
+    def first_items(self, time: int, limit: int) -> list[Item]:
+        return [Item(number, value) for number, value, claim in self.items if claim is None][:limit]
+
+    def oldest_claims(self, time: int, limit: int) -> list[tuple[int, Item]]:
+        claims = [(claim[0], Item(*item)) for *item, claim in self.items if claim and claim[0] != DELAYED]
+        return sorted(claims)[:limit]
+
 
 def draw_call(model: Model, random: Random) -> tuple[str, tuple[Any, ...]]:
     ttl = random.randint(1, 8)
@@ -118,6 +125,7 @@ def draw_call(model: Model, random: Random) -> tuple[str, tuple[Any, ...]]:
             ("delayed", ()),
             ("size", ()),
             ("claimed", ()),
+            (random.choice(("first_items", "oldest_claims")), (3,)),
         )
     )
 

@@ -10,6 +10,7 @@ from raftlog.machine.typed import Machine
 from raftlog.server.http.openapi import openapi
 
 Schema = Mapping[str, Any]
+FieldKind = Literal["text", "bytes", "number", "json"]
 
 _DEEPEST_EXAMPLE = 4
 _EXAMPLES = {"string": "", "integer": 0, "number": 0.0, "boolean": False}
@@ -19,7 +20,7 @@ class Field(msgspec.Struct, frozen=True, kw_only=True):
     """One parameter."""
 
     name: str
-    kind: Literal["text", "bytes", "number", "json"]
+    kind: FieldKind
     """Bytes are typed as text, and sent in UTF-8."""
     hint: str
     choices: Sequence[str] = ()
@@ -83,7 +84,7 @@ def _field(name: str, schema: Schema, schemas: Schema, *, has_default: bool) -> 
     present = [each for each in ways if each.get("type") != "null"]
     only = present[0] if len(present) == 1 else {}
     choices = [False, True] if only.get("type") == "boolean" else only.get("enum", ())
-    kind, hint = ("json", "one of these") if choices else _kind(only)
+    kind, hint = _kind(only)
     if has_default:
         hint += f"; if empty: {_json(schema['default']) if 'default' in schema else 'the default'}"
     elif len(present) < len(ways):
@@ -99,9 +100,11 @@ def _field(name: str, schema: Schema, schemas: Schema, *, has_default: bool) -> 
     )
 
 
-def _kind(schema: Schema) -> tuple[Literal["text", "bytes", "number", "json"], str]:
+def _kind(schema: Schema) -> tuple[FieldKind, str]:
     """How a value is typed, and that in words."""
     match schema:
+        case {"type": "boolean"} | {"enum": _}:
+            return "json", "one of these"
         case {"type": "string", "contentEncoding": _}:
             return "bytes", "bytes, as text"
         case {"type": "string"}:

@@ -195,9 +195,12 @@ def as_cell(value: object) -> Cell:
 
 def _text_of(value: str | bytes, most: int) -> str:
     """Bytes as the text that they are, or else in hexadecimal."""
-    if isinstance(value, bytes):
-        try:
-            value = value.decode()
-        except UnicodeDecodeError:
-            value = f"0x{bytes(value[:most]).hex()}"
-    return value if len(value) <= most else f"{value[:most]}…"
+    text = value if isinstance(value, str) else _decoded(value, most)
+    return text if len(text) <= most else f"{text[:most]}…"
+
+
+def _decoded(value: bytes, most: int) -> str:
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        return f"0x{value[:most].hex()}"
