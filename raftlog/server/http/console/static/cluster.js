@@ -124,7 +124,8 @@ async function send(action, target) {
 }
 
 export function showCluster(state) {
-  nodes = state.nodes;
+  const name = (node) => node.node ?? node.address;
+  nodes = state.nodes.sort((one, other) => name(one).localeCompare(name(other), "en", { numeric: true }));
   showMembers(state);
   showMachines(state);
   showAll($("#archives"), state.archives, (sentence) => make("li", {}, sentence));
