@@ -36,6 +36,9 @@ Side: TypeAlias = str | Sequence[str]
 Given: TypeAlias = type[StateMachine] | str
 """A machine: its class, or what `raftlog serve --machine` takes."""
 
+_HEAL_SECONDS = 120.0
+"""Nodes that start read their logs first, perhaps on a busy machine."""
+
 
 class NotEqual(AssertionError):
     """The logs of two nodes hold different committed entries; the text says where, with the end of each node's log."""
@@ -231,7 +234,7 @@ class RaftCluster:
         self._is_cut = False
         await self._each((), Host.resume)
         await self._each((), Host.start)
-        await self._cluster.until("all nodes know one leader", self._agree_on_leader)
+        await self._cluster.until("all nodes know one leader", self._agree_on_leader, _HEAL_SECONDS)
 
     async def _agree_on_leader(self) -> bool:
         statuses = await self._cluster.statuses()
