@@ -14,6 +14,7 @@ from raftlog.machine.directory import NoSuchMachine
 from raftlog.operations.groups import GroupView, group_views, select_groups
 from raftlog.operations.snapshot import NoSnapshot, take_snapshot
 from raftlog.operations.status import (
+    Answers,
     archive_sentence,
     as_values,
     known_archives,
@@ -32,7 +33,7 @@ ENTRIES_SHOWN = 30
 _SNAPSHOT_SECONDS = 60.0
 _WITH_QUORUM = ". Start it again, or give its place to another with `raftlog member replace`"
 _WITHOUT_QUORUM = (
-    ". Start it again: no member can be replaced while there is no leader. If a majority is gone for good, see "
+    "Start those nodes again: no member can be replaced while there is no leader. If a majority is gone for good, see "
     "`raftlog docs lost-quorum`"
 )
 _TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
@@ -78,7 +79,6 @@ class ClusterPage:
         trouble, machines = verdict(answers), machine_values(answers)
         names = {view.name: view.group for view in views}
         shown = names.get(request.query.get("machine", ""), META_GROUP)  # it may have been removed
-        advice = _WITH_QUORUM if views and all(view.is_led for view in views) else _WITHOUT_QUORUM
         return json_response(
             {
                 "now": time.time(),
@@ -88,7 +88,7 @@ class ClusterPage:
                 "names": list(names),
                 "healthy": trouble is None,
                 "verdict": trouble,
-                "problems": list(remarks(answers, if_unreachable=advice)),
+                "problems": list(_problems(answers, views)),
                 "nodes": nodes,
                 **({"machines": machines} if machines else {}),
                 "archives": list(map(archive_sentence, known_archives(answers))),
@@ -152,6 +152,14 @@ async def _read(request: web.Request) -> ActionTarget:
     except ValueError as error:
         raise HttpRefused(400, f"name a node and its address: {error}") from None
     return node
+
+
+def _problems(answers: Answers, views: Sequence[GroupView]) -> Iterator[str]:
+    """The remarks, with what can be done about nodes that do not answer."""
+    has_quorum = bool(views) and all(view.is_led for view in views)
+    yield from remarks(answers, if_unreachable=_WITH_QUORUM if has_quorum else "")
+    if not has_quorum and any(isinstance(each, Unreachable) for each in answers.values()):
+        yield _WITHOUT_QUORUM
 
 
 def _seconds(request: web.Request) -> float:

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from raftlog.machine.calls import (
     CallError,
-    CallUnknown,
+    CallFailed,
     MachineFault,
     decode_arguments,
     fields_of,
@@ -101,7 +101,7 @@ class MachinePages:
             run = page.call if form.is_query else machine.client.call
             show_value(page, f"{form.name} answered", await run(method, *arguments))
 
-        await self._fill(page, machine, call)
+        await self._fill(page, machine, call, "" if form.is_query else "Nothing was changed: ")
         return json_response({"blocks": page.blocks})
 
     async def _begin(self, request: web.Request) -> tuple[Reached, Wanted, ConsolePage]:
@@ -131,16 +131,16 @@ class MachinePages:
             ),
         )
 
-    async def _fill(self, page: ConsolePage, machine: Reached, work: Callable[[], Awaitable[None]]) -> None:
-        """Run code that fills a page; whatever goes wrong is shown there."""
+    async def _fill(
+        self, page: ConsolePage, machine: Reached, work: Callable[[], Awaitable[None]], failed: str = ""
+    ) -> None:
+        """Run code that fills a page; whatever goes wrong is shown there, after `failed` if it certainly failed."""
         try:
             await work()
         except MachineError as error:
-            page.error(f"Nothing was changed: {_declared(error)}")
-        except (CallUnknown, MachineFault, NoPast) as error:
-            page.error(str(error))
-        except CallError as error:
-            page.error(f"Nothing was changed: {error}")
+            page.error(f"{failed}{_declared(error)}")
+        except (CallError, NoPast) as error:
+            page.error(f"{failed if isinstance(error, CallFailed) else ''}{error}")
         except HttpRefused:
             raise
         except Exception as error:  # noqa: BLE001 - the machine's own code: it would end one node after the other

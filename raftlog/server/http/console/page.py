@@ -1,6 +1,7 @@
 """`ConsolePage`: what a machine's view fills with tables, links and buttons. All of it reaches the browser as text."""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import islice
 from typing import Any, Final, ParamSpec, TypeVar
@@ -200,7 +201,7 @@ def _text_of(value: str | bytes, most: int) -> str:
 
 
 def _decoded(value: bytes, most: int) -> str:
-    try:
-        return value.decode()
-    except UnicodeDecodeError:
-        return f"0x{value[:most].hex()}"
+    with suppress(UnicodeDecodeError):
+        if b"\0" not in value:
+            return value.decode()
+    return f"0x{value[:most].hex()}"

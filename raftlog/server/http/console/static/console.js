@@ -1,7 +1,7 @@
 // The console: asks this node for the cluster's state once a second, and shows it around the page that is chosen.
 
 import { consoleOf, showCluster } from "./cluster.js";
-import { $, ask, make, showAll, showOptions, text, withCode } from "./dom.js";
+import { $, Refused, ask, make, showAll, showOptions, text, withCode } from "./dom.js";
 import { place, refreshMachine, showMachine } from "./machine.js";
 import { secondsWanted, showPlots } from "./plots.js";
 import { clock } from "./units.js";
@@ -30,7 +30,7 @@ function showSilence(error) {
   const others = (last?.nodes ?? []).filter((node) => consoleOf(node) && node.node !== last.self);
   $("#problems").className = "";
   showProblems(
-    [`${last?.self ?? "This node"} does not answer: ${error.message}.${since}`],
+    [`${last?.self ?? "This node"} does not answer${error instanceof Refused ? `: ${error.message}` : ""}.${since}`],
     others.map((node) => ({ line: `Open the console of ${node.node}`, href: consoleOf(node) })),
   );
 }

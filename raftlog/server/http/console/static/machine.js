@@ -75,7 +75,8 @@ export async function showMachine(wanted = false) {
   if (number !== asked) return;
   $("#view").ariaBusy = null;
   refreshes = view.refreshes ?? !at;
-  const pause = view.error ? LEAST_PAUSE : Math.min(Math.max(LEAST_PAUSE, 10 * (Date.now() - began)), MOST_PAUSE);
+  const hasFailed = view.error || view.blocks.some((each) => each.kind === "error");
+  const pause = hasFailed ? 2 * LEAST_PAUSE : Math.min(Math.max(LEAST_PAUSE, 10 * (Date.now() - began)), MOST_PAUSE);
   dueAt = refreshes ? Date.now() + pause : Infinity;
   $("#view-error").hidden = !view.error;
   $("#view").classList.toggle("stale", Boolean(view.error));
