@@ -39,13 +39,16 @@ class IncomingStream:
     hello: Hello
     task: asyncio.Task[object]
     ended: HangUp | None = None
+    welcomed: bool = False
+    """Until then its task is not cancelled: after half a first write, gRPC cannot send the status any more."""
     used: bool = False
 
     def end(self, code: grpc.StatusCode, reason: str) -> None:
         """Have the stream's own task end it; no frame is delivered from it after this."""
         if self.ended is None:
             self.ended = HangUp(code, reason)
-            self.task.cancel()
+            if self.welcomed:
+                self.task.cancel()
 
 
 @dataclass(slots=True, eq=False)
@@ -145,7 +148,9 @@ class PeerService:
         stream = self._register(hello)
         try:
             await context.write(encode_welcome(verdict))
-            await self._receive_frames(stream, context)
+            stream.welcomed = True
+            if stream.ended is None:
+                await self._receive_frames(stream, context)
             return stream.ended
         except asyncio.CancelledError:
             if stream.ended is None:
