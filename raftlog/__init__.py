@@ -19,19 +19,6 @@
 
 from typing import TYPE_CHECKING
 
-from raftlog.client import (
-    BlockingCalls,
-    BlockingClient,
-    Client,
-    Compacted,
-    Level,
-    Ok,
-    Outcome,
-    Subscription,
-    SubscriptionRefused,
-    disconnected,
-)
-from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.calls import (
     AnswerGone,
     BadCommand,
@@ -47,7 +34,6 @@ from raftlog.machine.calls import (
     decode_result,
     encode_call,
 )
-from raftlog.machine.checking.check import CheckFailed, check_machine
 from raftlog.machine.contract import AnswerBeside, AnswerLater, Context, StateMachine
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import NOW, EmittedTooMuch, Event, Now, Position, parse_start
@@ -62,18 +48,13 @@ from raftlog.machine.protocols import (
 )
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.shared import SharedFile
-from raftlog.machine.sql.database import Database
-from raftlog.machine.sql.errors import NeedsThread, NotReplicable
-from raftlog.machine.sql.machine import SqlMachine
-from raftlog.machine.sql.scripts import SqlScript
 from raftlog.machine.typed import Machine
 from raftlog.machine.wire import MachineRefused
 from raftlog.moved import keep_old_paths
 from raftlog.on_demand import on_demand
 from raftlog.portable import Portable
 from raftlog.text import NotText, decode_text, printable, read_lines
-from raftlog.transport.tls import TlsFiles
-from raftlog.worker import ParentProcess, Worker, WorkerEnded
+from raftlog.transport import forks as _forks  # noqa: F401 - it must see all forks, and come before gRPC
 
 keep_old_paths()
 
@@ -81,27 +62,74 @@ if TYPE_CHECKING:
     from raftlog.archive import Archive, ArchiveError, Past
     from raftlog.cli.invocation import Invocation
     from raftlog.cli.parameters import Seconds
+    from raftlog.client import (
+        BlockingCalls,
+        BlockingClient,
+        Client,
+        Compacted,
+        Level,
+        Ok,
+        Outcome,
+        Subscription,
+        SubscriptionRefused,
+        disconnected,
+    )
     from raftlog.cluster.local import LocalCluster
+    from raftlog.machine.applying.faults import LocalFailure
+    from raftlog.machine.checking.check import CheckFailed, check_machine
+    from raftlog.machine.sql.database import Database
+    from raftlog.machine.sql.errors import NeedsThread, NotReplicable
+    from raftlog.machine.sql.machine import SqlMachine
+    from raftlog.machine.sql.scripts import SqlScript
     from raftlog.operations.upgrades import check_upgrade
     from raftlog.server.front_end import OwnNode
     from raftlog.server.http.console.page import ConsolePage
     from raftlog.server.http.front_end import FrontEndNode
-else:  # few programs need them, and importing what they stand on takes long
+    from raftlog.transport.tls import TlsFiles
+    from raftlog.worker import ParentProcess, Worker, WorkerEnded
+else:  # what a machine's class needs is there at once; importing all the rest takes several times as long
     __getattr__ = on_demand(
         __name__,
         {
             "Archive": "raftlog.archive",
             "ArchiveError": "raftlog.archive",
-            "Past": "raftlog.archive",
+            "BlockingCalls": "raftlog.client",
+            "BlockingClient": "raftlog.client",
+            "CheckFailed": "raftlog.machine.checking.check",
+            "Client": "raftlog.client",
+            "Compacted": "raftlog.client",
             "ConsolePage": "raftlog.server.http.console.page",
+            "Database": "raftlog.machine.sql.database",
             "FrontEndNode": "raftlog.server.http.front_end",
             "Invocation": "raftlog.cli.invocation",
+            "Level": "raftlog.client",
             "LocalCluster": "raftlog.cluster.local",
+            "LocalFailure": "raftlog.machine.applying.faults",
+            "NeedsThread": "raftlog.machine.sql.errors",
+            "NotReplicable": "raftlog.machine.sql.errors",
+            "Ok": "raftlog.client",
+            "Outcome": "raftlog.client",
             "OwnNode": "raftlog.server.front_end",
+            "ParentProcess": "raftlog.worker",
+            "Past": "raftlog.archive",
             "Seconds": "raftlog.cli.parameters",
+            "SqlMachine": "raftlog.machine.sql.machine",
+            "SqlScript": "raftlog.machine.sql.scripts",
+            "Subscription": "raftlog.client",
+            "SubscriptionRefused": "raftlog.client",
+            "TlsFiles": "raftlog.transport.tls",
+            "Worker": "raftlog.worker",
+            "WorkerEnded": "raftlog.worker",
+            "check_machine": "raftlog.machine.checking.check",
             "check_upgrade": "raftlog.operations.upgrades",
+            "disconnected": "raftlog.client",
         },
     )
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})
+
 
 __all__ = [
     "NOW",

@@ -5,7 +5,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import raftlog
+from raftlog.cli.exits import Exit
+from raftlog.node.membership.removal import EXIT_CODE
 
 
 def modules_after(statement: str) -> set[str]:
@@ -15,9 +19,25 @@ def modules_after(statement: str) -> set[str]:
     return set(done.stdout.split())
 
 
-def test_importing_raftlog_imports_no_grpc() -> None:
-    loaded = modules_after("import raftlog")
-    assert not loaded & {"grpc", "uvloop"}
+@pytest.mark.parametrize(
+    "statement, needless",
+    [
+        ("from raftlog import Machine, command", "grpc uvloop google raftlog.client"),
+        ("import raftlog; raftlog.client.Client, raftlog.BlockingClient", "grpc raftlog.storage"),
+        (
+            "import raftlog.cli.app, statemachines.kv_cli",
+            "rich raftlog.storage raftlog.node raftlog.operations",
+        ),
+        ("import raftlog.cli.commands.serve, raftlog.server.http.listener", "rich aiohttp cryptography"),
+    ],
+)
+def test_only_what_is_used_is_imported(statement: str, needless: str) -> None:
+    assert not modules_after(statement) & {*needless.split(), "sqlite3", "raftlog.machine.checking"}
+
+
+def test_every_public_name_is_there() -> None:
+    assert [name for name in raftlog.__all__ if name not in dir(raftlog) or not hasattr(raftlog, name)] == []
+    assert Exit.REMOVED == EXIT_CODE
 
 
 def test_the_package_and_the_changelog_have_the_version() -> None:

@@ -5,15 +5,8 @@ from enum import IntEnum
 
 import click
 
-from raftlog.admin import Unreachable
-from raftlog.archive.errors import ArchiveDamaged
 from raftlog.machine.calls import CallUnknown
-from raftlog.node.membership.removal import EXIT_CODE
-from raftlog.operations.backup.format import BackupDamaged
-from raftlog.operations.bootstrap import HalfInitialised
-from raftlog.operations.members import ChangeUnknown, Unled
 from raftlog.portable import Portable
-from raftlog.storage import LogDamaged
 
 
 class Exit(IntEnum):
@@ -33,7 +26,7 @@ class Exit(IntEnum):
     """A log, a backup or an archive lost or changed something that had been written for good."""
     DISK_FAILED = 6
     """A disk failed under a node, which has stopped and promises nothing more."""
-    REMOVED = EXIT_CODE
+    REMOVED = 7
     """The node was removed from its cluster: starting it again changes nothing."""
     INTERRUPTED = 130
     """Ctrl-C."""
@@ -53,6 +46,14 @@ class CommandFailed(Portable, Exception):
 
 def exit_of(error: Exception) -> int:
     """The exit code for an error that ended a command."""
+    # Not before they are needed: they are a tenth of the time of `raftlog kv get`.
+    from raftlog.admin import Unreachable
+    from raftlog.archive.errors import ArchiveDamaged
+    from raftlog.operations.backup.format import BackupDamaged
+    from raftlog.operations.bootstrap import HalfInitialised
+    from raftlog.operations.members import ChangeUnknown, Unled
+    from raftlog.storage import LogDamaged
+
     match error:
         case CommandFailed():
             return error.code

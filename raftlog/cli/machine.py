@@ -13,9 +13,9 @@ from raftlog.server import BadMachine, load_machine
 from raftlog.server.machine_spec import (
     load_further_machine,
     load_listed_machine,
-    prefer_ours,
     prefer_ours_unless_here,
 )
+from raftlog.worker.origin import prefer_ours
 
 DEFAULT_MACHINE = SHORT_NAMES["kv"]
 MACHINES_HELP = (

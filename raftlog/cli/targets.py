@@ -5,7 +5,7 @@ from pathlib import Path
 
 import click
 
-from raftlog.cluster import ClusterFailed, ClusterFile
+from raftlog.client.cluster_file import ClusterFailed, ClusterFile
 from raftlog.server import Address, BadAddress
 
 VARIABLE = "RAFTLOG_NODES"

@@ -8,8 +8,6 @@ from random import Random
 import msgspec
 
 from raftlog.clock import SystemClock
-from raftlog.storage.directory.folder import directory_contents
-from raftlog.storage.local import make_directory, sync_directory
 from raftlog.syncs import sync_file
 from raftlog.text import decode_text, read_file
 
@@ -67,6 +65,11 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         Raises:
             ClusterFailed: the directory, which is made when it is missing, is not empty or cannot be used.
         """
+        from raftlog.storage.directory.folder import (
+            directory_contents,  # clients only read, and need no storage
+        )
+        from raftlog.storage.local import make_directory
+
         try:
             make_directory(directory)
             if directory_contents(directory):
@@ -79,6 +82,8 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def write(self, directory: Path) -> None:
         """Write the file atomically and durably: without it the nodes cannot be found. Raises ClusterFailed."""
+        from raftlog.storage.local import sync_directory
+
         aside = directory / (FILE + ".new")
         try:
             with aside.open("wb") as file:

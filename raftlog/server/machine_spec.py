@@ -15,9 +15,7 @@ from raftlog.machine.typed import Machine
 from raftlog.machine.wire import MachineRefused
 from raftlog.text import describe_error
 from raftlog.worker import importing_machine
-from raftlog.worker.origin import import_from, origin_of
-
-_OWN_PACKAGE = "statemachines."
+from raftlog.worker.origin import OWN_PACKAGE, prefer_ours
 
 
 class BadMachine(ValueError):
@@ -47,15 +45,9 @@ def load_further_machine(spec: str) -> type[StateMachine]:
         return load_machine(spec)
 
 
-def prefer_ours(module: str) -> None:
-    """Import a module of `statemachines` from the installation that this `raftlog` is from."""
-    if module.startswith(_OWN_PACKAGE):
-        import_from(origin_of("raftlog"), module)
-
-
 def prefer_ours_unless_here(module: str) -> None:
     """Modules in the working directory take precedence, but a folder `statemachines` there hides none of ours."""
-    if not module.startswith(_OWN_PACKAGE):
+    if not module.startswith(OWN_PACKAGE):
         return
     place = Path.cwd().joinpath(*module.split("."))
     if "statemachines" not in sys.modules and not (place.is_dir() or place.with_suffix(".py").exists()):

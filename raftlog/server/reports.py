@@ -4,9 +4,11 @@ import logging
 import sys
 from collections.abc import Mapping
 
-import structlog
-
+from raftlog.on_demand import hidden
 from raftlog.text import printable
+
+with hidden("rich"):  # for colours that this log does not have; it would be a sixth of a node's start
+    import structlog
 
 
 def start_log(*, as_json: bool, **always: object) -> None:

@@ -5,6 +5,8 @@ from importlib.machinery import PathFinder
 from importlib.util import module_from_spec
 from pathlib import Path
 
+OWN_PACKAGE = "statemachines."
+
 
 def origin_of(module: str) -> str:
     """The folder that a module's top-level package was imported from; empty where that is no single one."""
@@ -30,3 +32,9 @@ def import_from(folder: str, module: str) -> None:
         del sys.modules[name]
     sys.modules[top] = package = module_from_spec(found)
     found.loader.exec_module(package)
+
+
+def prefer_ours(module: str) -> None:
+    """Import a module of `statemachines` from the installation that this `raftlog` is from."""
+    if module.startswith(OWN_PACKAGE):
+        import_from(origin_of("raftlog"), module)
