@@ -43,7 +43,7 @@ class RaftlogNodes(ProcessGroup):
         for number, port in enumerate(free_ports(self._count), 1):
             self._start(f"n{number}", f"127.0.0.1:{port}")
         try:
-            self.addresses = self._leader_first(asyncio.run(_initialise_cluster(tuple(self._nodes))))
+            self.addresses = self._leader_first(asyncio.run(initialise_cluster(tuple(self._nodes))))
         except (Unreachable, Refused) as failure:
             raise ChildFailed(f"the nodes did not become a cluster: {failure}") from failure
 
@@ -77,7 +77,7 @@ class RaftlogNodes(ProcessGroup):
         self._nodes[address] = Child(name, command, self._directory / f"{name}.stderr", self._source)
 
 
-async def _initialise_cluster(addresses: tuple[str, ...]) -> str:
+async def initialise_cluster(addresses: tuple[str, ...]) -> str:
     """Initialise the nodes; returns the leader's address."""
     async with Operator() as operator:
         for address in addresses:

@@ -55,6 +55,11 @@ async def connect(plan: Plan) -> Target:
             client = RaftlogTarget(plan.addresses)
             await client.open()
             target = client
+        case "embedded":
+            from bench.embedded import EmbeddedTarget  # other clients load no node
+
+            target = embedded = EmbeddedTarget(plan.addresses, pathlib.Path(plan.home))
+            await embedded.open()
         case "wire":
             target = WireClient(plan.addresses[0])
         case "pysyncobj":

@@ -8,6 +8,7 @@ import msgspec
 
 from bench import etcd, syncobj
 from bench.cluster import RaftlogNodes
+from bench.embedded import EmbeddedFollowers
 from bench.load import Plan
 from bench.process_group import ProcessGroup
 from bench.processes import python
@@ -46,10 +47,11 @@ SYSTEMS = {
     "pysyncobj": System(
         syncobj.SyncObjFollowers, load_is="leader", has_bulk=False, missing=syncobj.missing_packages
     ),
+    "embedded": System(EmbeddedFollowers, load_is="leader"),
     "wire": System(RaftlogNodes),
 }
 """The yardstick comes first."""
-DEFAULT_SYSTEMS = tuple(name for name in SYSTEMS if name != "wire")
+DEFAULT_SYSTEMS = tuple(name for name in SYSTEMS if name not in ("embedded", "wire"))
 """Those that are measured unless others are named."""
 PROFILED_SYSTEMS = (YARDSTICK, "raftlog", "wire")
 """Those that can be profiled."""

@@ -1,10 +1,10 @@
 """`Server`: a node of a cluster, served inside any asyncio program."""
 
-from collections.abc import Callable
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from raftlog.admin import Joining
 from raftlog.clock import Clock, SystemClock
@@ -27,9 +27,12 @@ from raftlog.server.operators.status_reply import status_reply
 from raftlog.server.options import ServeOptions
 from raftlog.server.status import NodeStatus, node_status
 from raftlog.storage import Wal
+from raftlog.transport.clients.local_link import LocalDialer, ShortcutDialer
+from raftlog.transport.grpc_link import GrpcDialer
 from raftlog.transport.nodes.events import OnEvent, ignore
 
 if TYPE_CHECKING:
+    from raftlog.client import Client
     from raftlog.server.http.listener import HttpListener
 
 
@@ -113,6 +116,25 @@ class Server:
     def node(self) -> Node | None:
         """The running node: `submit`, `read` and `query` without a network in between. None while waiting."""
         return None if self._runner is None else self._runner.node
+
+    @asynccontextmanager
+    async def client(self, **options: Any) -> AsyncIterator["Client"]:
+        """A client of the cluster that reaches this node without gRPC: `async with server.client() as client:`.
+
+        `options` are those of `Client`. It follows the leader like any other, to other nodes with this node's TLS
+        files. On this node no access list applies to it. Leave its block before that of the server.
+        """
+        from raftlog.client import Client  # few nodes need it
+
+        def is_own(address: str) -> bool:  # a node that does not run yet says why over gRPC
+            return address == self.advertised and self.node is not None
+
+        async with AsyncExitStack() as stack:
+            others = GrpcDialer(tls=self.options.tls)
+            stack.push_async_callback(others.close)
+            own = await stack.enter_async_context(LocalDialer(self._port.log.serve_local))
+            client = Client([self.advertised], dialer=ShortcutDialer(is_own, own, others), **options)
+            yield await stack.enter_async_context(client)
 
     async def __aenter__(self) -> Self:
         async with AsyncExitStack() as stack:

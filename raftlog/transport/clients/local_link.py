@@ -1,6 +1,6 @@
 """Links between a client and a node in the same process, without a network in between.
 
-The node's HTTP port passes calls on to the node with them.
+The node's HTTP port passes calls on to the node with them, and so does a program that embeds a node.
 """
 
 import asyncio
@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Self
 
-from raftlog.transport.clients.link import Link, LinkBroken, Purpose
+from raftlog.transport.clients.link import Dialer, Link, LinkBroken, Purpose
 from raftlog.transport.protobuf import BadFrame
 
 _WINDOW = 16
@@ -83,7 +83,9 @@ class LocalDialer:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._tasks.__aexit__(kind, error, trace)
+        # The task group must see a cancellation, which it may have caused; the block's errors it would wrap in a group.
+        is_cancelled = isinstance(error, asyncio.CancelledError)
+        await self._tasks.__aexit__(*((kind, error, trace) if is_cancelled else (None, None, None)))
 
     async def dial(self, address: str, purpose: Purpose = Purpose.CALLS) -> Link:
         """See `Dialer.dial`."""
@@ -101,3 +103,19 @@ class LocalDialer:
             pass  # the client sees that the link is over
         finally:
             await link.close()
+
+
+class ShortcutDialer:
+    """Dials the node of this process by one dialer, and all others by another. Neither is closed with it."""
+
+    def __init__(self, is_own: Callable[[str], bool], own: Dialer, others: Dialer) -> None:
+        self._is_own = is_own
+        self._own = own
+        self._others = others
+
+    async def dial(self, address: str, purpose: Purpose = Purpose.CALLS) -> Link:
+        """See `Dialer.dial`."""
+        return await (self._own if self._is_own(address) else self._others).dial(address, purpose)
+
+    async def close(self) -> None:
+        """See `Dialer.close`."""

@@ -1,0 +1,54 @@
+"""Measures raftlog as PySyncObj is: two followers as processes, and the callers in the process of the leader."""
+
+import pathlib
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+
+from bench.client_load import RaftlogTarget
+from bench.cluster import RaftlogNodes, initialise_cluster
+from raftlog.admin import Operator
+from raftlog.cluster import free_ports
+from raftlog.core.ids import META_GROUP
+from raftlog.node.applying.switching import SwitchingRunner
+from raftlog.node.collecting import Collector
+from raftlog.server import Address, ServeOptions, Server
+from statemachines.kv import KeyValue
+
+
+class EmbeddedFollowers(RaftlogNodes):
+    """Two nodes that wait for the third; `addresses` has that one first, which is the load generator's."""
+
+    def start(self) -> None:
+        self.addresses = tuple(f"127.0.0.1:{port}" for port in free_ports(3))
+        for number, address in enumerate(self.addresses[1:], 1):
+            self._start(f"follower-{number}", address)
+
+    @property
+    def processes(self) -> dict[str, int]:
+        """Process ids by name."""
+        return {node.name: node.pid for node in self._nodes.values()}
+
+
+class EmbeddedTarget(RaftlogTarget):
+    """A node with the first address, which leads the others, and its own client."""
+
+    def __init__(self, addresses: Sequence[str], home: pathlib.Path) -> None:
+        self._addresses = tuple(addresses)
+        options = ServeOptions(data_dir=home, listen=Address.parse(addresses[0]), machine=KeyValue)
+        self._server = Server(options, runner=SwitchingRunner)
+        self._stack = AsyncExitStack()
+
+    async def open(self) -> None:
+        """Start the node, and have it lead."""
+        server = await self._stack.enter_async_context(self._server)
+        await self._stack.enter_async_context(Collector())
+        leader = await initialise_cluster(self._addresses)
+        self._client = await self._stack.enter_async_context(server.client())
+        self._call = self._client.call
+        await self.put("bench/first", b"")
+        if leader != server.advertised:
+            async with Operator() as operator:
+                await operator.transfer(leader, META_GROUP, server.node_id)
+
+    async def close(self) -> None:
+        await self._stack.aclose()
