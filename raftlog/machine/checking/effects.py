@@ -247,7 +247,8 @@ def _describe_place(frame: FrameType | None, what: str, instead: str) -> str:
     package = package_of(inside[-1])
     at = next(n for n, each in enumerate(inside) if package_of(each) == package)
     if at and not (what == "os.environ" and package_of(inside[at - 1]) in ("os", "collections")):
-        what = f"{_module(inside[at - 1])}.{inside[at - 1].f_code.co_qualname}()"
+        public = _module(inside[at - 1]).partition("._")[0]  # Python 3.13 has Path in pathlib._local
+        what = f"{public}.{inside[at - 1].f_code.co_qualname}()"
     code = inside[at].f_code
     place = f"{code.co_qualname} ({os.path.basename(code.co_filename)}, line {inside[at].f_lineno})"
     return f"{place} uses {what}: {instead}"
