@@ -28,6 +28,7 @@ PLACE = ROOT / "build" / "docs"
 SOURCE, SITE = PLACE / "source", PLACE / "site"
 REFERENCE = "docs/reference.md"
 MODULE_ROW = re.compile(r"^\| `([\w.]+)` \|", re.MULTILINE)
+STYLE = ".md-grid { max-width: 76rem } .md-typeset td code { word-break: normal }"
 DOCSTRINGS = {
     "docstring_style": "google",
     "docstring_section_style": "list",
@@ -57,7 +58,7 @@ def copy_pages() -> None:
     """The pages and what they link to, each at its place in the checkout, so that links stay as they are."""
     shutil.rmtree(PLACE, ignore_errors=True)
     shutil.copytree(ROOT / "docs", SOURCE / "docs")
-    (SOURCE / "wide.css").write_text(".md-grid { max-width: 76rem }")  # for lines of code with comments
+    (SOURCE / "wide.css").write_text(STYLE)
     examples = ROOT / "examples"
     for file in (*ROOT.glob("*.md"), *examples.glob("*.md"), *examples.glob("*/*.*")):
         if file.is_file() and not file.name.startswith("."):
@@ -130,7 +131,19 @@ def navigation(reference: list[Any]) -> list[Any]:
 
 def settings(nav: list[Any]) -> dict[str, Any]:
     """The generator's configuration."""
-    schemes = {"light": "default", "dark": "slate"}
+    palette = [
+        {"media": "(prefers-color-scheme)", "toggle": {"icon": "lucide/sun-moon", "name": "Light"}},
+        {
+            "media": "(prefers-color-scheme: light)",
+            "scheme": "default",
+            "toggle": {"icon": "lucide/sun", "name": "Dark"},
+        },
+        {
+            "media": "(prefers-color-scheme: dark)",
+            "scheme": "slate",
+            "toggle": {"icon": "lucide/moon", "name": "As the system"},
+        },
+    ]
     return {
         "site_name": f"raftlog {__version__}",
         "docs_dir": SOURCE.name,
@@ -141,9 +154,7 @@ def settings(nav: list[Any]) -> dict[str, Any]:
         "theme": {
             "font": False,  # or they would come from Google
             "features": ["content.code.copy", "navigation.sections", "navigation.tabs", "search.highlight"],
-            "palette": [
-                {"media": f"(prefers-color-scheme: {key})", "scheme": each} for key, each in schemes.items()
-            ],
+            "palette": palette,
         },
         "markdown_extensions": [
             "tables",
