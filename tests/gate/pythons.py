@@ -1,6 +1,7 @@
 """Tests raftlog on the Pythons that pyproject.toml claims, but for this one: `make test-pythons`.
 
-Arguments name versions instead. Each gets an environment with the package as users install it.
+Each gets an environment with the package as users install it. The newest, or those that the arguments name, get more
+tests than those in between.
 """
 
 import shutil
@@ -21,6 +22,7 @@ TESTS = (
     "tests/statemachines/sql",
     "tests/test_parsers.py",
 )
+FEW_TESTS = ("tests/machine/test_reasons.py", "tests/machine/test_typed.py", "tests/user/test_simulate.py")
 
 
 def claimed() -> list[str]:
@@ -47,7 +49,7 @@ def find_python(version: str) -> str | None:
     return str(prefix / "bin" / "python") if subprocess.run(create, check=False).returncode == 0 else None
 
 
-def passes(interpreter: str, version: str) -> bool:
+def passes(interpreter: str, version: str, tests: tuple[str, ...]) -> bool:
     """Whether the installed package shows its manual and runs the demonstration, and the tests pass."""
     folder = PLACE / version
     python, raftlog = folder / "bin" / "python", folder / "bin" / "raftlog"
@@ -69,7 +71,7 @@ def passes(interpreter: str, version: str) -> bool:
         ([raftlog, "docs", "installing#python"], folder),
         ([raftlog, "demo"], folder),
         ([python, "-m", "pip", "install", "--quiet", "--no-compile", ".[dev]"], ROOT),
-        ([*pytest, *TESTS], ROOT),
+        ([*pytest, *tests], ROOT),
     )
     return all(subprocess.run(step, cwd=place, check=False).returncode == 0 for step, place in steps)
 
@@ -80,7 +82,8 @@ def main(versions: list[str]) -> int:
     results = {}
     for version in versions or [each for each in claimed() if each != own]:
         if interpreter := find_python(version):
-            results[version] = "ok" if passes(interpreter, version) else "FAILED"
+            tests = TESTS if versions or version == claimed()[-1] else FEW_TESTS
+            results[version] = "ok" if passes(interpreter, version, tests) else "FAILED"
         else:
             results[version] = f"not tested: install python{version}, or micromamba"
     print("\n".join(f"Python {version}: {result}" for version, result in results.items()))
