@@ -1,0 +1,49 @@
+"""The seats of a theatre, and who has booked each. The nodes run this class; the web service calls it."""
+
+from raftlog import Context, Event, Machine, MachineError, command, query
+
+
+class Changed(Event):
+    """A seat was booked, or (without a customer) given back."""
+
+    seat: str
+    customer: str | None
+
+
+class Taken(MachineError):
+    """Another customer has the seat."""
+
+    seat: str
+
+
+class Seats(Machine, emits=[Changed]):
+    """Commands run one at a time, so checking and booking need no lock. Each is safe to repeat."""
+
+    booked: dict[str, str]
+
+    def __init__(self) -> None:
+        self.booked = {}
+
+    @command(errors=[Taken])
+    def book(self, context: Context, seats: list[str], customer: str) -> None:
+        """Book all of these seats, or none."""
+        for seat in seats:
+            if self.booked.get(seat, customer) != customer:
+                raise Taken(seat)  # before anything is changed
+        for seat in seats:
+            if seat not in self.booked:
+                self.booked[seat] = customer
+                context.emit(Changed(seat, customer))
+
+    @command(errors=[Taken])
+    def cancel(self, context: Context, seat: str, customer: str) -> None:
+        """Give a seat back."""
+        if self.booked.get(seat, customer) != customer:
+            raise Taken(seat)
+        if self.booked.pop(seat, None) is not None:
+            context.emit(Changed(seat, None))
+
+    @query
+    def plan(self) -> dict[str, str]:
+        """The customer of each seat that is booked."""
+        return self.booked
