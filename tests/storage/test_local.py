@@ -78,6 +78,7 @@ async def test_w7_a_failed_sync_ends_the_file(tmp_path: Path, monkeypatch: pytes
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
+@pytest.mark.linux
 async def test_no_space_to_allocate_leaves_no_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:

@@ -84,10 +84,14 @@ class Database(Transactions):
             check_same_thread=False,
             cached_statements=256,
         )
-        if file is not None:
-            keep_temporary_files_in(file.parent, self._connection)
-        self._apply_settings()
-        self._connection.execute("create temp table raftlog_zero (id integer primary key)")
+        try:
+            if file is not None:
+                keep_temporary_files_in(file.parent, self._connection)
+            self._apply_settings()
+            self._connection.execute("create temp table raftlog_zero (id integer primary key)")
+        except sqlite3.Error:  # such as a full disk
+            self._connection.close()
+            raise
         self._finalizer = weakref.finalize(
             self, _remove, self._connection, self._guard(), self._descriptor, file
         )
