@@ -65,9 +65,8 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         Raises:
             ClusterFailed: the directory, which is made when it is missing, is not empty or cannot be used.
         """
-        from raftlog.storage.directory.folder import (
-            directory_contents,  # clients only read, and need no storage
-        )
+        # Clients only read, and need no storage.
+        from raftlog.storage.directory.folder import directory_contents
         from raftlog.storage.local import make_directory
 
         try:

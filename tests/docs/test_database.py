@@ -10,10 +10,10 @@ from tests.docs.pages import run_blocks
 @pytest.mark.real
 def test_the_examples_run(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    with running_node(tmp_path / "demo" / "n1", "--machine", "statemachines.sql:Sql") as server:
+    with running_node(tmp_path / "demo-sql" / "n1", "--machine", "statemachines.sql:Sql") as server:
         initialise_cluster(server)
         address = str(server.event("listening")["address"])
-        ClusterFile(FORMAT, (NodeEntry("n1", address),)).write(tmp_path / "demo")
+        ClusterFile(FORMAT, (NodeEntry("n1", address),)).write(tmp_path / "demo-sql")
         names = run_blocks("docs/database.md", 3)
         connection = names["connection"]
         assert connection.execute("select * from account").fetchall() == [("ann", 90), ("ben", 35)]

@@ -98,7 +98,7 @@ def test_the_examples_run_as_a_project(tmp_path: Path) -> None:
     with running_node(tmp_path / "n1", "--machine", "statemachines.sql:Sql") as server:
         initialise_cluster(server)
         address = str(server.event("listening")["address"])
-        (tmp_path / "settings.py").write_text(settings.replace('"demo"', repr(address)) + SETTINGS)
+        (tmp_path / "settings.py").write_text(settings.replace('"demo-sql"', repr(address)) + SETTINGS)
         manage("makemigrations", "shop")
         manage("migrate")
         manage("shell", text=FILL)

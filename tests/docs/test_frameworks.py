@@ -48,7 +48,7 @@ import atexit, multiprocessing
 from raftlog import BlockingClient
 from shop import Shop
 
-client = BlockingClient("demo")
+client = BlockingClient("demo-shop")
 sell = client.machine(Shop).sell
 atexit.register(sell, "last", 1)
 for _ in range(2):  # before and after this process has opened it
@@ -72,13 +72,16 @@ def folder(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def sessions(folder):
-    """Starts the cluster `demo`; gives what counts its open sessions."""
+    """Starts the cluster `demo-shop`; gives what counts its open sessions."""
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(folder)
         patch.delitem(sys.modules, "shop", raising=False)
-        with raft_cluster(folder / "demo", machine="shop:Shop", nodes=1) as nodes, nodes.client() as client:
+        with (
+            raft_cluster(folder / "demo-shop", machine="shop:Shop", nodes=1) as nodes,
+            nodes.client() as client,
+        ):
             del sys.modules["shop"]
-            ClusterFile(FORMAT, (NodeEntry("n1", nodes.addresses[0]),)).write(folder / "demo")
+            ClusterFile(FORMAT, (NodeEntry("n1", nodes.addresses[0]),)).write(folder / "demo-shop")
             yield lambda: client.options(machine=SESSIONS, deadline=TIMEOUT).call(Sessions.count)
 
 
