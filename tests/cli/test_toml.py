@@ -44,6 +44,7 @@ event-bytes = "1 MiB"
 drain = 2
 log-json = true
 parent-fd = 3
+http-on-demand = true
 disk-factory = "module:factory"
 """
 

@@ -88,7 +88,7 @@ def test_every_bundled_machine_is_documented_and_loads() -> None:
     page = (Path(__file__).resolve().parents[2] / "docs" / "machines.md").read_text(encoding="utf-8")
     listed = re.findall(r"^\| `(statemachines\.\w+:\w+)` \|", page, re.MULTILINE)
     assert len({load_machine(spec).name for spec in listed}) == len(listed)
-    others = {"__init__", "arguments", "kv_cli", "kv_watch"}
+    others = {"__init__", "arguments", "console", "kv_cli", "kv_watch"}
     shipped = Path(statemachines.__path__[0])
     modules = {path.stem for path in shipped.glob("*.py")} - others
     modules |= {path.parent.name for path in shipped.glob("*/machine.py")}

@@ -43,8 +43,9 @@ EVENTS = [
 
 def test_a_trace_describes_each_event_in_one_line() -> None:
     text = as_text(PLAN, RUN, EVENTS, replay="python -m jepsen_like replay 3")
+    meaning = "I1 means: at most one leader per term, over the whole run including restarts"
     assert text == (
-        "# I1: n2 leads term 3, as does n1\n"
+        f"# I1: n2 leads term 3, as does n1 ({meaning})\n"
         f"# seed 3, core tier, 2s under faults; trace {RUN.trace}\n"
         "# python -m jepsen_like replay 3\n"
         "\n"
@@ -63,7 +64,7 @@ def test_a_trace_describes_each_event_in_one_line() -> None:
         "# still in flight:\n"
         "#   sent at 1.200000s: n2@3 -> n3 vote last 2@2\n"
         "\n"
-        "# I1: n2 leads term 3, as does n1\n"
+        f"# I1: n2 leads term 3, as does n1 ({meaning})\n"
     )
 
 
