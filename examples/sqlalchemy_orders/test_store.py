@@ -17,6 +17,7 @@ def order(store, reference):
             with suppress(OperationalError):
                 return store.order(reference, "tea", 1).id
         except SoldOut:
+            assert store.books()[0] == {"tea": 0}
             return None
     pytest.fail("the database does not come back")
 
@@ -36,7 +37,10 @@ def test_each_confirmed_order_is_kept_once_and_nothing_is_oversold(raft_cluster)
     raft_cluster.kill()
     raft_cluster.heal()
 
-    assert order(store, "basket-0") == confirmed["basket-0"]
+    reference = min(
+        confirmed
+    )  # not always the first customer's: a transaction that is run again loses its place
+    assert order(store, reference) == confirmed[reference]
     stock, orders = store.books()
     assert (stock, len(orders)) == ({"tea": 0}, STOCK)
     assert {each.reference: each.id for each in orders} == confirmed
