@@ -39,3 +39,10 @@ def test_hours_are_kept_coarsely():
     points = history.series(24 * 3600)["commands"]["applied"]
     assert ({value for _, value in points}, len(points)) == ({3.0}, 6 * 240 + 1)
     assert len(history.series(600)["commands"]["applied"]) == 120
+
+
+def test_a_node_that_catches_up_is_no_load():
+    history = History()
+    history.add(Sample(0.0, {"a": NodeLoad(applied=900), "b": NodeLoad(behind=900)}))
+    history.add(Sample(1.0, {"a": NodeLoad(applied=910), "b": NodeLoad(applied=910)}))
+    assert history.series()["commands"]["applied"] == [(1.0, 10.0)]

@@ -93,9 +93,12 @@ def _interval(pairs: _Pairs, seconds: float) -> Iterator[tuple[str, str, float |
     """Plot, line and value."""
     both = {name: (old, new) for name, (old, new) in pairs.items() if old}
     rates = [
-        (new.applied - old.applied) / seconds for old, new in both.values() if new.applied >= old.applied
+        (old.behind, (new.applied - old.applied) / seconds)
+        for old, new in both.values()
+        if new.applied >= old.applied
     ]
-    yield "commands", "applied", max(rates, default=None)
+    least_behind = min((behind for behind, _ in rates), default=0)  # others catch up with older commands
+    yield "commands", "applied", max((rate for behind, rate in rates if behind == least_behind), default=None)
     counted = [_counted_since(old, new, "commits") for old, new in both.values()]
     commits = [sum(bucket) for bucket in zip(*filter(None, counted), strict=False)]
     bounds = next((new.bounds for _, new in both.values() if new.bounds), ())
