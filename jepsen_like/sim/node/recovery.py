@@ -85,9 +85,11 @@ async def _wait_for_skipped_commands(world: World, hosts: Sequence[Host], groups
 
 
 async def _check_leader(world: World, hosts: Sequence[Host], group: GroupId = META_GROUP) -> None:
-    """There is a leader within 20 election timeouts after the longest promise not to vote."""
+    """There is a leader within 20 election timeouts after the longest promise not to vote, unless the group ends."""
     timeout = MAX_VOTE_SPAN + TIMEOUTS * world.plan.settings.election_timeout
-    if not await world.within(timeout, lambda: _follow_one_leader(world, hosts, group)):
+    if not await world.within(
+        timeout, lambda: group not in _live(world) or _follow_one_leader(world, hosts, group)
+    ):
         raise Violation("liveness", f"no leader after {timeout / 1e6} s: {describe_hosts(hosts, group)}")
 
 

@@ -29,6 +29,7 @@ from raftlog.storage import DirectoryIdentity, Wal, load_or_create
 from raftlog.storage.directory.identity import has_joined
 from raftlog.storage.failpoints import with_failpoints
 from raftlog.testing.link import SimLinkServer
+from raftlog.testing.platter import Platter
 from raftlog.testing.transport import SimTransport
 from raftlog.transport.limits import Limits
 from raftlog.transport.nodes.handshake import PROTOCOL_VERSION, Protocols, WireIdentity
@@ -79,6 +80,7 @@ class Process:
                 return
             identity = await join(host, identity, self.failpoints)
         decisions = await apply_decisions(host, disk, identity)
+        set_aside = _parts_set_aside(disk.platter)
         wal = await Wal.open(
             disk,
             identity=identity,
@@ -88,9 +90,11 @@ class Process:
             part_size=self._context.plan.snapshot.part,
             repair=True,
         )
-        if wal.damage and not host.integrity.damaged:
+        # A crash may come while a snapshot of a state that was given up is being set aside; the start ends that.
+        damage = [each for each in wal.damage if each.file not in set_aside]
+        if damage and not host.integrity.damaged:
             self._context.fail_run(
-                Violation("D10", f"{host.name} takes a sound disk for damaged: {wal.damage[0]}")
+                Violation("D10", f"{host.name} takes a sound disk for damaged: {damage[0]}")
             )
         host.integrity.recovered(content_of(disk.platter))
         await self._serve(self._node(wal, identity, boot, decisions))
@@ -283,3 +287,8 @@ class EventLog:
         self._context.trace.note(self._name, "role", text)
         if role == "leader":
             self._context.leader_elected(self._name, group)
+
+
+def _parts_set_aside(platter: Platter) -> set[str]:
+    """The parts of snapshots that the node itself has taken out of use."""
+    return {name.removesuffix(".bad") for name in platter.names if name.endswith(".part.bad")}
