@@ -15,6 +15,7 @@ from typing import NoReturn, Protocol
 from raftlog.shortage import one_thread_executor
 from raftlog.text import describe_error
 from raftlog.transport.forks import fork_without_clients
+from raftlog.worker.priority import yield_to_node
 
 _TIMEOUT_SECONDS = 600
 """Seconds after which a copy is taken for stuck."""
@@ -111,6 +112,4 @@ def _part_from_parent(target: int) -> None:
     os.closerange(0, target)
     os.closerange(target + 1, os.sysconf("SC_OPEN_MAX"))
     with suppress(OSError):
-        os.nice(19)
-        with open("/proc/self/oom_score_adj", "w") as score:
-            score.write("1000")
+        yield_to_node(19)

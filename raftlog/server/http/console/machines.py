@@ -13,7 +13,6 @@ from raftlog.machine.calls import (
     CallFailed,
     MachineFault,
     decode_arguments,
-    fields_of,
     method_named,
 )
 from raftlog.machine.errors import MachineError
@@ -138,7 +137,7 @@ class MachinePages:
         try:
             await work()
         except MachineError as error:
-            page.error(f"{failed}{_declared(error)}")
+            page.error(f"{failed}{error!r}")
         except (CallError, NoPast) as error:
             page.error(f"{failed if isinstance(error, CallFailed) else ''}{error}")
         except HttpRefused:
@@ -165,7 +164,7 @@ async def _ask_all(page: ConsolePage, kind: type[Machine], forms: Mapping[str, F
         try:
             show_value(page, f"{form.name}()", await page.call(method_named(kind, form.name)))
         except MachineError as error:
-            page.text(f"{form.name}()", _declared(error))
+            page.text(f"{form.name}()", repr(error))
         except MachineFault as error:
             page.error(str(error))
             page.refreshes = False  # each time would be a traceback in the node's log
@@ -175,8 +174,3 @@ async def _ask_all(page: ConsolePage, kind: type[Machine], forms: Mapping[str, F
 
 def _typed(machine: Reached) -> type[Machine] | None:
     return machine.kind if issubclass(machine.kind, Machine) else None
-
-
-def _declared(error: MachineError) -> str:
-    fields = ", ".join(f"{name}={value!r}" for name, value in fields_of(error).items())
-    return f"{type(error).__name__}({fields})"
