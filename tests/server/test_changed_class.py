@@ -160,6 +160,12 @@ async def test_what_a_node_missed_is_compared_once_it_has_it(shop: Edit, tmp_pat
         )
 
 
+async def has_migrated(server: Server) -> bool:
+    """A membership is in force before it is applied, and the migration runs only then."""
+    status = server.node.status()
+    return status.membership.versions.command_version == 2 and status.applied >= status.membership_index
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("with_snapshot", [False, True])
 async def test_a_migration_that_has_run_is_no_difference(
@@ -171,8 +177,7 @@ async def test_a_migration_that_has_run_is_no_difference(
         await client.call(old.Shop.deposit, "ann", 700)
     new = shop(ALLOWED["a migration"])
     async with member(data, new.Shop) as server:
-        while server.node.status().membership.versions.command_version < 2:  # noqa: ASYNC110 - no event tells
-            await asyncio.sleep(0.01)
+        await until("the migration has run", partial(has_migrated, server))
         if with_snapshot:
             await snapshot(server)
     KeptCode(data, new.Shop).forget()

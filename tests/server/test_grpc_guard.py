@@ -163,12 +163,9 @@ async def test_nodes_with_different_access_lists_stay_connected(directory):
     ):
         await client.call(KeyValue.put, "a", b"1")
         async with asyncio.timeout(30), Operator(by_name(directory, "ops")) as operator:
-            while True:
-                if {(await operator.status(each)).groups[0].applied for each in addresses} == {
-                    client.applied
-                }:
-                    break
-                await asyncio.sleep(0.05)
+            for address in addresses:
+                while (await operator.status(address)).groups[0].applied < client.applied:  # noqa: ASYNC110 - no event tells
+                    await asyncio.sleep(0.05)
 
 
 async def test_nodes_form_a_cluster_without_being_in_an_access_list(directory):
