@@ -58,6 +58,11 @@ class Calls:
         self._version = version
         self._name = name
 
+    @property
+    def deadline(self) -> float:
+        """Seconds after which a call has its outcome at the latest."""
+        return self._deadline
+
     def options(
         self, *, deadline: float | None = None, level: Level | None = None, machine: int | None = None
     ) -> "Calls":

@@ -16,6 +16,7 @@ from raftlog import Client
 from statemachines.sql.errors import SqlError
 from statemachines.sql.following import ChangesPage
 from statemachines.sql.machine import Sql, Statement
+from statemachines.sql.recording import WAIT_SECONDS
 from statemachines.sql.subscribers import DELETE, INSERT
 from statemachines.sql.values import Blob, Value
 
@@ -71,7 +72,8 @@ class Changes:
         if not self._ready:
             await self.confirm()
         while not self._ready:
-            page = await self._client.call(Sql.changes, self._name, self._position)
+            patient = self._client.options(deadline=WAIT_SECONDS + self._client.deadline)
+            page = await patient.call(Sql.changes, self._name, self._position)
             self._ready.extend([await self._read_long(page)] if page.is_long else _changes(page))
             self._position = max(self._position, page.position)
         change = self._ready.popleft()

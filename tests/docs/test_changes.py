@@ -4,7 +4,7 @@ import asyncio
 
 from statemachines.sql import Sql, Statement
 from tests.docs.pages import run_blocks
-from tests.simulation.cluster import client_of, cluster_test
+from tests.simulation.cluster import client_of, cluster_test, until
 from tests.simulation.world import World
 
 PAGE = run_blocks("docs/changes.md", 2)
@@ -12,15 +12,16 @@ PAGE = run_blocks("docs/changes.md", 2)
 
 @cluster_test(machine=Sql)
 async def test_the_mailer_hears_of_each_order(world: World) -> None:
-    async with client_of(world, "shop") as shop, client_of(world, "mailer") as mailer:
+    async with client_of(world, "shop") as shop, client_of(world, "mailer", deadline=2) as mailer:
         await shop.call(Sql.execute, [Statement("create table orders (id integer primary key, item text)")])
         await shop.call(Sql.follow, "mailer", ["orders"])
         sent = asyncio.Queue[str]()
         mailing = asyncio.get_running_loop().create_task(PAGE["mail"](mailer, sent.put_nowait))
-        await asyncio.sleep(20)
+        await asyncio.sleep(20)  # a node holds each question for longer than that deadline
         await shop.call(Sql.execute, [Statement("insert into orders (item) values ('tea'), ('milk')")])
         await shop.call(Sql.execute, [Statement("delete from orders where id = 1")])
-        assert [await sent.get() for _ in range(3)] == [
+        await until(lambda: sent.qsize() >= 3 or mailing.done())
+        assert [sent.get_nowait() for _ in range(sent.qsize())] == [
             "order 1 has come in",
             "order 2 has come in",
             "order 1 was cancelled",
