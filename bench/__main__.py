@@ -16,7 +16,7 @@ from bench.processes import ChildFailed
 from bench.profiling import profile_tables
 from bench.report import Report, tables
 from bench.systems import DEFAULT_SYSTEMS, PROFILED_SYSTEMS, SYSTEMS, YARDSTICK
-from bench.workload import STANDARD, Span, Workload
+from bench.workload import READS, STANDARD, Span, Workload
 
 T = TypeVar("T")
 
@@ -120,7 +120,7 @@ def main(
         )
     choice = Choice(
         systems=_named(only or standard, {name: name for name in SYSTEMS}, "--only"),
-        workloads=_named(load, {workload.name: workload for workload in STANDARD}, "--load"),
+        workloads=_named(load, {workload.name: workload for workload in (*STANDARD, *READS)}, "--load"),
         rounds=rounds or (2 if quick else 5),
         span=Span(warm=0.5, seconds=seconds or (1.0 if quick else 3.0)),
         syncs=(_QUICK_SYNCS if quick else _SYNCS) if with_floor else 0,

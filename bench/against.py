@@ -62,10 +62,22 @@ async def compare(
 @click.argument("checkout", type=click.Path(exists=True, file_okay=False, path_type=pathlib.Path))
 @click.option("--rounds", type=click.IntRange(1), default=20, show_default=True)
 @click.option("--seconds", type=click.FloatRange(0, min_open=True), default=0.5, show_default=True)
+@click.option(
+    "--load",
+    multiple=True,
+    type=click.Choice([each.name for each in STANDARD]),
+    help="One load; may be repeated.",
+)
 @directory_option
 @json_option
 def main(
-    checkout: pathlib.Path, rounds: int, seconds: float, place: pathlib.Path | None, wants_json: bool
+    *,
+    checkout: pathlib.Path,
+    rounds: int,
+    seconds: float,
+    load: tuple[str, ...],
+    place: pathlib.Path | None,
+    wants_json: bool,
 ) -> None:
     """Writes to three nodes of this checkout and to three of another, side by side, with this one's client.
 
@@ -74,12 +86,13 @@ def main(
     """
     if not (checkout / "raftlog" / "__main__.py").is_file():
         raise click.BadParameter(f"{checkout} is no checkout: it has no raftlog/__main__.py")
+    loads = [each for each in STANDARD if each.name in load or not load]
     with ExitStack() as stack:
         clusters = [
             stack.enter_context(RaftlogNodes(stack.enter_context(scratch_directory(place)), source=source))
             for source in (_HERE, checkout)
         ]
-        rows = uvloop.run(compare(clusters, STANDARD, rounds, Span(warm=_WARM, seconds=seconds)))
+        rows = uvloop.run(compare(clusters, loads, rounds, Span(warm=_WARM, seconds=seconds)))
     shown = table("", ["load"], ["writes/s", "there", "speed", "processor time"])
     for row in rows:
         figures = (

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from raftlog.client import Client
+from raftlog import Client, Level
 from raftlog.client.outcome import Ok
 from statemachines.kv import KeyValue
 
@@ -10,8 +10,10 @@ from statemachines.kv import KeyValue
 class RaftlogTarget:
     """A `Target` with one client of all nodes. Any result other than success ends the run."""
 
-    def __init__(self, addresses: Sequence[str]) -> None:
-        self._client = Client(addresses)
+    def __init__(
+        self, addresses: Sequence[str], *, follow: bool = True, level: Level = Level.LINEARIZABLE
+    ) -> None:
+        self._client = Client(addresses, follow=follow, level=level)
         self._call = self._client.call
 
     async def open(self) -> None:
@@ -20,6 +22,9 @@ class RaftlogTarget:
 
     async def put(self, key: str, value: bytes) -> None:
         await self._call(KeyValue.put, key, value)
+
+    async def get(self, key: str) -> None:
+        assert await self._call(KeyValue.get, key) is not None, f"{key} is not there"
 
     async def put_many(self, pairs: Sequence[tuple[str, bytes]]) -> None:
         outcomes = await self._client.call_many(KeyValue.put, pairs)

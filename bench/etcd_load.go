@@ -18,6 +18,7 @@ import (
 )
 
 type workload struct {
+	Type  string
 	Tasks int
 	Size  int
 	Keys  int
@@ -65,7 +66,7 @@ func main() {
 	}
 }
 
-// run puts one load on etcd and measures it. A failed write makes the figure void and ends the program.
+// run puts one load on etcd and measures it. A failed call makes the figure void and ends the program.
 func run(client *clientv3.Client, load workload, warm, counted time.Duration) measure {
 	keys := make([]string, load.Keys)
 	for number := range keys {
@@ -74,6 +75,22 @@ func run(client *clientv3.Client, load workload, warm, counted time.Duration) me
 	value := make([]byte, load.Size)
 	for at := range value {
 		value[at] = byte(at % 128)
+	}
+	write := func(key string) {
+		if _, err := client.Put(context.Background(), key, string(value)); err != nil {
+			log.Fatalf("a write failed: %v", err)
+		}
+	}
+	call := write
+	if load.Type == "readers" {
+		for _, key := range keys {
+			write(key)
+		}
+		call = func(key string) { // linearizable, which is the default
+			if found, err := client.Get(context.Background(), key); err != nil || len(found.Kvs) != 1 {
+				log.Fatalf("a read of %s failed: %v", key, err)
+			}
+		}
 	}
 	var state int32
 	var turn int64 = -1
@@ -86,9 +103,7 @@ func run(client *clientv3.Client, load workload, warm, counted time.Duration) me
 			for atomic.LoadInt32(&state) != closed {
 				key := keys[atomic.AddInt64(&turn, 1)%int64(len(keys))]
 				asked := time.Now()
-				if _, err := client.Put(context.Background(), key, string(value)); err != nil {
-					log.Fatalf("a write failed: %v", err)
-				}
+				call(key)
 				if atomic.LoadInt32(&state) == counting {
 					*mine = append(*mine, time.Since(asked).Seconds()*1e3)
 				}
@@ -109,7 +124,7 @@ func run(client *clientv3.Client, load workload, warm, counted time.Duration) me
 		all = append(all, mine...)
 	}
 	if len(all) == 0 {
-		log.Fatal("no write was answered in the counted time: ask for longer")
+		log.Fatal("no call was answered in the counted time: ask for longer")
 	}
 	sort.Float64s(all)
 	return measure{name(load), len(all), took, percentile(all, 50), percentile(all, 99), all[len(all)-1]}
@@ -121,10 +136,13 @@ func percentile(ordered []float64, percent int) float64 {
 }
 
 func name(load workload) string {
-	if load.Tasks == 1 {
+	switch {
+	case load.Type == "readers" && load.Tasks == 1:
+		return "sequential reads"
+	case load.Tasks == 1:
 		return "sequential"
 	}
-	return fmt.Sprintf("%d callers", load.Tasks)
+	return fmt.Sprintf("%d %s", load.Tasks, load.Type)
 }
 
 func seconds(number float64) time.Duration {

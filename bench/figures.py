@@ -65,7 +65,7 @@ def range_of(values: Iterable[float]) -> Range:
 
 def relative_speed(mine: Measure, other: Measure) -> float:
     """The speed of `mine` relative to `other`: 1 is equal, 0.5 half as fast."""
-    if mine.workload == SEQUENTIAL:
+    if mine.workload.startswith(SEQUENTIAL):
         return other.p50_ms / mine.p50_ms
     return mine.rate / other.rate
 
@@ -106,5 +106,8 @@ def _paired(mine: Sequence[RoundMeasure], other: Sequence[RoundMeasure]) -> Rang
 
 def _middle(spent: Sequence[ProcessorTime]) -> ProcessorTime:
     return ProcessorTime(
-        statistics.median(one.whole_us for one in spent), statistics.median(one.loop_us for one in spent)
+        statistics.median(one.whole_us for one in spent),
+        statistics.median(one.loop_us for one in spent),
+        statistics.median(one.wakings for one in spent),
+        statistics.median(one.loop_wakings for one in spent),
     )

@@ -14,6 +14,9 @@ class ProcessorTime(msgspec.Struct, frozen=True):
     loop_us: float
     """In its first thread alone, which runs the event loop of a Python process; the rest is in the threads of gRPC and
     of the disk."""
+    wakings: float = 0.0
+    """Context switches to one of its threads."""
+    loop_wakings: float = 0.0
 
 
 class Observed(msgspec.Struct, frozen=True):
@@ -58,4 +61,6 @@ def _spent(before: Cpu, after: Cpu, commands: int) -> ProcessorTime:
     return ProcessorTime(
         whole_us=(after.whole - before.whole) / commands * 1e6,
         loop_us=(after.loop - before.loop) / commands * 1e6,
+        wakings=max(0, after.wakings - before.wakings) / commands,
+        loop_wakings=(after.loop_wakings - before.loop_wakings) / commands,
     )

@@ -145,12 +145,24 @@ class Cpu:
     """Processor time of all threads."""
     loop: float
     """Processor time of the first thread, which runs the event loop: all of our Python code but the disk's."""
+    wakings: int
+    """How often one of its threads was given a processor."""
+    loop_wakings: int
 
 
 def cpu_used(pid: int) -> Cpu:
     """The processor time that a process has used so far."""
     process = pathlib.Path(f"/proc/{pid}")
-    return Cpu(_seconds(process / "stat"), _seconds(process / "task" / str(pid) / "stat"))
+    threads = {thread.name: _wakings(thread) for thread in process.glob("task/*")}
+    times = _seconds(process / "stat"), _seconds(process / "task" / str(pid) / "stat")
+    return Cpu(*times, sum(threads.values()), threads[str(pid)])
+
+
+def _wakings(thread: pathlib.Path) -> int:
+    try:
+        return int((thread / "schedstat").read_text().split()[2])
+    except OSError:  # it has ended
+        return 0
 
 
 def children_used(pid: int) -> float:

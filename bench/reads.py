@@ -8,15 +8,13 @@ import click
 import msgspec
 import uvloop
 
+from bench.client_load import RaftlogTarget
 from bench.cluster import RaftlogNodes
 from bench.command import command, directory_option, json_option, print_result, scratch_directory, table
 from bench.figures import Range, range_of
 from bench.turns import in_turns, speed_ratio
-from bench.workload import KEYS, VALUE, Callers, Span
-from raftlog import Client, Level
-from statemachines.kv import KeyValue
-
-LOADS = (Callers(1), Callers(64))
+from bench.workload import READS, Span
+from raftlog import Level
 
 
 class ReadPath(msgspec.Struct, frozen=True):
@@ -54,36 +52,18 @@ class ReadRow(msgspec.Struct, frozen=True):
     ratio: Range
 
 
-class ReadingClient:
-    """A client whose every call is a read (see `bench.workload.Target`)."""
-
-    def __init__(self, client: Client) -> None:
-        self._client = client
-
-    async def put(self, key: str, value: bytes) -> None:
-        """Read the key that a writer would write."""
-        assert await self._client.call(KeyValue.get, key) is not None, f"{key} is not there"
-
-    async def put_many(self, pairs: Sequence[tuple[str, bytes]]) -> None:
-        """Not used: only single reads are measured."""
-        raise NotImplementedError
-
-    async def close(self) -> None:
-        """Does nothing: the client is closed by the code that opened it."""
-
-
 async def measure(addresses: Sequence[str], rounds: int, span: Span) -> list[ReadRow]:
     """Every way under every load, in turns."""
-    async with Client(addresses) as client:
-        await client.call_many(KeyValue.put, [(key, VALUE) for key in KEYS])
     rows = []
     async with AsyncExitStack() as stack:
         targets = []
         for way in READ_PATHS:
             node = addresses[way.node == "follower"]
-            client = Client([node], follow=False, level=Level.parse(way.level))
-            targets.append((ReadingClient(await stack.enter_async_context(client)), ()))
-        for load in LOADS:
+            target = RaftlogTarget([node], follow=False, level=Level.parse(way.level))
+            await target.open()
+            stack.push_async_callback(target.close)
+            targets.append((target, ()))
+        for load in READS:
             found = await in_turns(targets, load, rounds, span)
             for way, turns in zip(READ_PATHS, found, strict=True):
                 rows.append(
@@ -104,7 +84,7 @@ async def measure(addresses: Sequence[str], rounds: int, span: Span) -> list[Rea
 @directory_option
 @json_option
 def main(rounds: int, seconds: float, place: pathlib.Path | None, wants_json: bool) -> None:
-    """Reads of each level from one client, of the leader and of a follower, in a cluster that writes nothing.
+    """Reads of each level from one client, of the leader and of a follower, while nothing is written.
 
     The ratio is to linearizable reads at the leader in the same round: of latencies for one caller, of rates for 64.
     """

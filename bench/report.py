@@ -1,6 +1,7 @@
 """Prints the figures as tables or as JSON."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from operator import attrgetter
 
 import msgspec
 from rich.console import RenderableType
@@ -8,7 +9,7 @@ from rich.table import Table
 from rich.text import Text
 
 from bench.command import table
-from bench.figures import Range, SystemRow
+from bench.figures import SEQUENTIAL, Range, SystemRow
 from bench.floor import Cost
 from bench.machine import VOLATILE, Machine
 from bench.observed import ProcessorTime
@@ -17,12 +18,14 @@ MEANING = (
     "sequential: one caller that awaits each write before the next. N callers: as many such tasks at once, in "
     "one client. bulk T x B: T tasks, each awaiting calls of B writes. A write is 128 bytes, durable on a majority "
     "of three nodes (one fdatasync per batch) and applied before it is answered. Nodes and load share this machine. "
-    "Figures are medians of the rounds. Share (least..most): the part of the yardstick's speed that is reached, "
-    "paired by round; of p50 for the sequential row, of commands/s elsewhere. Raftlog is: so many times as fast as the "
-    "row's system, likewise. Others: the most that other "
-    "processes took of the machine in one of the rounds. The yardstick is a bare pipeline "
+    "Reads are linearizable. Figures are medians of the rounds. Share (least..most): the part of the yardstick's speed "
+    "that is reached, paired by round; of p50 for the sequential rows, of commands/s elsewhere. Raftlog is: so many "
+    "times as fast as the row's system, likewise. Others: the most that other processes took of the machine in one of "
+    "the rounds. The yardstick is a bare pipeline "
     "without Raft; PySyncObj's callers run in the leader's process, without a connection."
 )
+_TIME = "Processor time per command in microseconds"
+_WAKINGS = "Context switches per command"
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -48,7 +51,13 @@ def tables(report: Report) -> list[RenderableType]:
     if report.floor:
         parts.append(floor_table(report.floor))
     if report.rows:
-        parts += [speed_table(report.rows), cpu_table(report.rows), Text(MEANING, "dim")]
+        parts += [
+            speed_table(report.rows),
+            process_table(report.rows, _TIME, attrgetter("whole_us", "loop_us")),
+        ]
+        if lone := [row for row in report.rows if row.workload.startswith(SEQUENTIAL)]:
+            parts.append(process_table(lone, _WAKINGS, attrgetter("wakings", "loop_wakings")))
+        parts.append(Text(MEANING, "dim"))
     return parts + [Text(sentence, "yellow") for sentence in report.missing]
 
 
@@ -90,22 +99,21 @@ def speed_table(rows: Sequence[SystemRow]) -> Table:
     return shown
 
 
-def cpu_table(rows: Sequence[SystemRow]) -> Table:
-    """Processor time by process, which limits the rate when nodes and load share few cores."""
-    title = "Processor time per command in microseconds: all threads (the event loop's alone, in Python)"
-    shown = table(title, ["load", "system"], ["sum", "client", "leader", "follower", "follower"])
+def process_table(
+    rows: Sequence[SystemRow], title: str, figures: Callable[[ProcessorTime], tuple[float, float]]
+) -> Table:
+    """What each process spends, which limits the speed when nodes and load share few cores."""
+    columns = ["sum", "client", "leader", "follower", "follower"]
+    shown = table(f"{title}: all threads (the event loop's alone, in Python)", ["load", "system"], columns)
     for row in rows:
-        spent = row.spent.values()
-        cells = [_cell(one, row.system) for one in spent]
+        spent = [figures(one) for one in row.spent.values()]
+        cells = [
+            _short(whole) + ("" if row.system == "etcd" else f" ({_short(loop)})") for whole, loop in spent
+        ]
         if "client" not in row.spent:
             cells.insert(0, "in the leader")
-        shown.add_row(row.workload, row.system, _short(sum(one.whole_us for one in spent)), *cells)
+        shown.add_row(row.workload, row.system, _short(sum(whole for whole, _ in spent)), *cells)
     return shown
-
-
-def _cell(spent: ProcessorTime, system: str) -> str:
-    whole = _short(spent.whole_us)
-    return whole if system == "etcd" else f"{whole} ({_short(spent.loop_us)})"
 
 
 def _short(micros: float) -> str:

@@ -8,7 +8,7 @@ from bench.observed import Observed, observe
 from bench.process_group import ProcessGroup
 from bench.processes import Child, ChildFailed
 from bench.systems import SYSTEMS
-from bench.workload import Bulk, Span, Workload
+from bench.workload import Span, Workload
 
 
 def measure_system(
@@ -20,16 +20,15 @@ def measure_system(
 ) -> Iterator[Observed]:
     """Start fresh nodes of one system in `home`, run the workloads, stop them. With `profiles`, all under a profiler.
 
-    Bulk workloads are left out where the system's clients have no call for them.
+    Workloads are left out where the system's clients have no call for them.
 
     Raises:
         ChildFailed: a process did not start, answered wrongly or died, or no workload is left.
     """
     home.mkdir(parents=True)
-    if not SYSTEMS[system].has_bulk:
-        workloads = tuple(each for each in workloads if not isinstance(each, Bulk))
+    workloads = tuple(each for each in workloads if isinstance(each, SYSTEMS[system].loads))
     if not workloads:
-        raise ChildFailed("its clients have no call for many independent writes")
+        raise ChildFailed("its clients have no call for these loads")
     with SYSTEMS[system].start(home, profiles) as nodes:
         yield from measure_workloads(system, nodes, workloads, span, home, profiles)
         nodes.stop()

@@ -12,6 +12,7 @@ from bench.embedded import EmbeddedFollowers
 from bench.load import Plan
 from bench.process_group import ProcessGroup
 from bench.processes import python
+from bench.workload import Bulk, Callers, Readers, Workload
 from bench.yardstick import YardstickNodes
 
 
@@ -33,22 +34,22 @@ class System:
     """The command line of its load generator."""
     load_is: str = "client"
     """The role of the load generator's process."""
-    has_bulk: bool = True
-    """Whether its clients send many independent writes in one call."""
+    loads: tuple[type[Workload], ...] = (Callers, Bulk, Readers)
+    """Those that its clients have calls for."""
     missing: Callable[[], str | None] = lambda: None
     """What to install before it can be measured; None if nothing."""
 
 
 YARDSTICK = "yardstick"
 SYSTEMS = {
-    YARDSTICK: System(YardstickNodes),
+    YARDSTICK: System(YardstickNodes, loads=(Callers, Bulk)),
     "raftlog": System(RaftlogNodes),
-    "etcd": System(etcd.EtcdNodes, _etcd_load, has_bulk=False, missing=etcd.missing_packages),
+    "etcd": System(etcd.EtcdNodes, _etcd_load, loads=(Callers, Readers), missing=etcd.missing_packages),
     "pysyncobj": System(
-        syncobj.SyncObjFollowers, load_is="leader", has_bulk=False, missing=syncobj.missing_packages
+        syncobj.SyncObjFollowers, load_is="leader", loads=(Callers,), missing=syncobj.missing_packages
     ),
     "embedded": System(EmbeddedFollowers, load_is="leader"),
-    "wire": System(RaftlogNodes),
+    "wire": System(RaftlogNodes, loads=(Callers, Bulk)),
 }
 """The yardstick comes first."""
 DEFAULT_SYSTEMS = tuple(name for name in SYSTEMS if name not in ("embedded", "wire"))

@@ -4,8 +4,8 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache
-from itertools import count
-from typing import Protocol
+from itertools import count, cycle
+from typing import Protocol, runtime_checkable
 
 import msgspec
 
@@ -29,6 +29,15 @@ class Target(Protocol):
 
     async def close(self) -> None:
         """Close the connection."""
+        ...
+
+
+@runtime_checkable
+class ReadTarget(Target, Protocol):
+    """One that can read, too."""
+
+    async def get(self, key: str) -> None:
+        """One read of a key that is there."""
         ...
 
 
@@ -59,10 +68,25 @@ class Bulk(msgspec.Struct, frozen=True, tag="bulk"):
         return f"bulk {self.tasks} x {self.batch}"
 
 
-Workload = Callers | Bulk
+class Readers(msgspec.Struct, frozen=True, tag="readers"):
+    """Tasks that each await one read after the other, of keys that are written first."""
+
+    tasks: int
+    size: int = len(VALUE)
+    keys: int = 100
+
+    @property
+    def name(self) -> str:
+        """The row's name."""
+        return "sequential reads" if self.tasks == 1 else f"{self.tasks} readers"
+
+
+Workload = Callers | Bulk | Readers
 
 STANDARD: tuple[Workload, ...] = (Callers(1), Callers(64), Callers(512), Bulk(4, 512))
 """The rows of the table."""
+READS: tuple[Workload, ...] = (Readers(1), Readers(64))
+"""Further rows, for systems with linearizable reads."""
 
 
 class Span(msgspec.Struct, frozen=True):
@@ -92,6 +116,8 @@ async def run(workload: Workload, target: Target, span: Span, window: "Window | 
     """Put load on `target` and measure it. A failed call makes the figure void, so its error is raised."""
     window = window or Window()
     call, per_call = _call(workload, target)
+    if isinstance(workload, Readers):
+        await target.put_many([(key, value_of(workload.size)) for key in keys_of(workload.keys)])
     async with asyncio.TaskGroup() as callers:
         for _ in range(workload.tasks):
             callers.create_task(_call_repeatedly(call, window))
@@ -176,6 +202,10 @@ def _call(workload: Workload, target: Target) -> tuple[Callable[[], Awaitable[No
             return _single(target, keys_of(keys), value_of(size)), 1
         case Bulk(batch=batch):
             return _batch(target, batch), batch
+        case Readers(keys=number):
+            assert isinstance(target, ReadTarget), f"{target} cannot read"
+            names = cycle(keys_of(number))
+            return lambda: target.get(next(names)), 1
 
 
 def _single(target: Target, keys: Sequence[str], value: bytes) -> Callable[[], Awaitable[None]]:
