@@ -23,8 +23,8 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
 
     def later_of(self, other: "HardState") -> "HardState":
         """The later of two that one node has written."""
-        mine, theirs = ((each.term, each.vote is not None, each.commit) for each in (self, other))
-        return self if mine >= theirs else other
+        mine = self.term, self.vote is not None, self.commit
+        return self if mine >= (other.term, other.vote is not None, other.commit) else other
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True):

@@ -114,6 +114,8 @@ class Raft:
         if isinstance(message, PreVoteRequest):
             if answer_pre_vote(state, message, leading=isinstance(self.role, Leader)):
                 self.role.delay_campaign()
+            elif isinstance(self.role, Follower) and not state.log.up_to_date(message.last):
+                self.role.hasten_campaign()
         elif isinstance(message, NotAMember):
             self._transition(self.role.step(message))
         elif message.term < state.term and not isinstance(message, PreVoteResponse):
@@ -363,7 +365,7 @@ class Raft:
             self.role.on_placed()
 
     def pulse(self, now: Micros) -> int:
-        """In the place of `tick`, for an idle leader among several groups: the round of a pulse; 0: call `tick`.
+        """In the place of `tick`, for an idle leader: the round of a pulse; 0: call `tick`.
 
         A pulse is a heartbeat of nothing but term and round, which the driver sends to all `state.peers`, together
         with those of other groups. It says "I lead", and its answer "I follow you, and vote for no other node".

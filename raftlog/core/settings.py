@@ -38,6 +38,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """
     max_recent: int = 16 * 1024 * 1024
     """Bytes of durable entries kept in memory, for followers and to be applied; older ones are read from disk."""
+    thrifty: bool = True
+    """Under load, followers that no quorum needs get entries together, five times in a heartbeat interval."""
 
     def __post_init__(self) -> None:
         if self.heartbeat <= 0 or self.heartbeat * 3 > self.election_timeout:
@@ -50,7 +52,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def idle_heartbeat(self) -> Micros:
-        """Between the heartbeats of one group among several, while it has nothing to do.
+        """Between the heartbeats of a group that has nothing to do.
 
         An answer may be held back for as long (see `Raft.pulse`): both together are well within a lease.
         """

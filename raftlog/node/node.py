@@ -444,7 +444,7 @@ class Node(NodeEntrance):
                 if replica.take_turn(now, full=full):
                     any_full = True
                     self._end_full_turn(replica, now)
-                elif self._followers:  # a leader that was idle beats sooner now
+                elif replica.raft.leads:  # it may owe spared followers something, or have been idle
                     turns.schedule_full_at(group, replica.raft.deadline, now)
             if left > 1 and (now := self.clock.monotonic()) - begun >= longest:
                 break

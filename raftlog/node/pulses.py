@@ -29,7 +29,12 @@ class PulseExchange:
     def beat(self, group: GroupId, now: Micros) -> bool:
         """A group's deadline has come. Returns whether a pulse has done all that is due; `send` sends it."""
         replica = self._replicas.get(group)
-        if replica is None or now < replica.raft.deadline or not _rests(replica):
+        if (
+            replica is None
+            or now < replica.raft.deadline
+            or not _rests(replica)
+            or replica.has_due_sessions(now)
+        ):
             return False
         if not (round := replica.raft.pulse(now)):
             return False

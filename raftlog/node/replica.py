@@ -249,6 +249,10 @@ class Replica(ReplicaView):
         )
         return min(due for due in times if due is not None)
 
+    def has_due_sessions(self, now: Micros) -> bool:
+        """Whether this leader is to expire a session, which takes a full turn. No command may be running."""
+        return self._expiry.is_due(self.applier, now)
+
     def take_turn(self, now: Micros, *, full: bool) -> bool:
         """Propose commands, ask for reads, perform what the core asks for, and apply entries.
 
@@ -328,8 +332,16 @@ class Replica(ReplicaView):
                 self._failpoints.hit_now("replica.before_storage_done")
             last = ready.entries[-1].id if ready.entries else None
             self.raft.storage_done(ready.hard_state, last, self.context.clock.monotonic())
-        if not self.raft.leads or self.raft.has_ready or self.proposals.has_queued:
-            self.context.schedule_turn()  # a follower has left applying until now
+        if not self.raft.leads:
+            self._acknowledge()
+            self.context.schedule_turn()  # it has left applying until now
+        elif self.raft.has_ready or self.proposals.has_queued:
+            self.context.schedule_turn()
+
+    def _acknowledge(self) -> None:
+        """Send the acknowledgement ahead of the turn, which would apply entries before any frame can leave."""
+        if self.raft.leadership is self._leadership and self.raft.has_ready:
+            self._perform(self.raft.ready(), self.raft.state.now)
 
     def on_hard_state_durable(self, ready: Ready) -> None:
         """See `DurabilityListener.on_hard_state_durable`."""
@@ -407,9 +419,9 @@ class Replica(ReplicaView):
     def _apply(self, now: Micros) -> bool:
         """Apply entries for one time slice; returns whether the core may have new effects. The rest is left for the
         next turn."""
-        self._feeder.feed_apply_queue()
         if self._acknowledges_first():
             return False
+        self._feeder.feed_apply_queue()
         deadline = now + APPLY_SLICE
         done = False
         while self.apply_queue.busy:

@@ -1,6 +1,7 @@
 """`NodeView`: the part of `Node` that only reads, for the server's services, operators and metrics."""
 
 from collections.abc import Iterator, Sequence
+from operator import attrgetter
 
 from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
@@ -18,6 +19,8 @@ from raftlog.node.writer import LogWriter
 from raftlog.storage import Wal
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.clients.client_frames import NodeFrame
+
+_client_address = attrgetter("client_address")
 
 
 class NodeView:
@@ -61,7 +64,7 @@ class NodeView:
 
     def members(self, group: GroupId) -> tuple[str, ...]:
         """Client addresses of the group's members."""
-        return tuple(member.client_address for member in self._replicas[group].membership.members)
+        return tuple(map(_client_address, self._replicas[group].membership.members))
 
     def applied(self, group: GroupId) -> Index:
         """The index up to which local state reflects the group's log."""

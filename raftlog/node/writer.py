@@ -6,7 +6,7 @@ the writer."""
 import asyncio
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from contextlib import closing
 from typing import Protocol
 
 import msgspec
@@ -15,6 +15,7 @@ from raftlog.core.ids import GroupId
 from raftlog.core.ready import Ready
 from raftlog.core.state.disk_health import ENTRY_ROOM, room_for
 from raftlog.failpoints import INERT, Failpoints
+from raftlog.lazy_timer import LazyTimer
 from raftlog.node.counts import Histogram
 from raftlog.storage import DiskError, DiskFull, GroupWrite, Wal
 from raftlog.transport.nodes.events import OnEvent
@@ -47,8 +48,7 @@ class DurabilityListener(Protocol):
         ...
 
 
-@dataclass(slots=True, eq=False)
-class _Job:
+class _Job(msgspec.Struct, eq=False):
     """A Ready on its way to the disk."""
 
     replica: DurabilityListener
@@ -126,6 +126,10 @@ class LogWriter:
 
         If closed while the disk is full, it ends with Readies that are not written: none of them was acknowledged.
         """
+        with closing(LazyTimer(IDLE_BEFORE_MARK, self._wake.set)) as pause:
+            await self._run(pause)
+
+    async def _run(self, pause: LazyTimer) -> None:
         while True:
             while self._queue or self._errands:
                 if self._errands:
@@ -136,7 +140,9 @@ class LogWriter:
             if self._closing:
                 return
             self._wake.clear()
-            await self._woken_within(IDLE_BEFORE_MARK)
+            pause.restart()
+            await self._wake.wait()
+            pause.stop()
             if not (self._queue or self._errands or self._closing):
                 self._wake.clear()
                 await self._wal.mark_synced()

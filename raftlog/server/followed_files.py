@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Never
 
 from raftlog.transport.watched_files import WatchedFiles
 
@@ -41,9 +40,9 @@ class FollowedFiles:
         """One sentence for each set of files that cannot be applied as it is now."""
         return tuple(followed.problem for followed in self._followed if followed.problem)
 
-    async def follow(self) -> Never:
-        """Look for changes until cancelled."""
-        while True:
+    async def follow(self) -> None:
+        """Look for changes until cancelled, if any files were added."""
+        while self._followed:
             await asyncio.sleep(CHECK_SECONDS)
             for followed in self._followed:
                 if followed.watched.have_changed():

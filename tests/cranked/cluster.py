@@ -61,7 +61,7 @@ class Cluster:
         apply, role, read, event) and a line of text.
         """
         self.membership = membership
-        self.settings = Settings() if settings is None else settings
+        self.settings = Settings(thrifty=False) if settings is None else settings
         self.seed = seed
         self.now = now
         self.record = record

@@ -104,12 +104,15 @@ class Commands:
     # -- the cluster and its logs
 
     def do_cluster(self, *words: str) -> None:
-        """`cluster voters=n1..n5 learners=n6 preferred=n2 non-members=n7 heartbeat=9ms max_append=9 seed=3 level=2`."""
+        """`cluster voters=n1..n5 learners=n6 preferred=n2 non-members=n7 heartbeat=9ms max_append=9 seed=3 level=2`.
+
+        Time stands still unless a script says otherwise, so no follower is spared but with `thrifty=yes`.
+        """
         groups = [word for word in words if word.partition("=")[0] in _GROUPS]
         knobs = dict(word.split("=", 1) for word in words if word not in groups)
         non_members = nodes(knobs.pop("non-members", ""))
         seed, clock = int(knobs.pop("seed", "0")), span(knobs.pop("clock", "10s"))
-        versions = versions_of(knobs)
+        versions, thrifty = versions_of(knobs), knobs.pop("thrifty", "no") == "yes"
         numbers = {name: int(knobs.pop(name)) for name in sorted(_SIZES & knobs.keys())}
         numbers |= {name: span(knobs.pop(name)) for name in sorted(_SPANS & knobs.keys())}
         if knobs:
@@ -117,7 +120,7 @@ class Commands:
         self._cluster = Cluster(
             membership(groups),
             non_members=non_members,
-            settings=Settings(**numbers),
+            settings=Settings(**numbers, thrifty=thrifty),
             versions=versions,
             seed=seed,
             now=clock,

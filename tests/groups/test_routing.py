@@ -10,7 +10,7 @@ from raftlog.machine.groups import Groups
 from raftlog.machine.result import Kind
 from raftlog.testing.link import SimDialer
 from tests.groups.machines import Notes, Purse, Written, add_machine, leader_in, leaders, remove_machine
-from tests.simulation.cluster import client_of, cluster_test, leader_of, node_of, until
+from tests.simulation.cluster import client_of, cluster_test, leader_of, node_of, until, wait_for_equal_states
 from tests.simulation.tally import Tally
 from tests.simulation.world import World
 
@@ -118,7 +118,7 @@ async def test_client_has_one_stream_a_node_and_survives_the_loss_of_one(world: 
 async def test_node_that_has_not_heard_of_a_machine_yet_does_not_refuse_its_subscribers(world: World) -> None:
     leader = leader_of(world)
     lagging = next(host for host in world.hosts if host is not leader)
-    await until(lambda: node_of(lagging).serving)
+    await wait_for_equal_states(world)
     world.network.slow(leader.name, lagging.name, 600_000)
     await node_of(leader).machines.add("notes", f"{Notes.__module__}:Notes", Notes)
     async with client_of(world, "c") as client, client_of(world, "d", [lagging], follow=False) as reader:
@@ -144,6 +144,7 @@ async def test_lagging_node_does_not_take_a_name_for_that_of_a_removed_machine(w
 
 @cluster_test()
 async def test_node_that_was_cut_off_before_a_machine_came_sends_its_subscribers_on(world: World) -> None:
+    await wait_for_equal_states(world)
     alone = next(host for host in world.hosts if host is not leader_of(world))
     world.network.partition([alone.name], [host.name for host in world.hosts if host is not alone])
     await node_of(leader_of(world)).machines.add("notes", f"{Notes.__module__}:Notes", Notes)

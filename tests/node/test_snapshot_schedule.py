@@ -104,10 +104,10 @@ async def test_s19_snapshot_due_during_another_is_taken_next(
     await add(world, 300)
     assert len(builder.asked) == 1, "two at once"
     builder.told.put_nowait("the process died")
-    await asyncio.sleep(11)  # nothing else happens meanwhile: no entry calls it back to mind
+    await asyncio.sleep(12)  # nothing else happens meanwhile: no entry calls it back to mind
     assert builder.asked[1:] == [applied_index(host)]
     builder.told.put_nowait("and again")
-    await asyncio.sleep(11)
+    await asyncio.sleep(12)
     assert snapshot_ids(host)[-1].index == applied_index(host), (
         "after two failures the state in use is captured"
     )
@@ -136,7 +136,7 @@ async def test_snapshot_after_a_slow_one_is_urgent(
     await add(world, 60)
     await add(world, 100)
     builder.told.put_nowait("too late")
-    await asyncio.sleep(11)
+    await asyncio.sleep(12)
     assert builder.urgent == [False, True]
 
 
@@ -173,7 +173,7 @@ async def test_s19_replay_outrun_by_the_log_is_replaced_by_a_capture(
     await add(world, 7 * SMALL.entries)
     assert builder.ended == 0, "too soon"
     await add(world, SMALL.entries)
-    await asyncio.sleep(11)
+    await asyncio.sleep(12)
     assert builder.ended == 1
     assert snapshot_ids(host)[-1].index == applied_index(host)
     assert len(builder.asked) == 1, "the same again would be outrun again"
@@ -204,7 +204,7 @@ async def test_snapshot_follows_soon_after_a_doubt_about_the_state(
 
     monkeypatch.setattr(host.node._replicas[META_GROUP].snapshot_schedule, "_confirmed", confirmed)
     await add(world, 60)
-    await asyncio.sleep(2)
+    await asyncio.sleep(3)
     assert snapshot_ids(host)
 
 

@@ -26,6 +26,7 @@ from tests.simulation.cluster import (
     submit,
     value,
     wait_for_equal_counters,
+    wait_for_equal_states,
     wait_for_leader,
 )
 from tests.simulation.world import Host, World
@@ -104,6 +105,7 @@ async def test_t3_transfer_to_an_unreachable_node_ends_at_once(world: World) -> 
 
     leader = await wait_for_leader(world)
     target = other_host(world, leader)
+    await wait_for_equal_states(world)
     await target.crash()
     await asyncio.sleep(0.05)
     begun = world.loop.time()

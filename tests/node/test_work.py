@@ -1,4 +1,4 @@
-"""Counts the turns, messages, syncs and encodings of a thousand writes on a simulated cluster.
+"""Counts the turns, messages, syncs and encodings of writes, reads and rest on a simulated cluster.
 
 Virtual time and one seed make the counts equal on every machine, so a change that adds a message or a sync to each
 write fails here, however fast the machine is. Raise a limit only with the reason in the commit.
@@ -19,7 +19,8 @@ from raftlog.machine.calls import encode_call
 from raftlog.node import Node
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.transport import SimTransport
-from tests.simulation.cluster import leader_of, run_cluster
+from tests.node.test_disk_health import slow_down_syncs
+from tests.simulation.cluster import add, cluster_test, leader_of, node_of, read, run_cluster
 from tests.simulation.tally import Tally
 from tests.simulation.world import World
 
@@ -34,6 +35,24 @@ COUNTED = {
 """What is counted, over all three nodes: calls of these functions."""
 
 Write = Callable[[int], Awaitable[None]]
+
+
+@pytest.fixture
+def work(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+    counts: Counter[str] = Counter()
+
+    def count(name: str, owner: object, function: str) -> None:
+        original = getattr(owner, function)
+
+        def counted(*args: object) -> object:
+            counts[name] += 1
+            return original(*args)
+
+        monkeypatch.setattr(owner, function, counted)
+
+    for name, (owner, function) in COUNTED.items():
+        count(name, owner, function)
+    return counts
 
 
 async def one_after_the_other(write: Write) -> None:
@@ -75,26 +94,17 @@ def answer(answered: asyncio.Future, _: object) -> None:
 @pytest.mark.parametrize(
     "load, most",
     [
-        (one_after_the_other, (6500, 250, 4700, 3000, 1000, 3000)),
-        (by_fifty_callers, (140, 5, 100, 60, 20, 60)),
-        (in_calls_of_a_hundred, (65, 5, 45, 30, 10, 30)),
+        (one_after_the_other, (4700, 100, 2450, 2300, 1000, 3000)),
+        (by_fifty_callers, (100, 5, 50, 48, 20, 60)),
+        (in_calls_of_a_hundred, (50, 5, 25, 24, 10, 30)),
     ],
 )
 def test_work_of_a_thousand_writes(
-    load: Callable[[Write], Awaitable[None]], most: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
+    load: Callable[[Write], Awaitable[None]], most: tuple[int, ...], work: Counter[str]
 ) -> None:
-    work: Counter[str] = Counter()
-
-    def count(name: str, owner: object, function: str) -> None:
-        original = getattr(owner, function)
-
-        def counted(*args: object) -> object:
-            work[name] += 1
-            return original(*args)
-
-        monkeypatch.setattr(owner, function, counted)
-
     async def scenario(world: World) -> None:
+        for host in world.hosts:
+            slow_down_syncs(host, 0.0003)
         write = writer(world)
         await write(1)
         work.clear()
@@ -111,6 +121,25 @@ def test_work_of_a_thousand_writes(
         ]
         assert not over, over
 
-    for name, (owner, function) in COUNTED.items():
-        count(name, owner, function)
     run_cluster(scenario)
+
+
+@cluster_test()
+async def test_work_of_a_thousand_reads(world: World, work: Counter[str]) -> None:
+    await add(world, 1)
+    await asyncio.sleep(1)
+    work.clear()
+    for _ in range(1000):
+        await read(node_of(leader_of(world)))
+    assert work["messages"] <= 2550
+    assert work["turns"] <= 3500
+
+
+@cluster_test()
+async def test_work_of_an_idle_minute(world: World, work: Counter[str]) -> None:
+    await asyncio.sleep(1)
+    work.clear()
+    await asyncio.sleep(60)
+    assert work["messages"] <= 1000
+    assert work["full turns"] <= 100
+    assert not work["syncs"]

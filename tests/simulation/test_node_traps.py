@@ -65,6 +65,7 @@ async def test_a_node_without_memory_to_apply_transfers_leadership_and_answers_n
 
     leader = await wait_for_leader(world)
     assert value((await submit(node_of(leader), additions()).wait())[0]) == 1
+    await asyncio.sleep(0.1)  # so that both followers get the next entry at once
     machine_of(leader).step = run_out_of_memory
     begun = world.loop.time()
     answers = submit(node_of(leader), additions())

@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from raftlog.core.entry import Entry
 from raftlog.core.ids import EntryId, Index, NodeId
 from raftlog.core.leadership.progress import Progress
+from raftlog.core.leadership.thrift import Thrift
 from raftlog.core.message import AppendRequest, SnapshotOffer
 from raftlog.core.ready import LoadEntries, Missing, PeerImpaired
 from raftlog.core.state import State
@@ -20,12 +21,14 @@ class Replication:
         self,
         state: State,
         progress: Mapping[NodeId, Progress],
+        thrift: Thrift,
         last_round: Callable[[], int],
         first_of_term: Callable[[], Index],
     ) -> None:
         """`last_round` gives the number of the last heartbeat round, `first_of_term` the leader's first entry."""
         self._state = state
         self._progress = progress
+        self._thrift = thrift
         self._last_round = last_round
         self._first_of_term = first_of_term
 
@@ -33,8 +36,8 @@ class Replication:
     def can_send(self) -> bool:
         """Whether a follower can be sent entries."""
         last = self._state.log.last.index  # a write asks ten times, and mostly all have been sent everything
-        for progress in self._progress.values():  # noqa: SIM110 - a generator costs more than this whole loop
-            if progress.next_index <= last and self._can_send(progress):
+        for peer, progress in self._progress.items():
+            if progress.next_index <= last and not self._thrift.spares(peer) and self._can_send(progress):
                 return True
         return False
 
@@ -42,7 +45,7 @@ class Replication:
         """Send every follower what it lacks and its window allows."""
         last = self._state.log.last.index
         for peer, progress in self._progress.items():
-            while progress.next_index <= last and self._can_send(progress):
+            while progress.next_index <= last and not self._thrift.spares(peer) and self._can_send(progress):
                 self._send_entries(peer, progress)
 
     def _can_send(self, progress: Progress) -> bool:

@@ -118,13 +118,21 @@ class Follower(Role):
     def delay_campaign(self) -> None:
         """Wait until the other node has asked for its vote: two candidates at once would split the votes.
 
-        Not in a new group among several: its preferred voter asks so often that a deaf one would hold up all others.
+        Not in a new group: its preferred voter asks so often that a deaf one would hold up all others.
         """
-        if self.state.term == 0 and self.state.slot is not None:
+        if self.state.term == 0 and self.state.has_groups_level:
             return
         settings = self.state.settings
         a_campaign = min(3 * settings.heartbeat, settings.election_timeout // 2)
         self._election_deadline = max(self._election_deadline, self.state.now + a_campaign)
+
+    def hasten_campaign(self) -> None:
+        """A voter with a shorter log, as a spared one has, misses the leader: it cannot win, so do not wait for it."""
+        state, settings = self.state, self.state.settings
+        if self.leader is not None and self._round:
+            missed_at = state.votes_refused_until - settings.vote_span + settings.election_timeout
+            soon = max(state.now, missed_at) + state.random.randrange(settings.heartbeat)
+            self._election_deadline = min(self._election_deadline, soon)
 
     def on_placed(self) -> None:
         """The group has got its slot, which may have this node campaign earlier."""

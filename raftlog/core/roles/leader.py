@@ -14,6 +14,7 @@ from raftlog.core.leadership.read_index import ReadIndex, ReadRequest
 from raftlog.core.leadership.reconfiguration import Reconfiguration
 from raftlog.core.leadership.replication import Replication
 from raftlog.core.leadership.state_comparison import StateComparison
+from raftlog.core.leadership.thrift import Thrift
 from raftlog.core.leadership.transfer import LeadershipTransfer
 from raftlog.core.membership import Member, Membership, encode_membership
 from raftlog.core.message import (
@@ -71,7 +72,10 @@ class Leader(Role):
         self.progress: dict[NodeId, Progress] = {}
         """Every other member, and those it is still telling that they are removed."""
         self._reconfiguration = Reconfiguration(state, self.progress, self._in_contact)
-        self._replication = Replication(state, self.progress, self._last_round, self._first_of_term)
+        self._thrift = Thrift(state, self.progress)
+        self._replication = Replication(
+            state, self.progress, self._thrift, self._last_round, self._first_of_term
+        )
         self._transfer = LeadershipTransfer(state, self.progress, self._in_contact, self._send_timeout_now)
         self.comparison = DigestComparison(state.node)
         self.states = StateComparison(state, self.progress, self._in_contact, self._create)
@@ -93,9 +97,13 @@ class Leader(Role):
 
     @property
     def deadline(self) -> Micros:
-        """When the next heartbeat is due, or the end of a leadership transfer."""
-        pending = self._transfer.pending
-        return self._heartbeat_due if pending is None else min(self._heartbeat_due, pending.deadline)
+        """When the next heartbeat is due, the end of a leadership transfer, or what spared followers lack."""
+        pending, thrift = self._transfer.pending, self._thrift
+        due = self._heartbeat_due if pending is None else min(self._heartbeat_due, pending.deadline)
+        if thrift.until is None or due <= thrift.until:
+            return due
+        owed = self.state.log.last.index > thrift.sent_to_all or self._owes_round
+        return thrift.until if owed else due
 
     def enter(self) -> Transition | None:
         """Append a no-op and send the first heartbeat."""
@@ -134,6 +142,7 @@ class Leader(Role):
             self._send_timeout_now(target)
             return Follow(None, f"its disk is full, and node {target:016x} has space")
         self._transfer.tick()
+        self._end_pause()
         if state.now >= self._heartbeat_due:
             self._reconfiguration.forget_removed()
             self._heartbeat()
@@ -207,14 +216,46 @@ class Leader(Role):
         self._transfer.proceed()
         self._read_index.release()
 
+    def _confirm_reads(self) -> None:
+        """A round for reads alone: a heartbeat without digests, to the followers that are not spared."""
+        state = self.state
+        self._round += 1
+        self._read_index.begin_round(self._round)
+        self._thrift.missed_round = True
+        for peer, progress in self.progress.items():
+            if peer not in self._thrift.spared:
+                heartbeat = Heartbeat(
+                    **state.envelope(peer),
+                    round=self._round,
+                    commit=min(progress.match_index, state.committed),
+                    vote_span=state.settings.vote_span,
+                    origin=state.origin,
+                )
+                state.send(heartbeat)
+        self._read_index.release()
+
+    @property
+    def _owes_round(self) -> bool:
+        return self._thrift.missed_round and self._read_index.has_reads
+
+    def _end_pause(self) -> None:
+        """Once spared followers are due again, they are asked for the reads that the others have not confirmed."""
+        if self._thrift.end_pause() and self._owes_round:
+            self._heartbeat()
+
     def _next_beat(self, interval: Micros) -> Micros:
         now = self.state.now
         return now + interval if self.state.slot is None else next_common_beat(now, interval)
 
     def _is_idle(self) -> bool:
-        """Whether it is one of several groups, and heartbeats have nothing to do but keep it leading."""
+        """Whether heartbeats have nothing to do but keep it leading, and all members know pulses."""
         state, last = self.state, self.state.log.last.index
-        if state.slot is None or state.applied < last or self._transfer.pending or self._read_index.has_reads:
+        if (
+            not state.has_groups_level
+            or state.applied < last
+            or self._transfer.pending
+            or self._read_index.has_reads
+        ):
             return False
         if self.differs or self.states.result.unfinished or state.unfit:
             return False
@@ -289,12 +330,16 @@ class Leader(Role):
                     return transition
             case ReadIndexRequest():
                 self._read_index.add(ReadRequest(message.sender, message.id), lease=message.lease)
+                if progress is not None and progress.next_index <= self.state.committed:
+                    self._thrift.hurry()
             case VoteRequest():
                 answer_vote(self.state, message, leading=True)
             case AppendRequest() | Heartbeat() | SnapshotOffer() | TimeoutNow():
                 self.state.refuse(message, f"claims to lead term {self.state.term}, which this node leads")
             case _:
                 pass
+        if message.sender in self._thrift.spared:
+            self._thrift.choose()  # it may have overtaken another
         return self._step_down_if_removed()
 
     def _accepted(self, message: AppendAccepted, progress: Progress) -> None:
@@ -427,9 +472,7 @@ class Leader(Role):
         entry = self.state.create(kind, payload, self.log_time)
         self._unapplied.append((entry.index, entry.size))
         self._unapplied_bytes += entry.size
-        if (
-            self.state.slot is not None
-        ):  # it may have been idle, and followers learn of a commit by heartbeats
+        if self._idle:  # followers learn of a commit by heartbeats
             self._idle, self._pulses_left = False, 0
             self._heartbeat_due = min(self._heartbeat_due, self._next_beat(self.state.settings.heartbeat))
         return entry
@@ -494,6 +537,7 @@ class Leader(Role):
 
     def transfer(self, target: NodeId | None) -> TransferAnswer:
         """Take no more proposals, and send the target `TimeoutNow` once it has the whole log."""
+        self._thrift.hurry()
         return self._transfer.start(target)
 
     def timeout_now_dropped(self, target: NodeId) -> None:
@@ -513,9 +557,16 @@ class Leader(Role):
 
     def prepare(self) -> None:
         """Send followers the entries they lack, and begin a round for waiting reads."""
+        thrift, has_round = self._thrift, self._read_index.needs_round
+        self._end_pause()
         self._replication.send()
         if self._read_index.needs_round:
-            self._heartbeat()
+            if thrift.until is None:
+                self._heartbeat()
+            else:
+                self._confirm_reads()
+        if thrift.until is None and (has_round or self.state.log.last.index > thrift.sent_to_all):
+            thrift.begin_pause()
 
     def on_entries_loaded(
         self, peer: NodeId, first: Index, entries: tuple[Entry, ...] | Missing

@@ -1,21 +1,20 @@
 """The effects that a core has collected for its next `Ready`."""
 
-from dataclasses import dataclass, field
+import msgspec
 
 from raftlog.core.durable import SnapshotMeta
 from raftlog.core.message import Message
 from raftlog.core.ready import Event, Fetch, LoadEntries, Read
 
 
-@dataclass(slots=True)
-class Outbox:
+class Outbox(msgspec.Struct):
     """Everything the next `Ready` will carry, except for writes, which the state itself knows."""
 
-    messages: list[Message] = field(default_factory=list)
-    after_sync: list[Message] = field(default_factory=list)
-    loads: list[LoadEntries] = field(default_factory=list)
-    reads: list[Read] = field(default_factory=list)
-    events: list[Event] = field(default_factory=list)
+    messages: list[Message] = msgspec.field(default_factory=list)
+    after_sync: list[Message] = msgspec.field(default_factory=list)
+    loads: list[LoadEntries] = msgspec.field(default_factory=list)
+    reads: list[Read] = msgspec.field(default_factory=list)
+    events: list[Event] = msgspec.field(default_factory=list)
     install: SnapshotMeta | None = None
     fetch: Fetch | None = None
     impaired: str = ""

@@ -7,7 +7,7 @@ from typing import Any
 from raftlog.core.digests import UNKNOWN_ORIGIN, Digests, StateDigest
 from raftlog.core.durable import HardState, Recovered, SnapshotMeta
 from raftlog.core.entry import Entry, EntryKind, seal
-from raftlog.core.ids import EntryId, GroupId, Index, Micros, NodeId, Term
+from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import Membership, MembershipAt, decode_membership
 from raftlog.core.message import Envelope, Message
 from raftlog.core.ready import (
@@ -22,7 +22,7 @@ from raftlog.core.state.disk_health import DiskHealth
 from raftlog.core.state.fence import Fence
 from raftlog.core.state.log import Log
 from raftlog.core.state.outbox import Outbox
-from raftlog.core.versions import FIRST_RELEASE, Versions
+from raftlog.core.versions import FIRST_RELEASE, MANY_GROUPS, Versions
 
 
 class State:
@@ -176,6 +176,11 @@ class State:
         return tuple(node for node in self.membership.ids if node != self.node)
 
     @property
+    def has_groups_level(self) -> bool:
+        """Whether every member knows what came with many groups: pulses, and a voter that campaigns first."""
+        return self.slot is not None or self.membership.versions.level >= MANY_GROUPS
+
+    @property
     def only_voter(self) -> bool:
         """Whether this node is a quorum by itself."""
         return self.membership.quorum.voters == (self.node,)
@@ -242,8 +247,8 @@ class State:
         first half of the range and the others from the second.
         """
         if (
-            self.term == 0 and self.is_preferred
-        ):  # the group is just born: it waits only for the others to hear of that
+            self.term == 0 and self._campaigns_first
+        ):  # the group is just born: the others have to hear of that
             return self.now + 2 * self.settings.heartbeat
         timeout = self.settings.election_timeout << self.doublings
         drawn, most = self.random.randrange(timeout), timeout
@@ -265,9 +270,9 @@ class State:
         return 0 if self.slot is None else min(max(self.term - self.led_term - 1, 0), 2)
 
     @property
-    def is_preferred(self) -> bool:
-        """Whether the group's slot prefers this node as the leader."""
-        return self.ranks.get(self.node, 0) % 2 == 1
+    def _campaigns_first(self) -> bool:
+        is_placed = self.slot is not None or (self.group == META_GROUP and self.has_groups_level)
+        return is_placed and self.node == self.membership.preferred_voter(self.slot or 0)
 
     @property
     def ranks(self) -> Mapping[NodeId, int]:

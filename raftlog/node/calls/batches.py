@@ -5,7 +5,9 @@
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from operator import attrgetter
+
+import msgspec
 
 from raftlog.core.entry import MAX_COMMANDS, Command
 from raftlog.core.ids import EntryId, Index, NodeId, Term
@@ -18,8 +20,10 @@ COMMAND_OVERHEAD = 64
 """Bytes a command is charged with besides its body."""
 
 
-@dataclass(frozen=True, slots=True)
-class CommandBatch:
+_body, _size = attrgetter("body"), attrgetter("size")
+
+
+class CommandBatch(msgspec.Struct, frozen=True):
     """Commands that arrived together and are answered together."""
 
     commands: Sequence[Command]
@@ -37,7 +41,7 @@ def split_into_batches(
     commands: Sequence[Command], done: Done, origin: NodeId | None, max_bytes: int
 ) -> list[CommandBatch]:
     """One batch, or several when the commands are too many or too large for one entry; `done` is still called once."""
-    size = sum(len(command.body) for command in commands) + COMMAND_OVERHEAD * len(commands)
+    size = sum(map(len, map(_body, commands))) + COMMAND_OVERHEAD * len(commands)
     if size <= max_bytes and len(commands) <= MAX_COMMANDS:
         return [CommandBatch(commands, size, done, origin)]
     parts = list(_split(commands, max_bytes))
@@ -88,7 +92,7 @@ class CommandQueue:
 
     def put(self, parts: Sequence[CommandBatch]) -> bool:
         """Add all parts, or none if they do not fit; an empty queue takes anything."""
-        size = sum(part.size for part in parts)
+        size = sum(map(_size, parts))
         if self._batches and self.size + size > self._max_bytes:
             return False
         self._batches.extend(parts)
@@ -118,8 +122,7 @@ class CommandQueue:
             batch.refuse(result)
 
 
-@dataclass(frozen=True, slots=True)
-class UnansweredCommands:
+class UnansweredCommands(msgspec.Struct, frozen=True):
     """The commands of one entry or one forward, with the batches that wait for their results."""
 
     term: Term

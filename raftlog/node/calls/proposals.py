@@ -194,6 +194,8 @@ class ProposalQueue:
         """
         queue, target = self._queue, self._limits.entry_target
         self._held_back_until = None
+        if not queue.size:
+            return
         self._command_versions.recheck(queue)
         while queue and not self._transfer.is_changing_leader:
             if not self._raft.leads:

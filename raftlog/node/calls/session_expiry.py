@@ -37,14 +37,14 @@ class SessionExpiry:
         if now < self._next_check or self._proposed or not self._raft.leads:
             return
         self._next_check = now + CHECK_INTERVAL
-        if self._is_due(applier):
+        if self.is_due(applier, now):
             self._proposed = True
             self._submit((_EXPIRE,), self._on_answer)
 
-    def _is_due(self, applier: Applier) -> bool:
+    def is_due(self, applier: Applier, now: Micros) -> bool:
         """Whether a session has expired by the log time of an entry created now, in the same leadership as the last
         one."""
-        due, log_time = applier.sessions.due, self._raft.role.log_time
+        due, log_time = applier.sessions.due, self._raft.role.log_time_at(now)
         if due is None or log_time is None or applier.applied.term != self._raft.state.term:
             return False
         return due <= applier.sessions.time + log_time - applier.log_time

@@ -4,10 +4,13 @@
 """
 
 import asyncio
+from contextlib import closing
+from functools import partial
 
 import grpc.aio
 
 from raftlog.core.ids import Boot, NodeId
+from raftlog.lazy_timer import LazyTimer
 from raftlog.transport.backoff import Backoff
 from raftlog.transport.grpc.errors import (
     GRPC_FAILURES,
@@ -132,12 +135,15 @@ class Sender:
 
     async def _send_frames(self, call: grpc.aio.StreamStreamCall[bytes, bytes]) -> None:
         try:
-            while True:
-                keep_cancellation()
-                frames = await self.outbox.take(self._limits.packet_bytes)
+            async with asyncio.timeout(None) as stalled:
                 # Not a time to wait for an answer: a write waits only while the peer's buffers are full.
-                async with asyncio.timeout(self._limits.stall_timeout):
-                    await call.write(encode_packet(frames))
+                with closing(LazyTimer(self._limits.stall_timeout, partial(stalled.reschedule, 0))) as stall:
+                    while True:
+                        keep_cancellation()
+                        frames = await self.outbox.take(self._limits.packet_bytes)
+                        stall.restart()
+                        await call.write(encode_packet(frames))
+                        stall.stop()
         except TimeoutError:
             timeout = self._limits.stall_timeout
             raise StreamLost(

@@ -22,7 +22,7 @@ ALL = msgspec.structs.replace(
     SCOPES["two-nodes"], name="walk", max_term=6, max_log=8, flights=12, proposals=6, reads=4, crashes=3,
     heartbeats=10, timeouts=15, duplicates=4, drops=4,
 )  # fmt: skip
-IMMUTABLE = (int, str, bytes, bool, type(None), msgspec.Struct, Enum, ReadRound, Random)
+IMMUTABLE = (int, str, bytes, bool, type(None), frozenset, msgspec.Struct, Enum, ReadRound, Random)
 
 
 def random_walk(seed: int, steps: int = 60) -> tuple[Space, list[ClusterState]]:

@@ -8,8 +8,8 @@ of each of these objects how it is copied, and what of it belongs to the name. A
 `reset_times` sets the core's clock back to one moment, `NOW`, and each time it stores to that moment or to its usual
 distance from it. This is exact under `explored_settings`. `PAUSE` passes between two inputs of a node: longer than any
 promise not to vote and any heartbeat interval, and nothing against the election timeout. So promises have expired,
-heartbeats are due, messages under way count as stalled, and leader and quorum were heard in time. An election timeout
-is an input of its own, which comes after two of them.
+heartbeats are due, no follower is spared, messages under way count as stalled, and leader and quorum were heard in
+time. An election timeout is an input of its own, which comes after two of them.
 
 Not covered: votes refused because of a promise, and leases, which depend on promises; a heartbeat's answer that comes
 too early for the next read confirmation; log times, which stand still.
@@ -33,6 +33,7 @@ from raftlog.core.leadership.reconfiguration import Reconfiguration
 from raftlog.core.leadership.replication import Replication
 from raftlog.core.leadership.state_comparison import StateComparison
 from raftlog.core.leadership.state_tally import StateTally
+from raftlog.core.leadership.thrift import Thrift
 from raftlog.core.leadership.transfer import LeadershipTransfer, PendingTransfer, PriorityWatch
 from raftlog.core.raft import Raft
 from raftlog.core.roles.candidate import Candidate, PreCandidate
@@ -214,6 +215,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
             state=_ITS_CORE,
             _reconfiguration=_PART,
             _replication=_PART,
+            _thrift=_PART,
             comparison=_PART,
             states=_PART,
             progress=_PEERS,
@@ -235,9 +237,11 @@ PLANS: Final[dict[type, CopyPlan]] = {
             Replication,
             _state=_ITS_CORE,
             _progress=_ITS_CORE,
+            _thrift=_ITS_CORE,
             _last_round=_ITS_CORE,
             _first_of_term=_ITS_CORE,
         ),
+        CopyPlan(Thrift, "spared until sent_to_all missed_round", _state=_ITS_CORE, _progress=_ITS_CORE),
         CopyPlan(PriorityWatch, _state=_ITS_CORE, _since=_LOOKUP),
         CopyPlan(DiskLag, "_target _since _late"),
         CopyPlan(
@@ -287,6 +291,8 @@ def copy_core(core: Raft) -> Raft:
         replication = role._replication
         replication._state, replication._progress = twin.state, role.progress
         replication._last_round, replication._first_of_term = role._last_round, role._first_of_term
+        thrift = replication._thrift = role._thrift
+        thrift._state, thrift._progress = twin.state, role.progress
         reconfiguration = role._reconfiguration
         reconfiguration._state, reconfiguration._progress, reconfiguration._in_contact = (
             twin.state,
@@ -326,6 +332,8 @@ def reset_times(core: Raft) -> None:
             role._heartbeat_due, role._clock = NOW + HEARTBEAT, LogClock(WALL_OFFSET, NOW, state.log_time)
             role._disk_lag._since = NOW
             role.states._begun_at = NOW
+            thrift = role._thrift
+            thrift.spared, thrift.until, thrift.sent_to_all = frozenset(), None, state.log.last.index
             transfer = role._transfer
             transfer._priorities._since = dict.fromkeys(transfer._priorities._since, NOW)
             for progress in role.progress.values():
