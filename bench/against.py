@@ -13,7 +13,7 @@ from bench.cluster import RaftlogNodes
 from bench.command import command, directory_option, json_option, print_result, scratch_directory, table
 from bench.figures import Range, range_of
 from bench.turns import in_turns, speed_ratio
-from bench.workload import STANDARD, Span, Workload
+from bench.workload import READS, STANDARD, Span, Workload
 
 _HERE = pathlib.Path(__file__).parent.parent
 _WARM = 0.15
@@ -65,8 +65,8 @@ async def compare(
 @click.option(
     "--load",
     multiple=True,
-    type=click.Choice([each.name for each in STANDARD]),
-    help="One load; may be repeated.",
+    type=click.Choice([each.name for each in (*STANDARD, *READS)]),
+    help="One load in place of all that write; may be repeated.",
 )
 @directory_option
 @json_option
@@ -86,14 +86,14 @@ def main(
     """
     if not (checkout / "raftlog" / "__main__.py").is_file():
         raise click.BadParameter(f"{checkout} is no checkout: it has no raftlog/__main__.py")
-    loads = [each for each in STANDARD if each.name in load or not load]
+    loads = [each for each in (*STANDARD, *READS) if each.name in load] or STANDARD
     with ExitStack() as stack:
         clusters = [
             stack.enter_context(RaftlogNodes(stack.enter_context(scratch_directory(place)), source=source))
             for source in (_HERE, checkout)
         ]
         rows = uvloop.run(compare(clusters, loads, rounds, Span(warm=_WARM, seconds=seconds)))
-    shown = table("", ["load"], ["writes/s", "there", "speed", "processor time"])
+    shown = table("", ["load"], ["calls/s", "there", "speed", "processor time"])
     for row in rows:
         figures = (
             f"{row.here:,.0f}",
