@@ -48,6 +48,11 @@ class BlockingCalls:
         self._run = run
         self._calls = calls
 
+    @property
+    def deadline(self) -> float:
+        """See `Calls.deadline`."""
+        return self._calls().deadline
+
     def options(
         self, *, deadline: float | None = None, level: Level | None = None, machine: int | None = None
     ) -> "BlockingCalls":

@@ -111,6 +111,11 @@ class Heartbeat(Envelope, frozen=True, kw_only=True):
     A receiver that lacks it runs an older copy of its data directory (see `raftlog.core.state.lost_entries`).
     """
 
+    @property
+    def is_for_reads(self) -> bool:
+        """Whether it does no more than confirm reads: it has no digests, and its answer needs none."""
+        return self.compare is None and self.match is None and self.commit > 0
+
 
 class HeartbeatAck(Envelope, frozen=True, kw_only=True):
     """I still follow you, at `round`. It acknowledges no entry."""

@@ -3,7 +3,8 @@
 import asyncio
 from collections.abc import Mapping, Sequence
 from functools import partial
-from operator import attrgetter
+from operator import attrgetter, itemgetter
+from typing import cast
 
 import msgspec
 
@@ -13,7 +14,8 @@ from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.settings import Settings
 from raftlog.machine.contract import GROUPS
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.node.applying.queries import deliver_answer
+from raftlog.node.answer import future_of_callback
+from raftlog.node.applying.queries import Answer, Answers, LateResult, deliver_answer
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.replicas import NoSuchGroup
@@ -23,7 +25,7 @@ from raftlog.transport.clients.client_frames import MISROUTED, Routing
 from raftlog.transport.clients.levels import Level
 
 _NOT_FOR_CLIENTS = refusal(Kind.BAD_COMMAND, "operators change the list of machines: see `raftlog machine`")
-_machine_number = attrgetter("machine")
+_machine_number, _first = attrgetter("machine"), itemgetter(0)
 
 
 class NodeEntrance(NodeView):
@@ -80,12 +82,40 @@ class NodeEntrance(NodeView):
             return self.no_group(group)
         if machine == GROUPS:
             return self._directory_reply()
-        ask_again = partial(self.query, group, machine, body)
+        ask_again = partial(self._query_again, group)
         if replica.apply_queue.running and not replica.apply_queue.overruns(self.clock.monotonic()):
-            return replica.query_later(ask_again)
+            return replica.query_later(partial(ask_again, machine, body))
         answer = replica.query(machine, body, ask_again)
         deliver_answer(answer, self.counts.queries.add_one)
         return replica.answer_when_certain(answer) if replica.in_doubt else answer
+
+    def _query_again(self, group: GroupId, machine: int, body: bytes) -> Answer:
+        """The state may have gone on since the query came: a result says where it stood."""
+        position = self.position(group)
+
+        def located(result: Result) -> Result:
+            return LateResult(result.kind, result.body, position) if type(result) is Result else result
+
+        answer = self.query(group, machine, body)
+        if isinstance(answer, Result):
+            return located(answer)
+        return future_of_callback(lambda done: deliver_answer(answer, lambda result: done(located(result))))
+
+    def query_many(self, group: GroupId, calls: Sequence[tuple[int, bytes]]) -> "Answers | None":
+        """Answer the first of these queries, by machine and body, together. None: each needs a `query` now."""
+        replica = self._replicas.get(group)
+        if replica is None or replica.in_doubt or replica.query_refusal() or GROUPS in map(_first, calls):
+            return None
+        answers = replica.apply_queue.queries.ask_many(calls, partial(self._query_again, group))
+        if isinstance(answers, list):
+            self._count_answers(answers)
+        else:
+            answers.add_done_callback(lambda late: self._count_answers(late.result()))
+        return answers
+
+    def _count_answers(self, answers: Sequence[Answer]) -> None:
+        self.counts.queries.add(cast(Sequence[Result], answers[:-1]))
+        deliver_answer(answers[-1], self.counts.queries.add_one)
 
     def no_group(self, group: GroupId, *, expected: bool = False) -> Result:
         """The error reply to a call for a group that this node does not have. `expected`: another node has named it."""

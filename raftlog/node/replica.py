@@ -9,7 +9,7 @@ from raftlog.core.digests import Origin
 from raftlog.core.durable import Recovered
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import GroupId, Index, Micros, NodeId
-from raftlog.core.message import Message, TimeoutNow
+from raftlog.core.message import Heartbeat, Message, TimeoutNow
 from raftlog.core.raft import Raft
 from raftlog.core.ready import (
     NoStateRight,
@@ -28,7 +28,7 @@ from raftlog.node.answer import future_of_callback
 from raftlog.node.applying.apply_queue import APPLY_SLICE, Applied, ApplyQueue
 from raftlog.node.applying.doubts import Doubts
 from raftlog.node.applying.events import EventStream
-from raftlog.node.applying.queries import Answer, Question, deliver_answer
+from raftlog.node.applying.queries import Answer, Ask, Question, deliver_answer
 from raftlog.node.calls.command_versions import CommandVersions
 from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.node.calls.overrun import Overrun
@@ -200,7 +200,17 @@ class Replica(ReplicaView):
             self.apply_queue.on_entry_readable(
                 self.apply_queue.lost
             )  # a leader has replaced what could not be read
+        if type(message) is Heartbeat and message.is_for_reads and self._answer_without_turn():
+            return False
         return self.raft.has_ready
+
+    def _answer_without_turn(self) -> bool:
+        """Send the answer to a round for reads, if nothing else has come of it."""
+        state = self.raft.state
+        if self.raft.leads or state.committed > state.applying or state.outbox.reads:
+            return False
+        self._acknowledge()
+        return not self.raft.has_ready
 
     def read(self, level: Level, done: ReadDone) -> None:
         """Queue a read that has just arrived."""
@@ -209,13 +219,17 @@ class Replica(ReplicaView):
         else:
             self._reads.add_read(level, done, self.context.clock.monotonic())
 
-    def query(self, machine: int, body: bytes, ask_again: Callable[[], Answer] | None = None) -> Answer:
-        """Answer a query from the present state; refused while that is incomplete or being rebuilt."""
+    def query(self, machine: int, body: bytes, ask_again: Ask | None = None) -> Answer:
+        """Answer a query from the present state, unless there is a `query_refusal`."""
+        return self.query_refusal() or self.apply_queue.queries.ask(machine, body, ask_again)
+
+    def query_refusal(self) -> Result | None:
+        """The error reply to queries while the state is incomplete, being rebuilt or in use."""
         if reason := self.raft.state.fence.reason:
             return self._errors.fenced(reason)
         if not self.apply_queue.presentable or self.apply_queue.running:
             return self._errors.cannot_apply()
-        return self.apply_queue.queries.ask(machine, body, ask_again)
+        return None
 
     def query_later(self, ask: Callable[[], Answer]) -> "asyncio.Future[Result]":
         """The answer that `ask` gets once the command has ended that changes the state at this moment."""

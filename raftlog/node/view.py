@@ -6,6 +6,7 @@ from operator import attrgetter
 from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.status import Status
+from raftlog.machine.event import BEGINNING, Position
 from raftlog.node.applying.events import EventStream
 from raftlog.node.counts import NodeCounts
 from raftlog.node.disk_health import DiskMonitor
@@ -69,6 +70,11 @@ class NodeView:
     def applied(self, group: GroupId) -> Index:
         """The index up to which local state reflects the group's log."""
         return self._replicas[group].applied
+
+    def position(self, group: GroupId) -> Position:
+        """Where in the group's event stream the state stands that queries see now."""
+        replica = self._replicas.get(group)
+        return BEGINNING if replica is None else replica.apply_queue.position
 
     def restored_at(self, group: GroupId) -> Index:
         """See `Membership.restored_at`."""

@@ -13,6 +13,7 @@ from raftlog.core.ids import ClusterId, GroupId
 from raftlog.machine.contract import Context
 from raftlog.machine.directory import MachineDirectory, ServedMachine
 from raftlog.machine.errors import MachineError
+from raftlog.machine.event import Position
 from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.session_table.sessions import Session, SessionLimits, Sessions
@@ -166,6 +167,12 @@ class FakeNode:
 
     def query(self, group: GroupId, machine: int, body: bytes) -> Result:
         return self.log.machine.query(body)
+
+    def query_many(self, group: GroupId, calls: object) -> None:
+        return None
+
+    def position(self, group: GroupId) -> Position:
+        return Position(self.status_frame(group).applied + 1)
 
     def status_frame(self, group: GroupId) -> NodeFrame:
         return NodeFrame(

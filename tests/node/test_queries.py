@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -12,10 +13,12 @@ from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.runner import FAULT
 from raftlog.machine.contract import MACHINE
-from raftlog.machine.result import Kind, Refusal
+from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.node.applying import apply_queue, queries
 from raftlog.node.applying.queries import Queries
 from raftlog.node.applying.runner import Runner
+
+NAPS: list[int] = []
 
 
 class SlowQueries(Machine):
@@ -31,7 +34,12 @@ class SlowQueries(Machine):
     @query
     def nap(self) -> int:
         time.sleep(0.05)
+        NAPS.append(50_000)
         return 1
+
+    @query
+    def quick(self) -> int:
+        return 0
 
 
 async def test_endless_query_is_interrupted(runner: Runner, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -72,7 +80,7 @@ async def test_a_query_that_is_interrupted_outside_the_machine_is_answered(monke
     """The exception reaches a thread at any place: before the method begins, or just after it."""
     held = LateRunner()
     asked = Queries(Applier(SlowQueries), held, SystemClock(), lambda: None)
-    monkeypatch.setattr(asked, "_answer", lambda query, machine, body: None)
+    monkeypatch.setattr(asked, "_answer", lambda query: None)
     answer = asked.ask(MACHINE, encode_call(SlowQueries.nap))
     asked.interrupt()
     assert answer.result().kind is Kind.FAULT
@@ -106,3 +114,18 @@ async def test_a_client_asks_again_what_a_node_has_lost() -> None:
     asked.refuse_waiting()
     refused = msgspec.msgpack.decode((await answer).body, type=Refusal)
     assert refused.retry_after, "or a program would get the refusal"
+
+
+async def test_a_slow_one_among_many_ends_their_slice(runner: Runner) -> None:
+    asked = Queries(Applier(SlowQueries), runner, SimpleNamespace(monotonic=lambda: sum(NAPS)), lambda: None)
+    quick, nap, wait = (
+        (MACHINE, encode_call(each)) for each in (SlowQueries.quick, SlowQueries.nap, SlowQueries.wait)
+    )
+    answers = await asked.ask_many([quick, nap, quick], asked.ask)
+    assert [msgspec.msgpack.decode(each.body) for each in answers] == [0, 1]
+
+    answers = asked.ask_many([quick, wait, quick], lambda *call: Result(Kind.OK, call[1]))
+    _, postponed = answers if isinstance(answers, list) else await answers
+    asked.waiting, asked._postponed = asked._postponed, []
+    asked.ask_waiting()
+    assert (await postponed).body == wait[1], "the one that waited is asked again"

@@ -9,6 +9,7 @@ import pytest
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import ClusterId, GroupId
+from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.server.services import Service, ServiceLimits
 from raftlog.transport.clients.client_frames import (
@@ -70,6 +71,12 @@ class Node:
     def query(self, group: GroupId, machine: int, body: bytes) -> "Result | asyncio.Future[Result]":
         self.queried += 1
         return self.late.get(body) or Result(Kind.OK, body * self.answer_size)
+
+    def query_many(self, group: GroupId, calls: object) -> None:
+        return None
+
+    def position(self, group: GroupId) -> Position:
+        return Position(self.status_frame(group).applied + 1)
 
     def status_frame(self, group: GroupId) -> NodeFrame:
         return NodeFrame(group=group, cluster_id=self.cluster_id, applied=40 + group, reflected=50 + group)

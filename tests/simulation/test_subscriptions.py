@@ -2,6 +2,8 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from itertools import chain
+from random import Random
 
 import pytest
 
@@ -13,6 +15,7 @@ from raftlog.machine.event import BEGINNING, Event, Position
 from raftlog.machine.method import command, query
 from raftlog.machine.typed import Machine
 from raftlog.node.snapshots.retention import Retention
+from raftlog.testing.offload import InlineRunner
 from statemachines.counter import Counter
 from tests.scenarios import simulated
 from tests.simulation import cluster
@@ -280,3 +283,34 @@ def test_a_subscription_that_no_node_can_serve_is_refused() -> None:
         assert not any(name.endswith(".events") for host in world.hosts for name in host.disk.platter.names)
 
     cluster.run_cluster(silent, seed=13, machine=Counter)
+
+
+@pytest.mark.parametrize("readers", [1, 3])
+def test_late_answer_has_the_position_of_its_state(readers: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Queries wait for commands, and commands for queries; what has waited runs before the answer leaves."""
+
+    random = Random(1)
+
+    def run_late(self: InlineRunner, work: Callable[[], object], on_late: Callable[[], object]) -> bool:
+        if random.random() < 0.5:
+            work()
+            return True
+        asyncio.get_running_loop().call_later(0.003, lambda: (work(), on_late()))
+        return False
+
+    async def scenario(world: World, client: Client) -> None:
+        async def read() -> list[tuple[int, Position]]:
+            return [await client.call_with_position(Speaker.count) for _ in range(20)]
+
+        await say(client, 1, 1)
+        monkeypatch.setattr(InlineRunner, "run", run_late)
+        found = await asyncio.gather(
+            *(read() for _ in range(readers)), *(say(client, 1, 30) for _ in range(2))
+        )
+        monkeypatch.undo()
+        await client.call(Speaker.say, "end")
+        for counted, start in set(chain(*found[:readers])):
+            following = await next_words(client.subscribe(Said, start=start), 62 - counted)
+            assert following[-1] == "end"
+
+    run_scenario(scenario, seed=1)

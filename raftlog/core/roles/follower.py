@@ -351,7 +351,7 @@ class Follower(Role):
 def acknowledgement(state: State, message: Heartbeat) -> HeartbeatAck:
     """The answer to a leader's heartbeat, with the digests that it may compare."""
     digests, whole = state.digests, state.state_digest
-    newest = digests.latest
+    newest = None if message.is_for_reads else digests.latest
     asked = None if message.compare is None else digests.checkpoint(message.compare.index)
     found = (None if newest is None else digests.aligned_before(newest.index), newest, asked)
     return HeartbeatAck(

@@ -1,15 +1,16 @@
 """Answers a group's queries from its present state; one that takes long runs beside the event loop."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias, cast
 
 from raftlog.clock import Clock
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.runner import FAULT
 from raftlog.machine.contract import AnswerBeside, AnswerLater
+from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node.answer import future_of_callback
 from raftlog.node.applying.runner import Runner, StuckError
@@ -20,7 +21,16 @@ QUERY_TIMEOUT: Final[Micros] = 30_000_000
 MAX_PROCESSOR_SECONDS: Final = 2.25
 """How many seconds it may compute. Everything waits for it, and a caller that gives up asks the next node."""
 
+_SLICE: Final[Micros] = 2_000
+"""After which no further one of several queries is begun."""
+SLICE_BYTES: Final = 256 << 10
+"""Of answers, likewise."""
+
 Answer: TypeAlias = "Result | asyncio.Future[Result]"
+Answers: TypeAlias = "list[Answer] | asyncio.Future[list[Answer]]"
+"""To the first of several queries, one at least. All but the last are results."""
+Ask: TypeAlias = Callable[[int, bytes], Answer]
+"""Takes a machine's number and a query."""
 
 _ASK_AGAIN = refusal(
     Kind.FAILED, "this node has lost what the query waited for: ask again", retry_after=100_000
@@ -35,16 +45,24 @@ def deliver_answer(answer: Answer, done: Callable[[Result], None]) -> None:
         answer.add_done_callback(lambda ready: done(ready.result()))
 
 
+class LateResult(Result, frozen=True, array_like=True, gc=False):
+    """The result of a query that was asked again, of a later state. It is not to be encoded."""
+
+    position: Position = Position(0)
+    """Where that state stood."""
+
+
 class _Query:
-    """A query that was begun."""
+    """A query that was begun, and those that are to follow it at once."""
 
-    __slots__ = ("answer", "ask_again", "begun_at", "done")
+    __slots__ = ("answers", "ask_again", "begun_at", "calls", "done")
 
-    def __init__(self, begun_at: Micros, ask_again: Callable[[], Answer]) -> None:
+    def __init__(self, calls: Sequence[tuple[int, bytes]], begun_at: Micros, ask_again: Ask) -> None:
+        self.calls = calls
         self.ask_again = ask_again
         self.begun_at = begun_at
-        self.answer: Result | AnswerBeside | AnswerLater | None = None
-        self.done: Callable[[Result], None] | None = None
+        self.answers: list[Result | AnswerBeside | AnswerLater] = []
+        self.done: Callable[[list[Answer]], None] | None = None
         """Whom to tell; None: the caller still waits for `ask` to return."""
 
 
@@ -82,26 +100,47 @@ class Queries:
         for question in waiting:
             question.refuse()
 
-    def ask(self, machine: int, body: bytes, ask_again: Callable[[], Answer] | None = None) -> Answer:
+    def ask(self, machine: int, body: bytes, ask_again: Ask | None = None) -> Answer:
         """Answer a query, at once or later: `ask_again` asks one that had to wait for something."""
-        query = self.running = _Query(self._clock.monotonic(), ask_again or partial(self.ask, machine, body))
-        if not self._runner.run(partial(self._answer, query, machine, body), partial(self._end, query)):
-            return future_of_callback(partial(setattr, query, "done"))
-        self.running = None
-        return self._result_of(query)
+        query = self._begin([(machine, body)], ask_again or self.ask)
+        if self.running is None:
+            return self._last_answer(query)
 
-    def _answer(self, query: _Query, machine: int, body: bytes) -> None:
+        def tell(done: Callable[[Result], None]) -> None:
+            query.done = lambda answers: deliver_answer(answers[0], done)
+
+        return future_of_callback(tell)
+
+    def ask_many(self, calls: Sequence[tuple[int, bytes]], ask_again: Ask) -> Answers:
+        """The same for as many of these as one slice takes: to hand work to the runner costs more than most queries."""
+        query = self._begin(calls, ask_again)
+        if self.running is None:
+            return self._answers_of(query)
+        return future_of_callback(partial(setattr, query, "done"))
+
+    def _begin(self, calls: Sequence[tuple[int, bytes]], ask_again: Ask) -> _Query:
+        query = self.running = _Query(calls, self._clock.monotonic(), ask_again)
+        if self._runner.run(partial(self._answer, query), partial(self._end, query)):
+            self.running = None
+        return query
+
+    def _answer(self, query: _Query) -> None:
+        """It may be interrupted anywhere: `answers` grows in single steps."""
+        size, until = 0, query.begun_at + _SLICE
         try:
-            query.answer = self._applier.query(body, machine=machine)
+            for machine, body in query.calls:
+                query.answers.append(result := self._applier.query(body, machine=machine))
+                if (size := size + len(result.body)) > SLICE_BYTES or self._clock.monotonic() >= until:
+                    return
         except (AnswerBeside, AnswerLater) as other:
-            query.answer = other
+            query.answers.append(other)
 
     def _end(self, query: _Query) -> None:
         if query is not self.running:
             return  # it had just ended when it was interrupted, and another one may run by now
         self.running = None
         assert query.done is not None, "its caller waits for it"
-        deliver_answer(self._result_of(query), query.done)
+        query.done(self._answers_of(query))
         self._on_end()
 
     def end_overdue(self, now: Micros) -> None:
@@ -121,13 +160,16 @@ class Queries:
         if (query := self.running) is not None:
             if not self._runner.interrupt():
                 raise StuckError(f"{self._applier.running_text} cannot be ended: this process has to be")
-            if query.answer is None:  # interrupted before the machine's method began, or just after it
-                query.answer = FAULT
+            if not query.answers:  # interrupted before the machine's method began, or just after it
+                query.answers.append(FAULT)
             self._end(query)
 
-    def _result_of(self, query: _Query) -> Answer:
-        """The answer to a query that has ended; what can be done without the state is done in another thread."""
-        match query.answer:
+    def _answers_of(self, query: _Query) -> list[Answer]:
+        return [*cast(list[Result], query.answers[:-1]), self._last_answer(query)]
+
+    def _last_answer(self, query: _Query) -> Answer:
+        """Of those that have ended; what can be done without the state is done in another thread."""
+        match query.answers[-1]:
             case AnswerBeside(work=work):
                 try:
                     return asyncio.get_running_loop().run_in_executor(None, work)
@@ -136,13 +178,11 @@ class Queries:
                         raise
                     return refusal(Kind.FAILED, short, retry_after=1_000_000)
             case AnswerLater() as later:
-                return self._ask_later(query, later)
-            case None:
-                raise AssertionError("the query has ended without an answer")
+                return self._ask_later(partial(query.ask_again, *query.calls[len(query.answers) - 1]), later)
             case answer:
                 return answer
 
-    def _ask_later(self, query: _Query, later: AnswerLater) -> "asyncio.Future[Result]":
+    def _ask_later(self, ask: Callable[[], Answer], later: AnswerLater) -> "asyncio.Future[Result]":
         loop = asyncio.get_running_loop()
 
         def ask_again(question: Question) -> None:
@@ -161,7 +201,7 @@ class Queries:
                 ask_again(question)
 
         def postpone(done: Callable[[Result], None]) -> None:
-            question = Question(lambda: deliver_answer(query.ask_again(), done), lambda: done(_ASK_AGAIN))
+            question = Question(lambda: deliver_answer(ask(), done), lambda: done(_ASK_AGAIN))
             self._postponed.append(question)
             timer = loop.call_later(later.seconds, time_out, question)
             later.wait(lambda: loop.call_soon_threadsafe(end_wait, question, timer))

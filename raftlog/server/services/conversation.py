@@ -6,13 +6,16 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
+from typing import cast
 
 import msgspec
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node import Node
+from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, LateResult
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.services.answers import pack, too_large
 from raftlog.server.services.finding import name_of
@@ -34,12 +37,11 @@ from raftlog.transport.protobuf import BadFrame
 
 _SLICE_QUERIES = 128
 """Queries answered in a row before other tasks run."""
-_SLICE_BYTES = 256 << 10
 _MOST_SHARES = 8
 """A stream has its limits once for each of so many groups: calls of one that stands still hold up no others."""
 
 
-_kind = attrgetter("kind")
+_kind, _machine_and_body = attrgetter("kind"), attrgetter("machine", "body")
 
 
 class _Received:
@@ -75,7 +77,8 @@ class Conversation:
         self._limits = limits
         self._calls = 0
         self._bytes = 0
-        self._answers: deque[tuple[_Received, int, Sequence[Result]]] = deque()
+        self._answers: deque[tuple[_Received, int, Sequence[Result], Position | None]] = deque()
+        """With the first call's number, and for queries where the state stood that they have seen."""
         self._ready_queries: deque[tuple[_Received, int, Sequence[Query]]] = deque()
         self._pings: dict[GroupId, None] = {}
         self._members: dict[GroupId, tuple[str, ...]] = {}
@@ -247,9 +250,11 @@ class Conversation:
             self._answer(received, pairs[0][0], [result for _, result in pairs])
         return None
 
-    def _answer(self, received: _Received, first: int, results: Sequence[Result]) -> None:
+    def _answer(
+        self, received: _Received, first: int, results: Sequence[Result], seen: Position | None = None
+    ) -> None:
         if not self._link_ended:
-            self._answers.append((received, first, results))
+            self._answers.append((received, first, results, seen))
             self._has_work.set()
 
     # Queries.
@@ -284,36 +289,59 @@ class Conversation:
         received, first, queries = self._ready_queries.popleft()
         if received.routing and (refused := self._routing_refusal(received.group, received.routing)):
             # While they waited for the read index, this node has heard of other machines.
-            self._answers.append((received, first, [refused] * len(queries)))
+            self._answer(received, first, [refused] * len(queries))
             return
-        results: list[Result] = []
-        done = size = 0
-        forbidden = self._forbidden(received.group, AccessRole.READ, queries[:_SLICE_QUERIES])
-        for query in queries[:_SLICE_QUERIES]:
-            result = forbidden[done] if done in forbidden else self._query(received.group, query)
-            done += 1
-            if not isinstance(result, Result):
-                self._answer_later(received, first + done - 1, result)
+        take = partial(self._take_answers, received, first, queries, self._node.position(received.group))
+        if isinstance(answers := self._ask(received, queries[:_SLICE_QUERIES]), list):
+            take(answers)
+        else:
+            answers.add_done_callback(lambda late: take(late.result()))
+
+    def _ask(self, received: _Received, queries: Sequence[Query]) -> Answers:
+        group = received.group
+        forbidden = self._forbidden(group, AccessRole.READ, queries)
+        if len(queries) > 1 and not forbidden and received.size <= self._limits.command_bytes:
+            if (together := self._node.query_many(group, list(map(_machine_and_body, queries)))) is not None:
+                return together
+        answers: list[Answer] = []
+        size = 0
+        for at, query in enumerate(queries):
+            answers.append(answer := forbidden[at] if at in forbidden else self._query(group, query))
+            if not isinstance(answer, Result) or (size := size + len(answer.body)) > SLICE_BYTES:
                 break
-            results.append(result)
-            size += len(result.body)
-            if size > _SLICE_BYTES:
-                break
+        return answers
+
+    def _take_answers(
+        self,
+        received: _Received,
+        first: int,
+        queries: Sequence[Query],
+        seen: Position,
+        answers: Sequence[Answer],
+    ) -> None:
+        """Queue the answers to the first of these queries, and the rest to be asked."""
+        results, last = cast(list[Result], answers[:-1]), answers[-1]
+        if isinstance(last, Result):
+            results.append(last)
+        else:
+            last.add_done_callback(partial(self._answer_late, received, first + len(results), seen))
         if results:
-            self._answers.append((received, first, results))
-        if rest := queries[done:]:
-            self._ready_queries.appendleft((received, first + done, rest))
+            self._answer(received, first, list(map(self._within_limit, results)), seen)
+        if rest := queries[len(answers) :]:
+            self._ready_queries.appendleft((received, first + len(answers), rest))
+            self._has_work.set()
 
-    def _answer_later(self, received: _Received, number: int, result: "asyncio.Future[Result]") -> None:
-        result.add_done_callback(
-            lambda done: self._answer(received, number, [self._within_limit(done.result())])
-        )
+    def _answer_late(
+        self, received: _Received, number: int, seen: Position, late: "asyncio.Future[Result]"
+    ) -> None:
+        if isinstance(result := late.result(), LateResult):
+            seen, result = result.position, Result(result.kind, result.body)
+        self._answer(received, number, [self._within_limit(result)], seen)
 
-    def _query(self, group: GroupId, query: Query) -> "Result | asyncio.Future[Result]":
+    def _query(self, group: GroupId, query: Query) -> Answer:
         if len(query.body) > self._limits.command_bytes:
             return self._over_limit(query.body)
-        result = self._node.query(group, query.machine, query.body)
-        return self._within_limit(result) if isinstance(result, Result) else result
+        return self._node.query(group, query.machine, query.body)
 
     def _within_limit(self, result: Result) -> Result:
         limit = self._limits.frame_bytes - 1024
@@ -356,19 +384,24 @@ class Conversation:
         return status
 
     async def _send(self) -> None:
-        """Send all answers that are ready, up to the first one of another group."""
+        """Send all answers that are ready, up to the first one of another group, or of another state."""
         group = self._answers[0][0].group if self._answers else next(iter(self._pings))
+        status = self._status_frame(group)
+        now = Position(status.applied + 1, status.begun)
+        seen = (self._answers[0][3] if self._answers else None) or now
+        if seen != now:
+            status = msgspec.structs.replace(status, applied=seen.index - 1, begun=seen.ordinal)
         self._pings.pop(group, None)
         taken: list[_Received] = []
         runs: list[ReplyRun] = []
-        while self._answers and self._answers[0][0].group == group:
-            received, first, results = self._answers.popleft()
+        while self._answers and self._answers[0][0].group == group and (self._answers[0][3] or now) == seen:
+            received, first, results, _ = self._answers.popleft()
             received.left -= len(results)
             assert received.left >= 0, f"{-received.left} answers too many for one frame"
             self._calls -= len(results)
             taken.append(received)
             runs.append((first, results))
-        for frame in pack(self._status_frame(group), runs, self._limits.frame_bytes):
+        for frame in pack(status, runs, self._limits.frame_bytes):
             await self._link.send(frame)
         for received in taken:
             if not received.left:
