@@ -385,19 +385,20 @@ class Snapshots:
         """Remove all snapshots of the groups that have ended.
 
         Raises:
-            DiskError: the disk refused; the next start finds what is left.
+            DiskError: the disk refused; the next call does the rest.
         """
-        ended = [manifest for manifest in self._every if has_ended(manifest.group)]
+        ended = [each for each in (*self._half_removed.values(), *self._every) if has_ended(each.group)]
         for manifest in ended:
             await self._discard(manifest)
         if ended:
             await self._remove_unlisted(even_the_last=True)
 
     async def _discard(self, manifest: Manifest) -> None:
-        self._groups[manifest.group].remove(manifest)
+        if manifest in self._groups[manifest.group]:
+            self._groups[manifest.group].remove(manifest)
         self._half_removed[manifest.id] = manifest
         await discard_snapshot(self._disk, manifest.name, manifest.own_names)
-        del self._half_removed[manifest.id]
+        self._half_removed.pop(manifest.id, None)
 
     async def quarantine(self, manifest: Manifest, reason: str = "") -> None:
         """Take a damaged snapshot out of use; its files stay for people, as `*.bad`. Once is enough.
