@@ -14,6 +14,7 @@ from jepsen_like.sim.node.repair import repair
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.ids import META_GROUP, GroupId, Micros
+from raftlog.core.membership import Membership
 from raftlog.core.settings import MAX_VOTE_SPAN
 from raftlog.core.status import Status
 
@@ -102,6 +103,7 @@ async def _complete_changes(world: World, hosts: Sequence[Host]) -> list[Host]:
         return world.members(hosts)
     timeout = world.plan.settings.election_timeout
     until = world.loop.micros + GROWTH_FACTOR * (TIMEOUTS * timeout + _transfer_timeout(world))
+    patience = world.loop.micros + _long_timeout(world)
     before, since = world.checker.log.membership, world.loop.micros
     while world.loop.micros < since + 3 * timeout:
         if world.loop.micros >= until:
@@ -113,7 +115,15 @@ async def _complete_changes(world: World, hosts: Sequence[Host]) -> list[Host]:
         )
         if newest != before or newest.membership.joint or not here:
             before, since = newest, world.loop.micros
+        elif world.loop.micros < patience and _awaits_promotion(newest.membership, members):
+            since = world.loop.micros
     return world.members(hosts)
+
+
+def _awaits_promotion(membership: Membership, members: Sequence[Host]) -> bool:
+    """Whether one of them is yet to become a voter, which may remove another."""
+    waiting = {each.id for each in membership.members if each.promote_when_ready}
+    return any(host.id in waiting for host in members)
 
 
 def _follow_one_leader(world: World, hosts: Sequence[Host], group: GroupId) -> bool:
