@@ -114,7 +114,7 @@ class Raft:
         if isinstance(message, PreVoteRequest):
             if answer_pre_vote(state, message, leading=isinstance(self.role, Leader)):
                 self.role.delay_campaign()
-            elif isinstance(self.role, Follower) and not state.log.up_to_date(message.last):
+            elif not state.log.up_to_date(message.last):
                 self.role.hasten_campaign()
         elif isinstance(message, NotAMember):
             self._transition(self.role.step(message))

@@ -44,6 +44,11 @@ class PreCandidate(Role):
         """Ask again after an election timeout."""
         return PreCampaign("pre-vote timed out") if self.state.now >= self._election_deadline else None
 
+    def hasten_campaign(self) -> None:
+        """Ask again within a heartbeat: the other voter may have refused for a promise, which has ended now."""
+        soon = self.state.now + self.state.random.randrange(self.state.settings.heartbeat)
+        self._election_deadline = min(self._election_deadline, soon)
+
     def step(self, message: Message) -> Transition | None:
         """Count the answers to the present pre-vote."""
         match message:

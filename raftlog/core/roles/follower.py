@@ -127,7 +127,7 @@ class Follower(Role):
         self._election_deadline = max(self._election_deadline, self.state.now + a_campaign)
 
     def hasten_campaign(self) -> None:
-        """A voter with a shorter log, as a spared one has, misses the leader: it cannot win, so do not wait for it."""
+        """Campaign within a heartbeat, once the leader has been silent for an election timeout."""
         state, settings = self.state, self.state.settings
         if self.leader is not None and self._round:
             missed_at = state.votes_refused_until - settings.vote_span + settings.election_timeout

@@ -86,6 +86,9 @@ class Role:
         """A message of the current term has arrived."""
         return None
 
+    def hasten_campaign(self) -> None:
+        """A voter with a shorter log, as a spared one has, asks for votes: it cannot win, and this node may."""
+
     def delay_campaign(self) -> None:
         """Another node was promised this one's vote."""
 
