@@ -88,7 +88,7 @@ from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
     type=click.IntRange(1, 200_000),
     default=100,
     show_default=True,
-    help="Milliseconds between a leader's signs of life.",
+    help="Milliseconds between a leader's signs of life; while idle, a quarter of the election timeout.",
 )
 @click.option(
     "--accept-code",
