@@ -56,16 +56,16 @@ def test_nothing_is_lost_while_the_store_fails_and_its_damage_is_named(tmp_path,
         assert succeed("archive", "verify", PLACE, "--key", key) == "sound\n"
 
         store = open_store(PLACE)
-        first, last = store.names("groups/0/entries/")[0], store.names("groups/0/parts/")[-1]
-        content = store.read(last)
-        assert not store.create(last, b"a file is written once")
-        store.remove([first, last, "not/there"])
-        store.create(last, content[:-1])
+        first, parts = store.names("groups/0/entries/")[0], store.names("groups/0/parts/")
+        assert not store.create(parts[0], b"a file is written once")
+        store.remove([first, "not/there"])
+        for part in parts:  # all of them: one of a snapshot that was broken off is needed by none
+            content = store.read(part)
+            store.remove([part])
+            store.create(part, content[:-1])
         found = raftlog("archive", "verify", PLACE, "--key", key)
-        assert (found.code, "the entries 1 to " in found.out, f"{last} is damaged" in found.out) == (
-            Exit.DAMAGED,
-            True,
-            True,
-        )
+        assert found.code == Exit.DAMAGED
+        assert "the entries 1 to " in found.out
+        assert any(f"{part} is damaged" in found.out for part in parts), found.out
         relay.fault = "cut"
         assert f"{PLACE} cannot be read" in raftlog("archive", "show", PLACE).error

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from bench import against, failover, groups, growth, large, reads
 from bench.__main__ import main
 from bench.systems import SYSTEMS
-from bench.workload import STANDARD
+from bench.workload import READS, STANDARD
 
 ROOT = Path(__file__).parents[2]
 
@@ -83,7 +83,7 @@ def test_two_checkouts_are_compared_under_every_load(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_reads_of_every_level_are_measured(tmp_path: Path) -> None:
     rows = run_for_json(tmp_path, reads.main, "--rounds 1 --seconds 0.2")
-    expected = [(way.name, load.name) for load in reads.LOADS for way in reads.READ_PATHS]
+    expected = [(way.name, load.name) for load in READS for way in reads.READ_PATHS]
     assert [(row["way"], row["workload"]) for row in rows] == expected
     assert all(row["rate"]["median"] > 0 for row in rows)
 

@@ -17,6 +17,7 @@ from tests.simulation.cluster import (
     cluster_test,
     follower_of,
     leader_of,
+    wait_for_equal_states,
     wait_for_leader,
 )
 from tests.simulation.world import Host, World
@@ -38,6 +39,7 @@ async def test_an_isolated_node_answers_no_read_and_accepts_no_write(
     ):
         await isolated.call(KeyValue.put, "key", b"old")
         await connected.call(KeyValue.put, "other", b"old")
+        await wait_for_equal_states(world)
         world.network.partition([old.name, "minority"], [*(host.name for host in others), "majority"])
         # At once, while it still believes that it leads: no other node confirms it.
         calls = [

@@ -17,8 +17,13 @@ TABLE = "create table t (id integer primary key, n integer unique, note text)"
 class AsyncClient:
     """`Client` as `Changes` uses it."""
 
+    deadline = 10.0
+
     def __init__(self, client: LocalClient) -> None:
         self._client = client
+
+    def options(self, *, deadline: float) -> "AsyncClient":
+        return self
 
     async def call(self, method: Any, *args: Any) -> Any:
         return self._client.call(method, *args)
