@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 
 class LazyTimer:
-    """Restarting and stopping only note a time: to make and cancel a timer of the event loop costs ten times as much.
+    """Restarting and stopping only note a time: no timer of the event loop is made and cancelled each time.
 
     Invariant: while it runs, a timer of the loop is set for its end or earlier.
     """

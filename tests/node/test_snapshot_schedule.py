@@ -136,7 +136,7 @@ async def test_snapshot_after_a_slow_one_is_urgent(
     await add(world, 60)
     await add(world, 100)
     builder.told.put_nowait("too late")
-    await asyncio.sleep(12)
+    await asyncio.sleep(11)
     assert builder.urgent == [False, True]
 
 
@@ -173,7 +173,7 @@ async def test_s19_replay_outrun_by_the_log_is_replaced_by_a_capture(
     await add(world, 7 * SMALL.entries)
     assert builder.ended == 0, "too soon"
     await add(world, SMALL.entries)
-    await asyncio.sleep(12)
+    await asyncio.sleep(11)
     assert builder.ended == 1
     assert snapshot_ids(host)[-1].index == applied_index(host)
     assert len(builder.asked) == 1, "the same again would be outrun again"

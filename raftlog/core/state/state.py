@@ -246,9 +246,7 @@ class State:
         restarted together would all campaign at its end. Where voters differ in priority, the highest draw from the
         first half of the range and the others from the second.
         """
-        if (
-            self.term == 0 and self._campaigns_first
-        ):  # the group is just born: the others have to hear of that
+        if self.term == 0 and self._campaigns_first:  # just born: the others have to hear of that
             return self.now + 2 * self.settings.heartbeat
         timeout = self.settings.election_timeout << self.doublings
         drawn, most = self.random.randrange(timeout), timeout
