@@ -29,6 +29,7 @@ CALLS_PER_CHUNK = 4_096
 
 
 USER_MACHINE = 1
+_OK = Kind.OK
 
 
 class Calls:
@@ -98,14 +99,13 @@ class Calls:
         body, level = shape.encode(*args, **kwargs), self._query_level() if shape.is_query else COMMAND
         if (engine := self._routes().engine(self._name, shape.owner)) is None:
             return decode_result(method, await self._run(body, level, shape))
-        call, answer = engine.queue_call(body, level, self._deadline, self._machine, shape.version)
-        call.method = shape
+        call, answer = engine.queue_call(body, level, self._deadline, self._machine, shape.version, shape)
         try:
             result = await answer
         except asyncio.CancelledError:
             engine.abandon(call)
             raise
-        if result.kind is Kind.OK:
+        if result.kind is _OK:
             try:
                 value: R = shape.decode_result(result.body)
             except ValueError as error:
@@ -212,9 +212,7 @@ class Calls:
         ends = ends or _now() + self._deadline
         if isinstance(engine := await self._engine_for(method, ends), Result):
             return [engine] * len(bodies)
-        bulk = engine.queue_bulk(bodies, level, ends, self._machine, method.version)
-        for call in bulk.calls:
-            call.method = method
+        bulk = engine.queue_bulk(bodies, level, ends, self._machine, method)
         try:
             results = await bulk.answer
         except asyncio.CancelledError:

@@ -6,6 +6,7 @@ The decorators `@command` and `@query` make them.
 import inspect
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property
 from types import MethodType, SimpleNamespace
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, get_type_hints, overload
 
@@ -96,7 +97,7 @@ class Method(Generic[Direct, Wire, R_co]):
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.function.__qualname__}>"
 
-    @property
+    @cached_property
     def call(self) -> "Call":
         """How calls of it are encoded; known once its class is complete."""
         if self._call is None:

@@ -5,7 +5,7 @@ The client's engine ends calls with it whose deadline has passed.
 
 import asyncio
 import heapq
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Generic, Protocol, TypeVar
 
 TICK = 0.02
@@ -48,13 +48,13 @@ class Deadlines(Generic[T]):
         else:
             entries[entry] = None
 
-    def remove_deadline(self, entry: T) -> None:
-        """Stop waiting for a deadline; one that has expired already may be removed too."""
-        entries = self._entries.get(entry.tick)
-        if entries is not None:
-            entries.pop(entry, None)
-            if not entries:
-                del self._entries[entry.tick]
+    def remove_deadlines(self, ended: Iterable[T]) -> None:
+        """Stop waiting for deadlines; those that have expired already may be removed too."""
+        for entry in ended:
+            if (entries := self._entries.get(entry.tick)) is not None:
+                entries.pop(entry, None)
+                if not entries:
+                    del self._entries[entry.tick]
 
     def stop(self) -> None:
         """Forget everything."""

@@ -12,7 +12,7 @@ from raftlog.client.engine.connection import Connection
 from raftlog.client.engine.deadlines import Deadlines
 from raftlog.client.engine.frames import FrameBuilder
 from raftlog.client.engine.options import EngineOptions
-from raftlog.client.engine.pending import COMMAND, CallBatch, CallState, PendingCall
+from raftlog.client.engine.pending import COMMAND, CallBatch, CallState, PendingCall, give_outcomes
 from raftlog.client.engine.queues import CallQueues, CallsInFlight
 from raftlog.client.engine.retries import retryable_refusal
 from raftlog.client.engine.retry_queue import RetryQueue
@@ -22,12 +22,21 @@ from raftlog.machine.contract import SESSIONS
 from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.transport.clients.client_frames import MISROUTED, Routing, decode_node_frame, decode_runs
+from raftlog.transport.clients.client_frames import (
+    MISROUTED,
+    ReplyRun,
+    Routing,
+    decode_node_frame,
+    decode_runs,
+)
 from raftlog.transport.clients.levels import Level
 from raftlog.transport.clients.link import Dialer
+from raftlog.transport.forks import check_same_process, fork_count
 from raftlog.transport.protobuf import BadFrame
 
 _QUEUED = CallState.QUEUED
+_running_loop = asyncio._get_running_loop
+_WORKED = (Kind.OK, Kind.ERROR)
 _FIRST_DELAY = 0.02
 _LONGEST_DELAY = 0.25
 
@@ -58,6 +67,7 @@ class Engine:
         """`on_directory` gets the directory of machines that a node has sent."""
         self._on_directory = on_directory
         self._loop = asyncio.get_running_loop()
+        self._forks = fork_count()
         self._random = random
         self._follows = options.follow
         self._call_bytes = options.limits.call_bytes
@@ -77,7 +87,6 @@ class Engine:
             ordered=self.ordered,
             refused=self._no_session,
         )
-        self._end_sequence = self._sessions.end_sequence
         self._frames = FrameBuilder(options, self._queues, self._in_flight, self._sessions, self._resolve)
         self._closed = False
         self._strays: list[PendingCall] = []
@@ -104,17 +113,29 @@ class Engine:
         return self._loop.time()
 
     def queue_call(
-        self, body: bytes, level: Level | None, timeout: float, machine: int, version: int
+        self,
+        body: bytes,
+        level: Level | None,
+        timeout: float,
+        machine: int,
+        version: int,
+        method: Call | None = None,
     ) -> tuple[PendingCall, asyncio.Future[Result]]:
         """Queue one call; the future gets its outcome, within `timeout` seconds."""
         loop = self._loop
-        if asyncio.get_running_loop() is not loop:
-            raise RuntimeError(errors.OTHER_LOOP)
+        if _running_loop() is not loop:
+            self.check_caller()
         answer: asyncio.Future[Result] = loop.create_future()
-        call = PendingCall(body, level, machine, version, loop.time() + timeout, len(body), answer)
+        call = PendingCall(body, level, machine, version, loop.time() + timeout, len(body), method, answer)
         self._deadlines.add_deadline(call)
         self._enqueue(call)
         return call, answer
+
+    def check_caller(self) -> None:
+        """Raise RuntimeError on another loop. A forked process has another, so that takes no check of its own."""
+        if _running_loop() is not self._loop:
+            check_same_process(self._forks)
+            raise RuntimeError(errors.OTHER_LOOP)
 
     async def run_call(
         self,
@@ -126,8 +147,7 @@ class Engine:
         method: Call | None = None,
     ) -> Result:
         """Queue one call and wait for its outcome; a caller that is cancelled abandons it."""
-        call, answer = self.queue_call(body, level, timeout, machine, version)
-        call.method = method
+        call, answer = self.queue_call(body, level, timeout, machine, version, method)
         try:
             return await answer
         except asyncio.CancelledError:
@@ -139,8 +159,7 @@ class Engine:
     ) -> tuple[Result, Position]:
         """Ask one query; returns its result, and the position in the event stream up to which that reflects
         everything."""
-        if asyncio.get_running_loop() is not self._loop:
-            raise RuntimeError(errors.OTHER_LOOP)
+        self.check_caller()
         answer: asyncio.Future[tuple[Result, Position]] = self._loop.create_future()
 
         def on_result(result: Result) -> None:
@@ -159,22 +178,14 @@ class Engine:
             raise
 
     def queue_bulk(
-        self, bodies: Sequence[bytes], level: Level | None, deadline: float, machine: int, version: int
+        self, bodies: Sequence[bytes], level: Level | None, deadline: float, machine: int, method: Call
     ) -> CallBatch:
         """Queue many calls that share a deadline and one future for all outcomes."""
-        if asyncio.get_running_loop() is not self._loop:
-            raise RuntimeError(errors.OTHER_LOOP)
+        self.check_caller()
         bulk = CallBatch(len(bodies), deadline, self._loop.create_future())
         bulk.calls = [
             PendingCall(
-                body=body,
-                level=level,
-                machine=machine,
-                version=version,
-                deadline=deadline,
-                size=len(body),
-                bulk=bulk,
-                position=position,
+                body, level, machine, method.version, deadline, len(body), method, None, bulk, position
             )
             for position, body in enumerate(bodies)
         ]
@@ -185,7 +196,7 @@ class Engine:
 
     def abandon(self, work: PendingCall | CallBatch) -> None:
         """The caller was cancelled: a call that was sent may still happen, and one that was not never will."""
-        self._deadlines.remove_deadline(work)
+        self._deadlines.remove_deadlines([work])
         for call in work.calls if isinstance(work, CallBatch) else (work,):
             if call.state is not CallState.DONE:
                 self._give_up(call)
@@ -206,25 +217,25 @@ class Engine:
     def _resolve(self, call: PendingCall, result: Result) -> None:
         """Give the call its outcome. It may still be in a queue, which skips it when its turn comes."""
         queued = call.state is _QUEUED
-        if call.sequence:
-            self._end_sequence(call)
         if call.known_result is not None and result.kind >= Kind.SESSION_EXPIRED:
             result = call.known_result
-        call.resolve(result)
-        if call.bulk is None:
-            self._deadlines.remove_deadline(call)
-        elif not call.bulk.missing:
-            self._deadlines.remove_deadline(call.bulk)
+        self._give_outcomes([call], [result])
         if queued:
             self._queues.count_finished()
+
+    def _give_outcomes(self, calls: Sequence[PendingCall], results: Sequence[Result]) -> None:
+        """Each step is taken for all calls of a frame together, which saves a tenth of what a call costs."""
+        self._sessions.end_sequences(calls)
+        give_outcomes(calls, results)
+        self._deadlines.remove_deadlines(
+            [call.bulk or call for call in calls if call.bulk is None or not call.bulk.missing]
+        )
 
     def _give_up(self, call: PendingCall) -> None:
         """Resolve the call of a caller that was cancelled; see `_resolve`."""
         queued = call.state is CallState.QUEUED
-        if call.sequence:
-            self._end_sequence(call)
         call.answer = call.bulk = None
-        call.resolve(errors.CANCELLED)
+        self._give_outcomes([call], [errors.CANCELLED])
         if queued:
             self._queues.count_finished()
 
@@ -283,26 +294,7 @@ class Engine:
         self._held_up_by = outer.held_up_by
         if outer.machines:
             self._learn(outer.machines)
-        take, resolve, done, ok = self._in_flight.calls.pop, self._resolve, CallState.DONE, Kind.OK
-        worked, size = False, 0
-        for first, results in decode_runs(outer.replies):
-            for number, result in enumerate(results, first):
-                call = take(number, None)
-                if call is None:  # a repeated answer
-                    continue
-                size += call.size
-                if call.state is done:  # too late
-                    continue
-                if result.kind is ok or result.kind is Kind.ERROR:
-                    worked = True
-                    resolve(call, result)
-                else:
-                    self._handle_unfinished(call, result)
-        self._in_flight.bytes -= size
-        if self._strays:
-            self._end_strays()
-        if worked:
-            self._connection.record_success()
+        self._take_answers(decode_runs(outer.replies))
         if outer.applied > self.applied:
             self.applied = outer.applied
         self.reflected = max(self.reflected, outer.applied, outer.reflected)
@@ -311,6 +303,33 @@ class Engine:
         if self._follows and outer.leader not in ("", self._connection.address):
             if self._connection.reachable(outer.leader):
                 self._connection.leave_for(outer.leader)
+
+    def _take_answers(self, runs: Sequence[ReplyRun]) -> None:
+        take, done, size = self._in_flight.calls.pop, CallState.DONE, 0
+        worked: list[PendingCall] = []
+        outcomes: list[Result] = []
+        unfinished: list[tuple[PendingCall, Result]] = []
+        for first, results in runs:
+            for number, result in enumerate(results, first):
+                if (call := take(number, None)) is None:  # a repeated answer
+                    continue
+                size += call.size
+                if call.state is done:  # too late
+                    continue
+                if result.kind in _WORKED:
+                    worked.append(call)
+                    outcomes.append(result)
+                else:
+                    unfinished.append((call, result))
+        self._in_flight.bytes -= size
+        self._give_outcomes(worked, outcomes)
+        for call, result in unfinished:
+            if call.state is not done:
+                self._handle_unfinished(call, result)
+        if self._strays:
+            self._end_strays()
+        if worked:
+            self._connection.record_success()
 
     def _handle_unfinished(self, call: PendingCall, result: Result) -> None:
         """Handle an answer that may not be the outcome yet."""
@@ -346,7 +365,7 @@ class Engine:
         if call.uncertain or not call.client_id or result.body:
             self._resolve(call, errors.session_lost(call) if result.body else result)
             return
-        self._end_sequence(call)
+        self._sessions.end_sequences([call])
         call.last_refusal = Refusal("its session had expired before it arrived")
         self._retry_later(call, 0.0)
 

@@ -1,6 +1,7 @@
 """The engine of a pipeline: one ordered session, whose commands are applied in the order of the calls or fail."""
 
 import asyncio
+from collections.abc import Sequence
 
 import msgspec
 
@@ -34,7 +35,7 @@ class OrderedEngine(Engine):
     def abandon(self, work: PendingCall | CallBatch) -> None:
         """The caller was cancelled. A command that has a sequence is still carried out, because later ones depend on
         it."""
-        self._deadlines.remove_deadline(work)
+        self._deadlines.remove_deadlines([work])
         for call in work.calls if isinstance(work, CallBatch) else (work,):
             if call.state is CallState.DONE:
                 continue
@@ -67,12 +68,17 @@ class OrderedEngine(Engine):
     def _resolve(self, call: PendingCall, result: Result) -> None:
         ours = self._queues.in_session(call)
         super()._resolve(call, result)
-        if ours and result.kind in _KEEPS_ORDER:
-            self._pause = _FIRST_PAUSE
-        elif ours and self._broken is None:
+        if ours and result.kind not in _KEEPS_ORDER and self._broken is None:
             self._break(
                 "an earlier command of the pipeline did not happen for certain, and order comes first"
             )
+
+    def _give_outcomes(self, calls: Sequence[PendingCall], results: Sequence[Result]) -> None:
+        if any(
+            call.sequence and result.kind in _KEEPS_ORDER for call, result in zip(calls, results, strict=True)
+        ):
+            self._pause = _FIRST_PAUSE
+        super()._give_outcomes(calls, results)
 
     def _break(self, why: str) -> None:
         self._broken = why

@@ -1,7 +1,7 @@
 """Calls of a client that have no outcome yet, alone or in bulk. The client's engine makes and resolves them."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Final
 
@@ -46,6 +46,8 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     deadline: float
     """On the loop's clock."""
     size: int
+    method: Call | None = None
+    """The method that the body calls, if it is known."""
     answer: asyncio.Future[Result] | None = None
     bulk: "CallBatch | None" = None
     position: int = 0
@@ -59,27 +61,26 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     """An earlier attempt may have happened."""
     known_result: Result | None = None
     """The result to give if the answer is lost: the command is known to have happened."""
-    method: Call | None = None
-    """The method that the body calls, if it is known."""
     tries: int = 0
     """How often in a row the call was refused for now."""
     last_refusal: Refusal | None = None
     """The last refusal."""
     tick: int = 0
 
-    def resolve(self, result: Result) -> None:
-        """Give the outcome to the caller, and free the body."""
-        assert self.state is not _DONE, f"a second outcome: {result.kind.name}"
-        self.state = _DONE
-        self.body = b""
-        answer = self.answer
-        if answer is not None:
+
+def give_outcomes(calls: Sequence[PendingCall], results: Sequence[Result]) -> None:
+    """Give each caller its outcome, and free the bodies."""
+    for call, result in zip(calls, results, strict=True):
+        assert call.state is not _DONE, f"a second outcome: {result.kind.name}"
+        call.state = _DONE
+        call.body = b""
+        if (answer := call.answer) is not None:
             if not answer.done():  # its caller may have been cancelled in this pass of the loop
                 answer.set_result(result)
-        elif self.bulk is not None:
-            self.bulk.set_result(self.position, result)
-        elif self.on_result is not None:
-            self.on_result(result)
+        elif call.bulk is not None:
+            call.bulk.set_result(call.position, result)
+        elif call.on_result is not None:
+            call.on_result(result)
 
 
 class CallBatch:

@@ -1,7 +1,7 @@
 """The session of a client's engine: opened when a command needs one, renewed while the client is idle, then closed."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -52,13 +52,14 @@ class SessionKeeper:
         call.on_result = self._on_opened
         self._queues.plain.appendleft(call)
 
-    def end_sequence(self, call: PendingCall) -> None:
-        """The command has its outcome. Also at its deadline: it is not sent again, and nodes that know of that refuse
-        a late copy."""
-        session = self.current
-        if session is not None and session.id == call.client_id:
-            session.mark_answered(call.sequence)
-        call.sequence = call.client_id = 0
+    def end_sequences(self, calls: Sequence[PendingCall]) -> None:
+        """These calls have their outcomes. Also at a deadline: a command is not sent again then, and nodes that know of
+        that refuse a late copy."""
+        if (session := self.current) is not None:
+            id = session.id
+            session.mark_answered([call.sequence for call in calls if call.client_id == id])
+        for call in calls:
+            call.sequence = call.client_id = 0
 
     def mark_expired(self, id: int) -> bool:
         """The nodes do not know this session any more, so the next command opens another one. False: they were asked to
@@ -101,7 +102,7 @@ class SessionKeeper:
 
 
 class ClientSession:
-    """Hands out sequence numbers, and tracks the one below which all are answered; answers come in any order.
+    """The next sequence number, and the one below which all are answered; answers come in any order.
 
     Invariants: `1 <= answered_below <= next_number`; every sequence below `answered_below` is answered or given up and
     never sent again; `_ahead` holds exactly the answered ones above it.
@@ -121,26 +122,21 @@ class ClientSession:
         """How far sequences have run ahead of the earliest unanswered one."""
         return self.next_number - self.answered_below
 
-    def next_sequence(self) -> int:
-        """A fresh sequence."""
-        sequence = self.next_number
-        self.next_number = sequence + 1
-        return sequence
-
-    def mark_answered(self, sequence: int) -> None:
-        """This sequence is answered or given up; it is not sent again."""
-        assert self.answered_below <= sequence < self.next_number, (
-            f"sequence {sequence} of {self.answered_below} to {self.next_number - 1} was answered before"
-        )
-        if sequence != self.answered_below:
-            self._ahead.add(sequence)
-            return
-        sequence += 1
-        ahead = self._ahead
-        while sequence in ahead:
-            ahead.remove(sequence)
-            sequence += 1
-        self.answered_below = sequence
+    def mark_answered(self, sequences: Sequence[int]) -> None:
+        """These sequences are answered or given up; they are not sent again."""
+        below, ahead = self.answered_below, self._ahead
+        for sequence in sequences:
+            assert below <= sequence < self.next_number, (
+                f"sequence {sequence} of {below} to {self.next_number - 1} was answered before"
+            )
+            if sequence == below:
+                below += 1
+            else:
+                ahead.add(sequence)
+        while below in ahead:
+            ahead.remove(below)
+            below += 1
+        self.answered_below = below
 
 
 class Renewal:
