@@ -239,6 +239,8 @@ def _rest_text(message: Message) -> str:
             return f"up to {message.match}"
         case AppendRejected():
             return f"at {message.prev}, has {message.hint}"
+        case Heartbeat(for_reads=True) | HeartbeatAck(for_reads=True):
+            return f"round {message.round}, for reads"
         case Heartbeat():
             return f"round {message.round}, commit {message.commit}"
         case HeartbeatAck():

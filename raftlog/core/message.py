@@ -110,11 +110,8 @@ class Heartbeat(Envelope, frozen=True, kw_only=True):
 
     A receiver that lacks it runs an older copy of its data directory (see `raftlog.core.state.lost_entries`).
     """
-
-    @property
-    def is_for_reads(self) -> bool:
-        """Whether it does no more than confirm reads: it has no digests, and its answer needs none."""
-        return self.compare is None and self.match is None and self.commit > 0
+    for_reads: bool = False
+    """It only confirms reads, and has no digests. Earlier releases answer it like any other."""
 
 
 class HeartbeatAck(Envelope, frozen=True, kw_only=True):
@@ -140,6 +137,8 @@ class HeartbeatAck(Envelope, frozen=True, kw_only=True):
     """That of its whole state, if the leader lacks it."""
     passed_over: Index = 0
     """It will have no digest after this entry, which the leader asked for, but can make another now; 0: not so."""
+    for_reads: bool = False
+    """It answers such a heartbeat, and says nothing but the round."""
 
 
 class ReadIndexRequest(Envelope, frozen=True, kw_only=True):

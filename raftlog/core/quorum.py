@@ -5,6 +5,7 @@ The core counts votes, acknowledged entries and equal digests with them.
 
 from collections.abc import Callable, Iterable
 from enum import Enum
+from functools import lru_cache
 
 import msgspec
 
@@ -39,7 +40,7 @@ class Majority(msgspec.Struct, frozen=True):
         """Count ballots; None is a voter that has not answered. Each voter is asked once, so none counts twice."""
         if not self.voters:
             return VoteResult.WON
-        ballots = [granted(voter) for voter in self.voters]
+        ballots = list(map(granted, self.voters))
         if ballots.count(True) >= self.size:
             return VoteResult.WON
         if ballots.count(True) + ballots.count(None) >= self.size:
@@ -60,7 +61,7 @@ class Quorum(msgspec.Struct, frozen=True):
     @staticmethod
     def of(incoming: Iterable[NodeId], outgoing: Iterable[NodeId] = ()) -> "Quorum":
         """A quorum over voter ids in any order."""
-        return Quorum(Majority(tuple(sorted(incoming))), Majority(tuple(sorted(outgoing))))
+        return _quorum_of(tuple(incoming), tuple(outgoing))
 
     @property
     def voters(self) -> tuple[NodeId, ...]:
@@ -74,8 +75,8 @@ class Quorum(msgspec.Struct, frozen=True):
 
     def vote(self, granted: Callable[[NodeId], bool | None]) -> VoteResult:
         """Won when every half is won, lost as soon as one is lost. Without voters it is lost."""
-        if not self.voters:
-            return VoteResult.LOST
+        if not self.outgoing.voters:
+            return self.incoming.vote(granted) if self.incoming.voters else VoteResult.LOST
         halves = (self.incoming.vote(granted), self.outgoing.vote(granted))
         if VoteResult.LOST in halves:
             return VoteResult.LOST
@@ -84,3 +85,9 @@ class Quorum(msgspec.Struct, frozen=True):
     def agrees(self, yes: Callable[[NodeId], bool]) -> bool:
         """Whether the voters that say yes are enough; silence is a no."""
         return self.vote(yes) is VoteResult.WON
+
+
+@lru_cache
+def _quorum_of(incoming: tuple[NodeId, ...], outgoing: tuple[NodeId, ...]) -> Quorum:
+    """A leader asks for the same one at each acknowledgement."""
+    return Quorum(Majority(tuple(sorted(incoming))), Majority(tuple(sorted(outgoing))))

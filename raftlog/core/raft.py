@@ -52,7 +52,7 @@ class Raft:
     """Raft (Ongaro 2014) with pre-vote, check-quorum, leader stickiness and ReadIndex, as a function of its inputs.
 
     Every input carries `now`, microseconds of a monotonic clock that counts suspended time. After any number of inputs,
-    while `has_ready` holds, take `ready()` and perform it as `raftlog.core.ready` says. Equal inputs give equal
+    if `has_ready` holds, take `ready()` and perform it as `raftlog.core.ready` says. Equal inputs give equal
     outputs. `state` and `role` may be read at any time; only inputs change them.
 
     Not safe for use from several threads. Nothing here awaits, so an input is never interleaved with another.
@@ -89,6 +89,8 @@ class Raft:
         )
         self.state: Final = state
         self.role: Role = Follower(state, None)
+        self.leads = False
+        """Whether this node is the leader of its current term, as far as it knows."""
         self.leadership: tuple[str, Term, NodeId | None] = self.role.name, state.term, None
         """Role, term and leader; the same object until one of them changes."""
         self._writes: deque[tuple[Micros, Index | None]] = deque()
@@ -424,7 +426,7 @@ class Raft:
         return state.committed > state.applying and state.appliable > state.applying
 
     def ready(self) -> Ready:
-        """All effects since the last call. The caller must perform them in order."""
+        """All effects since the last call; none are left over. The caller must perform them in order."""
         state = self.state
         self.role.prepare()
         state.report_membership()
@@ -463,11 +465,6 @@ class Raft:
     def leader(self) -> NodeId | None:
         """The leader of the current term, if it is known."""
         return self.role.leader
-
-    @property
-    def leads(self) -> bool:
-        """Whether this node is the leader of its current term, as far as it knows."""
-        return isinstance(self.role, Leader)
 
     @property
     def contacts(self) -> tuple[Member, ...]:
@@ -542,6 +539,7 @@ class Raft:
         while transition is not None:
             self.role.leave()
             self.role = self._become(transition)
+            self.leads = isinstance(self.role, Leader)
             transition = self.role.enter()
         leadership = self.role.name, self.state.term, self.role.leader
         if leadership != self.leadership:

@@ -59,6 +59,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         return max(self.heartbeat, self.vote_span // 4)
 
     @property
+    def pause(self) -> Micros:
+        """For how long followers are spared under load; 0: they are not."""
+        return self.heartbeat // 5 if self.thrifty else 0
+
+    @property
     def vote_span(self) -> Micros:
         """For how long heartbeats ask followers to refuse votes; never longer than followers wait for a leader."""
         return min(self.election_timeout, MAX_VOTE_SPAN)

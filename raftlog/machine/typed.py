@@ -178,9 +178,9 @@ class Machine(StateMachine):
         except MachineError as error:
             return _declared_error(row, error, LEVEL)  # only this node answers
         try:
-            return Result(Kind.OK, row.encode_result(value))
+            return Result(_OK, row.encode_result(value))
         except TypeError:
-            return Result(Kind.OK, row.encode_other(value, LEVEL))
+            return Result(_OK, row.encode_other(value, LEVEL))
 
     def check(self, body: bytes, *, query: bool = False) -> str | None:
         """See `StateMachine.check`: names the method and the argument that do not fit."""

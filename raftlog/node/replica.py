@@ -9,7 +9,7 @@ from raftlog.core.digests import Origin
 from raftlog.core.durable import Recovered
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import GroupId, Index, Micros, NodeId
-from raftlog.core.message import Heartbeat, Message, TimeoutNow
+from raftlog.core.message import AppendRequest, Heartbeat, Message, TimeoutNow
 from raftlog.core.raft import Raft
 from raftlog.core.ready import (
     NoStateRight,
@@ -52,7 +52,7 @@ from raftlog.transport.clients.levels import Level
 from raftlog.transport.nodes.events import OnEvent
 
 MAX_DEFERRED_ENTRIES = 16
-"""Entries a follower may leave unapplied for the sake of an acknowledgement."""
+"""Entries a follower may leave unapplied for a moment."""
 
 
 class Replica(ReplicaView):
@@ -171,6 +171,8 @@ class Replica(ReplicaView):
         """The core knows that its state is not here yet."""
         self._leadership = self.raft.leadership
         """That of the last turn."""
+        self._next_apply: Micros = 0
+        """Until when a follower lets committed entries gather."""
 
     def start(self) -> None:
         """Restore its state, and take a first turn."""
@@ -200,17 +202,16 @@ class Replica(ReplicaView):
             self.apply_queue.on_entry_readable(
                 self.apply_queue.lost
             )  # a leader has replaced what could not be read
-        if type(message) is Heartbeat and message.is_for_reads and self._answer_without_turn():
-            return False
+        is_urgent = type(message) is AppendRequest or (type(message) is Heartbeat and message.for_reads)
+        if is_urgent and self.raft.leadership is self._leadership and not self.raft.leads:
+            return self._follow_without_turn()
         return self.raft.has_ready
 
-    def _answer_without_turn(self) -> bool:
-        """Send the answer to a round for reads, if nothing else has come of it."""
-        state = self.raft.state
-        if self.raft.leads or state.committed > state.applying or state.outbox.reads:
-            return False
-        self._acknowledge()
-        return not self.raft.has_ready
+    def _follow_without_turn(self) -> bool:
+        """Perform at once what the leader waits for: a write, or an answer. Returns whether a turn is needed, too."""
+        now = self.raft.state.now
+        self._perform_ready(now)
+        return self.apply_queue.wanted > self.applier.applied.index and not self._defers_applying(now)
 
     def read(self, level: Level, done: ReadDone) -> None:
         """Queue a read that has just arrived."""
@@ -283,12 +284,10 @@ class Replica(ReplicaView):
         self.proposals.propose(now)
         if self._reads:
             self._ask_for_reads(now)
-        while raft.has_ready:
-            self._perform(raft.ready(), now)
+        self._perform_ready(now)
         if self._apply(now) | self._timers.propose_due(now):
             self.proposals.propose(now)
-            while self.raft.has_ready:
-                self._perform(raft.ready(), now)
+            self._perform_ready(now)
         if self.in_doubt:
             self.in_doubt.resolve_doubts(now)
             if self.apply_queue.events is not None:
@@ -346,16 +345,12 @@ class Replica(ReplicaView):
                 self._failpoints.hit_now("replica.before_storage_done")
             last = ready.entries[-1].id if ready.entries else None
             self.raft.storage_done(ready.hard_state, last, self.context.clock.monotonic())
-        if not self.raft.leads:
-            self._acknowledge()
-            self.context.schedule_turn()  # it has left applying until now
-        elif self.raft.has_ready or self.proposals.has_queued:
+        if ready.entries and self.raft.leadership is self._leadership and not self.raft.leads:
+            needs_turn = self._follow_without_turn()
+        else:
+            needs_turn = not self.raft.leads or self.raft.has_ready or self.proposals.has_queued
+        if needs_turn:
             self.context.schedule_turn()
-
-    def _acknowledge(self) -> None:
-        """Send the acknowledgement ahead of the turn, which would apply entries before any frame can leave."""
-        if self.raft.leadership is self._leadership and self.raft.has_ready:
-            self._perform(self.raft.ready(), self.raft.state.now)
 
     def on_hard_state_durable(self, ready: Ready) -> None:
         """See `DurabilityListener.on_hard_state_durable`."""
@@ -375,14 +370,18 @@ class Replica(ReplicaView):
 
     # -- performing
 
+    def _perform_ready(self, now: Micros) -> None:
+        if self.raft.has_ready:
+            self._perform(self.raft.ready(), now)
+
     def _perform(self, ready: Ready, now: Micros) -> None:
         """Perform a Ready in the order that `raftlog.core.ready` gives."""
         if self._failpoints.armed:
             self._failpoints.hit_now("replica.before_perform")
+        dropped = None
         for message in ready.messages:
             if not self.context.send(message, message.to) and isinstance(message, TimeoutNow):
-                self.raft.timeout_now_dropped(message.to, now)
-                self.context.schedule_full_turn()
+                dropped = message.to
         if ready.writes or ready.marks or ready.messages_after_sync:
             if self._failpoints.armed:
                 self._failpoints.hit_now("replica.before_submit")
@@ -421,6 +420,9 @@ class Replica(ReplicaView):
             log_event(event, self.group, self._on_event)
         if ready.events:
             self.context.schedule_full_turn()
+        if dropped is not None:
+            self.raft.timeout_now_dropped(dropped, now)
+            self._perform_ready(now)
 
     def _release(self, read: ReadReleased) -> None:
         if self._failpoints.armed and self._failpoints.fails("reads.before_release"):
@@ -457,6 +459,8 @@ class Replica(ReplicaView):
             self.raft.allow_leading(True, "", now)
         if self.apply_queue.busy:
             self.context.schedule_turn()
+        if done:
+            self._next_apply = now + self._settings.pause
         if (done or self._reads) and self.apply_queue.presentable:
             if self._failpoints.armed and self._reads:
                 self._failpoints.hit_now("reads.before_answer")
@@ -465,14 +469,23 @@ class Replica(ReplicaView):
                 self._reads.give_up_beyond(self.raft.state.log.durable, self._errors.lags_behind())
         return done
 
-    def _acknowledges_first(self) -> bool:
-        """Whether a follower leaves applying until its write is done: the leader waits for the acknowledgement only.
+    def _defers_applying(self, now: Micros) -> bool:
+        """Whether a follower needs no turn for what it may apply now.
 
-        The end of the write causes the next turn. With much to apply, or reads waiting for it, it applies at once.
+        The leader waits for its acknowledgements only, and a turn costs more than one more entry in it. So under load
+        it applies as often as a spared follower does. The next heartbeat causes a turn in any case.
         """
-        if self.raft.leads or self._reads or not self.context.writer.is_writing(self.group):
-            return False
-        return self.apply_queue.wanted - self.applier.applied.index <= MAX_DEFERRED_ENTRIES
+        return self._acknowledges_first() or (now < self._next_apply and self._may_wait_to_apply())
+
+    def _acknowledges_first(self) -> bool:
+        """Whether a follower leaves applying until its write is done."""
+        return (
+            not self.raft.leads and self.context.writer.is_writing(self.group) and self._may_wait_to_apply()
+        )
+
+    def _may_wait_to_apply(self) -> bool:
+        unapplied = self.apply_queue.wanted - self.applier.applied.index
+        return unapplied <= MAX_DEFERRED_ENTRIES and not self._reads
 
     def _step_down(self, now: Micros) -> None:
         """Step down because nothing can be applied: neither commands nor reads could be answered."""

@@ -8,6 +8,7 @@ from raftlog.core.membership import Membership
 from raftlog.core.raft import Raft
 from raftlog.core.status import Status
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.event import Position
 from raftlog.machine.result import Result
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.applying.doubts import Doubts
@@ -71,13 +72,11 @@ class ReplicaView:
         """The index up to which its state reflects the log."""
         return self.apply_queue.applied
 
-    @property
-    def reflected(self) -> Index:
+    def reflected_at(self, position: Position) -> Index:
         """The index that no answer given so far goes beyond, neither one of its own nor one passed on from a leader.
 
-        A large entry is applied in slices, and its first commands are visible before the last.
+        `position` is the state's: a large entry is applied in slices, and its first commands are visible early.
         """
-        position = self.apply_queue.position
         shows = position.index if position.ordinal else 0
         return max(self.apply_queue.furthest, shows, self.proposals.reflected)
 

@@ -87,12 +87,13 @@ class NodeView:
     def status_frame(self, group: GroupId) -> NodeFrame:
         """A frame for clients without answers: the group's members and leader, and how far its state here is."""
         replica = self._replicas[group]
+        position = replica.apply_queue.position
         return NodeFrame(
             group=group,
             members=self.members(group),
-            applied=replica.applied,
-            begun=replica.apply_queue.position.ordinal,
-            reflected=replica.reflected,
+            applied=position.index - 1,
+            begun=position.ordinal,
+            reflected=replica.reflected_at(position),
             leader=replica.leader_address or "",
             cluster_id=self._cluster_id,
             held_up_by=replica.apply_queue.trouble or "",

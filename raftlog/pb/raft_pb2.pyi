@@ -740,12 +740,15 @@ class Heartbeat(_message.Message):
     WANTS_STATE_DIGEST_FIELD_NUMBER: _builtins.int
     VERDICT_FIELD_NUMBER: _builtins.int
     MATCH_FIELD_NUMBER: _builtins.int
+    FOR_READS_FIELD_NUMBER: _builtins.int
     round: _builtins.int
     commit: _builtins.int
     vote_span: _builtins.int
     """microseconds"""
     wants_state_digest: _builtins.int
     """after which entry whole states are compared; 0: the leader lacks nothing"""
+    for_reads: _builtins.bool
+    """it only confirms reads; a receiver that does not know this field answers in full"""
     @_builtins.property
     def compare(self) -> Global___Checkpoint:
         """of the leader's own state machine"""
@@ -778,10 +781,11 @@ class Heartbeat(_message.Message):
         wants_state_digest: _builtins.int = ...,
         verdict: Global___StateVerdict | None = ...,
         match: Global___EntryId | None = ...,
+        for_reads: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["compare", b"compare", "match", b"match", "origin", b"origin", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "compare", b"compare", "decided", b"decided", "match", b"match", "origin", b"origin", "round", b"round", "verdict", b"verdict", "vote_span", b"vote_span", "wants_state_digest", b"wants_state_digest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "compare", b"compare", "decided", b"decided", "for_reads", b"for_reads", "match", b"match", "origin", b"origin", "round", b"round", "verdict", b"verdict", "vote_span", b"vote_span", "wants_state_digest", b"wants_state_digest"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -934,6 +938,7 @@ class HeartbeatAck(_message.Message):
     ORIGIN_FIELD_NUMBER: _builtins.int
     STATE_DIGEST_FIELD_NUMBER: _builtins.int
     PASSED_OVER_FIELD_NUMBER: _builtins.int
+    FOR_READS_FIELD_NUMBER: _builtins.int
     round: _builtins.int
     applied: _builtins.int
     digest: _builtins.int
@@ -945,6 +950,8 @@ class HeartbeatAck(_message.Message):
     """it would be a poor leader, or none"""
     passed_over: _builtins.int
     """it will have no digest after this entry, which the leader asked for, but can make another"""
+    for_reads: _builtins.bool
+    """it answers such a heartbeat, and has nothing but the round"""
     @_builtins.property
     def checkpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___Checkpoint]: ...
     @_builtins.property
@@ -973,10 +980,11 @@ class HeartbeatAck(_message.Message):
         origin: Global___Origin | None = ...,
         state_digest: Global___StateDigest | None = ...,
         passed_over: _builtins.int = ...,
+        for_reads: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "origin", b"origin", "state_digest", b"state_digest", "versions", b"versions", "wants", b"wants"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "applied", b"applied", "checkpoints", b"checkpoints", "digest", b"digest", "full", b"full", "origin", b"origin", "passed_over", b"passed_over", "round", b"round", "state_digest", b"state_digest", "unfit", b"unfit", "versions", b"versions", "wants", b"wants"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "applied", b"applied", "checkpoints", b"checkpoints", "digest", b"digest", "for_reads", b"for_reads", "full", b"full", "origin", b"origin", "passed_over", b"passed_over", "round", b"round", "state_digest", b"state_digest", "unfit", b"unfit", "versions", b"versions", "wants", b"wants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__wants: _TypeAlias = _typing.Literal["wants"]  # noqa: Y015
     _WhichOneofArgType__wants: _TypeAlias = _typing.Literal["_wants", b"_wants"]  # noqa: Y015

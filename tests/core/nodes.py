@@ -27,5 +27,5 @@ def node(*, leads: bool = False) -> Raft:
     core = Raft(node=N1, group=GROUP, recovered=recovered, settings=Settings(), random=Random(1), now=0)
     core.ready()
     if leads:
-        core.role = Leader(core.state)
+        core.role, core.leads = Leader(core.state), True
     return core

@@ -87,7 +87,7 @@ async def test_diverged_leader_steps_down(world: World) -> None:
     await wait_for_equal_states(world)
 
 
-@cluster_test(seed=15, retention=SMALL)
+@cluster_test(seed=1, retention=SMALL)
 async def test_fenced_leader_answers_nothing_after_a_transfer(world: World) -> None:
     """What it had proposed waits for the next leader to decide it, and it applies that itself: fenced by then."""
     await add(world, 70)
@@ -101,6 +101,7 @@ async def test_fenced_leader_answers_nothing_after_a_transfer(world: World) -> N
     answers = submit(node, additions())
     await asyncio.sleep(0.005)
     assert isinstance(await node.transfer(META_GROUP, None), Leads)
+    await add(world, 1)  # with this one it hears of the commit
     await until(lambda: bool(fence_reason(wrong)))
     assert answers.results is None, "it was given up before: no test"
     wrong.disk.release("sync")

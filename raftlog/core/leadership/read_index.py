@@ -26,13 +26,12 @@ lies after the end of the lease. What this rests on:
 
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 
 import msgspec
 
 from raftlog.core.ids import Index, Micros, NodeId, RequestId
 from raftlog.core.leadership.progress import LONG_AGO, Progress
-from raftlog.core.message import HeartbeatAck, ReadIndexResponse
+from raftlog.core.message import ReadIndexResponse
 from raftlog.core.ready import ReadRefused, ReadReleased
 from raftlog.core.state import State
 
@@ -44,8 +43,7 @@ class ReadRequest(msgspec.Struct, frozen=True):
     id: RequestId
 
 
-@dataclass(frozen=True, slots=True)
-class ReadRound:
+class ReadRound(msgspec.Struct, frozen=True):
     """Reads that share one heartbeat round. They may be answered at `index` once a quorum has confirmed the round."""
 
     number: int
@@ -189,12 +187,8 @@ class ReadIndex:
         if self.needs_round:
             self._reads.begin_round(number, self._state.committed)
 
-    def record_acknowledgement(self, message: HeartbeatAck, progress: Progress) -> None:
-        """A follower has answered a heartbeat, and so promised to vote for no other node."""
-        self.record_round(message.round, progress)
-
     def record_round(self, round: int, progress: Progress) -> None:
-        """The same, by the round alone."""
+        """A follower has answered a heartbeat or a pulse, and so promised to vote for no other node."""
         progress.acked_round = max(progress.acked_round, round)
         progress.promised_at = max(progress.promised_at, self._heartbeats.at(round))
         self.release()

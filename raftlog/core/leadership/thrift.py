@@ -43,7 +43,7 @@ class Thrift:
         if self._state.settings.thrifty:
             self.choose()
         if self.spared:
-            self.until = self._state.now + self._state.settings.heartbeat // 5
+            self.until = self._state.now + self._state.settings.pause
 
     def hurry(self) -> None:
         """Have the pause end now: somebody waits for a spared follower."""

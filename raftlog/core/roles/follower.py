@@ -1,6 +1,7 @@
 """The follower: takes entries from the leader of its term, and campaigns when it hears none."""
 
 from collections.abc import Iterator, Sequence
+from itertools import starmap
 
 from raftlog.core.digests import Difference, may_compare
 from raftlog.core.entry import Entry, EntryKind
@@ -204,6 +205,10 @@ class Follower(Role):
         self._promise(message.sender, message.round, message.vote_span)
         self.verified = max(self.verified, message.commit)
         state.commit_to(message.commit)
+        if message.for_reads:
+            head = state.envelope(message.sender)
+            state.send(HeartbeatAck(**head, round=message.round, applied=0, digest=0, for_reads=True))
+            return
         same_code = message.origin.code == state.origin.code
         other_code = same_code and message.origin != state.origin and not state.restoring
         if message.verdict is not None:
@@ -226,7 +231,7 @@ class Follower(Role):
             hint = state.log.last_not_after(prev)
             state.send(AppendRejected(**state.envelope(message.sender), prev=prev, hint=hint))
             return
-        new = [entry for entry in entries if not state.log.matches(entry.id)]
+        new = entries if prev == state.log.last else [e for e in entries if not state.log.matches(e.id)]
         if new and not self._add_entries(message, new):
             return
         end = entries[-1].index if entries else prev.index
@@ -246,7 +251,7 @@ class Follower(Role):
             return False
         if state.log.undurable_bytes > state.settings.max_unapplied or not state.disk.has_room(new):
             return False
-        if not all(state.supports(*needs) for needs in _needed_versions(new)):
+        if not all(starmap(state.supports, _needed_versions(new))):
             return False
         state.splice(new)
         return True
@@ -351,7 +356,7 @@ class Follower(Role):
 def acknowledgement(state: State, message: Heartbeat) -> HeartbeatAck:
     """The answer to a leader's heartbeat, with the digests that it may compare."""
     digests, whole = state.digests, state.state_digest
-    newest = None if message.is_for_reads else digests.latest
+    newest = digests.latest
     asked = None if message.compare is None else digests.checkpoint(message.compare.index)
     found = (None if newest is None else digests.aligned_before(newest.index), newest, asked)
     return HeartbeatAck(

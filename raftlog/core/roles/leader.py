@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Sequence
+from operator import attrgetter
 
 from raftlog.core.change import Change as MembershipChange
 from raftlog.core.digests import Difference, StateDigest, may_compare
@@ -51,6 +52,8 @@ from raftlog.core.state import State
 from raftlog.core.state.disk_health import DiskLag
 from raftlog.core.state.fencing import fence_state
 from raftlog.core.status import PeerStatus, StatesCompared
+
+_is_full = attrgetter("full")
 
 MOST_PULSES = 7
 """Pulses in a row, after which a whole heartbeat is due: with that, time has its effects on the rest of the group."""
@@ -230,9 +233,11 @@ class Leader(Role):
                     commit=min(progress.match_index, state.committed),
                     vote_span=state.settings.vote_span,
                     origin=state.origin,
+                    for_reads=True,
                 )
                 state.send(heartbeat)
-        self._read_index.release()
+        if len(self._thrift.spared) == len(self.progress):  # it is a quorum by itself
+            self._read_index.release()
 
     @property
     def _owes_round(self) -> bool:
@@ -324,6 +329,8 @@ class Leader(Role):
             case AppendRejected() if progress is not None:
                 agrees = self.state.log.last_not_after(message.hint).index
                 progress.record_rejected(message.prev.index, agrees)
+            case HeartbeatAck() if progress is not None and message.for_reads:
+                self._read_index.record_round(message.round, progress)
             case HeartbeatAck() if progress is not None:
                 self._heartbeat_acked(message, progress)
                 if (transition := self._compare(message)) is not None:
@@ -369,7 +376,7 @@ class Leader(Role):
         if not is_late and (progress.versions, progress.origin) != release:
             progress.versions, progress.origin = release
             self._continue_change()
-        self._read_index.record_acknowledgement(message, progress)
+        self._read_index.record_round(message.round, progress)
         progress.applied, progress.digest, progress.unfit = message.applied, message.digest, message.unfit
         if progress.set_full(message.full):
             self.state.outbox.events.append(PeerFull(message.sender, message.full))
@@ -450,7 +457,7 @@ class Leader(Role):
         This node's disk counts even while its own removal is being committed: it answers only what it has on disk.
         """
         state = self.state
-        if not state.disk.full and not any(progress.full for progress in self.progress.values()):
+        if not state.disk.full and not any(map(_is_full, self.progress.values())):
             return ()
         quorum = state.membership.quorum
         full = tuple(node for node in sorted({*quorum.voters, state.node}) if self._is_full(node))

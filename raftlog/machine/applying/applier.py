@@ -7,7 +7,9 @@ import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
+from operator import attrgetter
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 import xxhash
@@ -54,7 +56,11 @@ from raftlog.machine.timer_changes import TimerChange
 from raftlog.machine.timer_table import Timers
 from raftlog.text import describe_error
 
+R = TypeVar("R")
+
+_BAD_COMMAND = Kind.BAD_COMMAND
 _DIGEST_AND_CHECKSUM = struct.Struct("<QQ")
+_kind = attrgetter("kind")
 _encode_results = msgspec.msgpack.Encoder().encode
 
 
@@ -69,15 +75,20 @@ class Applier:
     be half changed.
     """
 
-    _applied: EntryId
-    _log_time: Micros
+    applied: EntryId
+    """The last entry whose every effect is visible."""
+    log_time: Micros
+    """The time of that entry."""
+    digest: int
+    """Running u64 over entries, results and events up to `applied`: equal on all replicas, or one has diverged."""
+    versions: Versions
+    """The versions in force at this place in the log."""
+    origin: Origin
+    """Which code made this state."""
     _left_out: Micros
     """The time between leaders, which durations leave out."""
-    _digest: int
     _entry: Entry | None
     """The one begun and not finished."""
-    _versions: Versions
-    _origin: Origin
     failed_migration: FailedMigration | None
     """Why an earlier class of the machine runs than the group's version asks for; None: it does not."""
     doubtful: bool
@@ -161,31 +172,6 @@ class Applier:
         return self._group
 
     @property
-    def applied(self) -> EntryId:
-        """The last entry whose every effect is visible."""
-        return self._applied
-
-    @property
-    def log_time(self) -> Micros:
-        """The time of that entry."""
-        return self._log_time
-
-    @property
-    def digest(self) -> int:
-        """Running u64 over entries, results and events up to `applied`: equal on all replicas, or one has diverged."""
-        return self._digest
-
-    @property
-    def versions(self) -> Versions:
-        """The versions in force at this place in the log."""
-        return self._versions
-
-    @property
-    def origin(self) -> Origin:
-        """Which code made this state."""
-        return self._origin
-
-    @property
     def emitted(self) -> Sequence[Emitted]:
         """The events of the last entry, in order: equal on all replicas."""
         outlet = self._runner.outlet
@@ -199,7 +185,7 @@ class Applier:
     @property
     def position(self) -> Position:
         """The state reflects all before this place in the event stream and nothing after, even within an entry."""
-        return Position(self._applied.index + 1, len(self._runner.results) if self._entry is not None else 0)
+        return Position(self.applied.index + 1, len(self._runner.results) if self._entry is not None else 0)
 
     @property
     def machine(self) -> StateMachine:
@@ -247,7 +233,7 @@ class Applier:
         """The command or query that runs at this moment; may be called from another thread."""
         if self._running_query is not None:
             return Running(0, self._query_count)
-        return Running(self._applied.index + 1, len(self._runner.results)) if self._is_applying else None
+        return Running(self.applied.index + 1, len(self._runner.results)) if self._is_applying else None
 
     @property
     def running_text(self) -> str:
@@ -259,7 +245,7 @@ class Applier:
             return f"the migration of {self.generations.name}"
         if ordinal >= len(commands):
             return ""
-        return f"command {self._applied.index + 1}.{ordinal} ({self._runner.method_of(commands[ordinal])})"
+        return f"command {self.applied.index + 1}.{ordinal} ({self._runner.method_of(commands[ordinal])})"
 
     def apply(self, entry: Entry, commands: Sequence[Command] | None = None) -> list[Result]:
         """Run a whole entry: one result per command, none for an entry of another kind.
@@ -286,17 +272,17 @@ class Applier:
         assert entry.group == self._group, (
             f"entry {entry.id} of group {entry.group} came to group {self._group}"
         )
-        assert entry.index == self._applied.index + 1, f"entry {entry.id} came after {self._applied}"
-        assert entry.term >= self._applied.term, f"the term falls from {self._applied} to {entry.id}"
-        assert entry.log_time >= self._log_time, f"log time falls from {self._log_time} to {entry.log_time}"
+        assert entry.index == self.applied.index + 1, f"entry {entry.id} came after {self.applied}"
+        assert entry.term >= self.applied.term, f"the term falls from {self.applied} to {entry.id}"
+        assert entry.log_time >= self.log_time, f"log time falls from {self.log_time} to {entry.log_time}"
         context = runner.context
-        if entry.term == self._applied.term:
-            runner.sessions.time += entry.log_time - self._log_time
-        elif self._applied.index:
+        if entry.term == self.applied.term:
+            runner.sessions.time += entry.log_time - self.log_time
+        elif self.applied.index:
             if isinstance(runner.machine, KeepsTimes):
-                runner.machine.shift_times(entry.log_time - self._log_time)
-            if self._versions.level >= KEEPS_TIME:
-                self._left_out += entry.log_time - self._log_time
+                runner.machine.shift_times(entry.log_time - self.log_time)
+            if self.versions.level >= KEEPS_TIME:
+                self._left_out += entry.log_time - self.log_time
                 runner.timers.left_out = self._left_out
         context.left_out = self._left_out
         context.index = entry.index
@@ -338,7 +324,7 @@ class Applier:
         runner = self._runner
         whole, runner.commands = runner.commands, runner.commands[:ordinal]
         try:
-            self._isolation.run(runner.run, self._applied.index + 1, None)
+            self._isolation.run(runner.run, self.applied.index + 1, None)
         finally:
             runner.commands = whole
         return list(runner.results)
@@ -352,7 +338,7 @@ class Applier:
 
     def _run_slice(self, deadline: Micros | None) -> list[Result] | None:
         entry = self._entry
-        assert entry is not None, f"no entry is begun after {self._applied}"
+        assert entry is not None, f"no entry is begun after {self.applied}"
         runner = self._runner
         results, commands = runner.results, runner.commands
         if len(results) < len(commands):
@@ -369,20 +355,20 @@ class Applier:
         return results
 
     def _finish(self, entry: Entry, results: list[Result]) -> None:
-        seed = xxhash.xxh3_64_intdigest(_DIGEST_AND_CHECKSUM.pack(self._digest, entry.checksum))
-        self._digest = xxhash.xxh3_64_intdigest(_encode_results(results), seed)
+        seed = xxhash.xxh3_64_intdigest(_DIGEST_AND_CHECKSUM.pack(self.digest, entry.checksum))
+        self.digest = xxhash.xxh3_64_intdigest(_encode_results(results), seed)
         runner = self._runner
         if rows := runner.outlet.rows:
-            if any(result.kind not in TAKES_EFFECT for result in results):
+            if not TAKES_EFFECT.issuperset(map(_kind, results)):
                 runner.outlet.rows = rows = [row for row in rows if results[row.ordinal].kind in TAKES_EFFECT]
-            self._digest = xxhash.xxh3_64_intdigest(_encode_results(rows), self._digest)
+            self.digest = xxhash.xxh3_64_intdigest(_encode_results(rows), self.digest)
         if runner.timer_changes:
-            self._digest = xxhash.xxh3_64_intdigest(_encode_results(runner.timer_changes), self._digest)
+            self.digest = xxhash.xxh3_64_intdigest(_encode_results(runner.timer_changes), self.digest)
         self.doubtful = runner.doubtful
         if self.doubtful:
-            self._digest = digest_of_state(runner.machine, self._digest)
-        self._applied = entry.id
-        self._log_time = entry.log_time
+            self.digest = digest_of_state(runner.machine, self.digest)
+        self.applied = entry.id
+        self.log_time = entry.log_time
         self._entry = None
         runner.commands = ()
         if entry.kind is EntryKind.MEMBERSHIP:
@@ -390,7 +376,7 @@ class Applier:
 
     def _change_versions(self, versions: Versions) -> None:
         """Take the versions of the newest membership, with which another class of the machine may take over."""
-        before, self._versions = self._versions, versions
+        before, self.versions = self.versions, versions
         self._runner.context.level = versions.level
         if versions.command_version == before.command_version:
             return
@@ -399,7 +385,7 @@ class Applier:
             machine = self.generations.successor(self._runner.machine, versions.command_version)
         except (MemoryError, LocalFailure, CallInterrupted) as error:
             self._runner.stopped = ApplyStopped(
-                self._applied.index, 0, f"{self.generations.name}.migrate", error
+                self.applied.index, 0, f"{self.generations.name}.migrate", error
             )
             raise self._runner.stopped from error
         except (Exception, SystemExit) as error:  # noqa: BLE001 - on every replica alike: the class before goes on
@@ -412,10 +398,10 @@ class Applier:
             self._runner.replace_machine(machine, versions.level)
 
     def _note_failed_migration(self, versions: Versions, error: BaseException) -> None:
-        index = self._applied.index
+        index = self.applied.index
         self.failed_migration = FailedMigration(versions.command_version, index, describe_error(error))
         if versions.level >= COMPARES_MIGRATIONS:  # it may have failed here alone
-            self._digest = xxhash.xxh3_64_intdigest(b"migrate", self._digest)
+            self.digest = xxhash.xxh3_64_intdigest(b"migrate", self.digest)
             self.doubtful |= may_be_local(error)
         self._on_fault(FaultReport(index, None, f"{self.generations.name}.migrate", error, has_caller=False))
 
@@ -433,13 +419,13 @@ class Applier:
             return self._failed(method, error)
 
     def _failed(self, method: str, error: BaseException) -> Result:
-        self._on_fault(FaultReport(self._applied.index, None, method, error))
+        self._on_fault(FaultReport(self.applied.index, None, method, error))
         return FAULT
 
     def _machine_of(self, number: int) -> StateMachine | None:
         if number == MACHINE:
             return self._runner.machine
-        if number == TIMERS and self._versions.level >= HAS_TIMERS:
+        if number == TIMERS and self.versions.level >= HAS_TIMERS:
             return self._runner.timers
         if number == GROUPS and self._group == META_GROUP:
             return self._runner.groups
@@ -452,14 +438,21 @@ class Applier:
             AnswerBeside: it takes long and need not hold up anything; its `work` never raises.
             AnswerLater: it has to wait for something.
         """
-        asked = self._machine_of(machine)
+        return self.with_queries(lambda ask: ask(machine, body))
+
+    def with_queries(self, work: Callable[[Callable[[int, bytes], Result]], R]) -> R:
+        """Do work that is given `query`, by machine and body. Setting the interpreter up costs as much as a query."""
+        return self._isolation.run(work, self._answer, at=self._isolation.query_depth)
+
+    def _answer(self, machine: int, body: bytes) -> Result:
+        asked, isolation = self._machine_of(machine), self._isolation
         if asked is None:
             return NO_MACHINE
         self._query_count += 1
         self._running_query = body
         try:
-            result = self._isolation.run(asked.query, body, at=self._isolation.query_depth)
-            if result.kind is Kind.BAD_COMMAND:  # nothing of a query is replicated: it may be told why
+            result = isolation.run_alone(asked.query, body) if isolation.isolates_calls else asked.query(body)
+            if result.kind is _BAD_COMMAND:  # nothing of a query is replicated: it may be told why
                 unversioned = Command(0, 0, 0, machine, asked.version, body)
                 return self.checks.why_refused(unversioned, is_query=True) or result
             return result
@@ -478,20 +471,20 @@ class Applier:
             f"group {self._group} has stopped applying, its state is half changed"
         )
         assert self._entry is None, f"half applied: {self._entry}"
-        written_as = snapshot_version(self.machine, self._versions.command_version)
+        written_as = snapshot_version(self.machine, self.versions.command_version)
         head = SnapshotHead(
             magic=MAGIC,
             format=FORMAT,
             group=self._group,
-            at=self._applied,
-            log_time=self._log_time,
-            digest=self._digest,
+            at=self.applied,
+            log_time=self.log_time,
+            digest=self.digest,
             machines=(
                 (self._runner.sessions.name, self._runner.sessions.version),
                 (self.generations.name, written_as),
             ),
-            versions=self._versions,
-            origin=self._origin,
+            versions=self.versions,
+            origin=self.origin,
             left_out=self._left_out,
             failed_migration=self.failed_migration,
             groups=self.group_list if self.group_list.changes else None,
@@ -535,12 +528,12 @@ class Applier:
 
     def install(self, rebuilt: RestoredState) -> None:
         """The second half of `restore`: what was built takes the place of everything here, at once."""
-        self._versions = rebuilt.versions
-        self._origin = rebuilt.origin
-        self._applied = rebuilt.at
-        self._log_time = rebuilt.log_time
+        self.versions = rebuilt.versions
+        self.origin = rebuilt.origin
+        self.applied = rebuilt.at
+        self.log_time = rebuilt.log_time
         self._left_out = rebuilt.left_out
-        self._digest = rebuilt.digest
+        self.digest = rebuilt.digest
         self._entry = None
         self.doubtful = False
         self.failed_migration = rebuilt.failed_migration

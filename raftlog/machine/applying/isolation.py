@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from contextvars import copy_context
 from dataclasses import dataclass
 from decimal import getcontext, setcontext
-from typing import TypeVar, cast
+from typing import TypeVar
 
 import msgspec
 
@@ -113,7 +113,8 @@ class Isolation:
         test: a command that recurses too far has to fail at the same depth in all of them.
         """
         run = self.run_alone if self.isolates_calls else self._shared.run
-        return cast(R, run(self._with_room, at or self._depth, work, *args))
+        result: R = run(self._with_room, at or self._depth, work, *args)
+        return result
 
     def _with_room(self, depth: "_Depth", work: Callable[..., R], *args: object) -> R:
         if not depth.is_current():

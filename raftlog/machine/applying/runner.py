@@ -36,7 +36,7 @@ FAULT = Result(Kind.FAULT)
 SKIPPED = Result(Kind.SKIPPED)
 NO_MACHINE = refusal(Kind.BAD_COMMAND, "no such machine in this group")
 """Its text is replicated and digested: it never changes."""
-TAKES_EFFECT = (Kind.OK, Kind.FAULT)
+TAKES_EFFECT = frozenset((Kind.OK, Kind.FAULT))
 """Results of commands whose events are sent and whose timers are set: their changes stand."""
 
 _ADMITTED_TOGETHER = 512

@@ -4,7 +4,9 @@ resources."""
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from raftlog.clock import Clock
 from raftlog.core.digests import UNKNOWN_ORIGIN, Origin
@@ -32,7 +34,7 @@ REBUILD_DELAY: Micros = 5_000_000
 """After a failure to apply, the time until the state is built anew from the log."""
 
 
-class Applied(NamedTuple):
+class Applied(msgspec.Struct, frozen=True):
     """An entry that was applied."""
 
     entry: Entry

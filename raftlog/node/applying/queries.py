@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, TypeAlias, cast
 from raftlog.clock import Clock
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.interruption import CallInterrupted
 from raftlog.machine.applying.runner import FAULT
 from raftlog.machine.contract import AnswerBeside, AnswerLater
 from raftlog.machine.event import Position
@@ -125,15 +126,20 @@ class Queries:
         return query
 
     def _answer(self, query: _Query) -> None:
-        """It may be interrupted anywhere: `answers` grows in single steps."""
-        size, until = 0, query.begun_at + _SLICE
         try:
-            for machine, body in query.calls:
-                query.answers.append(result := self._applier.query(body, machine=machine))
-                if (size := size + len(result.body)) > SLICE_BYTES or self._clock.monotonic() >= until:
-                    return
+            self._applier.with_queries(partial(self._answer_slice, query))
         except (AnswerBeside, AnswerLater) as other:
             query.answers.append(other)
+        except CallInterrupted:
+            pass  # between two queries
+
+    def _answer_slice(self, query: _Query, ask: Callable[[int, bytes], Result]) -> None:
+        """It may be interrupted anywhere: `answers` grows in single steps."""
+        size, until, now = 0, query.begun_at + _SLICE, self._clock.monotonic
+        for machine, body in query.calls:
+            query.answers.append(result := ask(machine, body))
+            if (size := size + len(result.body)) > SLICE_BYTES or now() >= until:
+                return
 
     def _end(self, query: _Query) -> None:
         if query is not self.running:

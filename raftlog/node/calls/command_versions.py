@@ -1,6 +1,7 @@
 """Keeps commands out of the log that some members could not apply, as in the middle of an upgrade."""
 
 from collections.abc import Mapping, Sequence
+from operator import attrgetter
 
 import msgspec
 
@@ -14,6 +15,8 @@ from raftlog.machine.result import Result
 from raftlog.machine.typed import name_in
 from raftlog.node.calls.batches import CommandQueue
 from raftlog.node.calls.error_replies import ErrorReplies
+
+_version = attrgetter("machine_version")
 
 
 class CommandVersions:
@@ -82,8 +85,9 @@ class CommandVersions:
                 marked[at] = msgspec.structs.replace(commands[at], machine_version=MISFIT)
             commands = marked
         version = self._version
-        if version >= self._applier.generations.version and all(
-            command.machine_version <= version for command in commands
+        if (
+            version >= self._applier.generations.version
+            and max(map(_version, commands), default=0) <= version
         ):
             return commands
         return [

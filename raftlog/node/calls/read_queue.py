@@ -2,7 +2,8 @@
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+
+import msgspec
 
 from raftlog.core.ids import Boot, Index, Micros, RequestId
 from raftlog.machine.result import Result
@@ -13,8 +14,7 @@ ReadDone = Callable[[Result | None], None]
 """None: answer from the present state. Otherwise the refusal. Called exactly once."""
 
 
-@dataclass(frozen=True, slots=True)
-class IndexRequest:
+class IndexRequest(msgspec.Struct, frozen=True):
     """One read index request to the core, for all reads that have gathered."""
 
     id: RequestId
@@ -143,7 +143,8 @@ class ReadQueue:
             if not request.lease:
                 self._reflects_until = max(request.asked_at, self._reflects_until or 0)
             self._end(request, None)
-        self._answer(self._awaited.take_reached(index), None)
+        if self._count:
+            self._answer(self._awaited.take_reached(index), None)
 
     def give_up(self, now: Micros, result: Result) -> None:
         """Refuse reads whose index was not applied in time."""

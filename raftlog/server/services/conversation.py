@@ -6,54 +6,36 @@ from collections.abc import Sequence
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import cast
 
 import msgspec
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.event import Position
-from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.result import Kind, Result
 from raftlog.node import Node
-from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, LateResult
-from raftlog.server.access import AccessRole, Permit
-from raftlog.server.services.answers import pack, too_large
-from raftlog.server.services.finding import name_of
+from raftlog.server.access import Permit
+from raftlog.server.services.answers import pack
+from raftlog.server.services.call_checks import CallChecks, Received
 from raftlog.server.services.limits import ServiceLimits
+from raftlog.server.services.stream_queries import StreamQueries
 from raftlog.transport.clients.client_frames import (
-    MISROUTED,
     PROTOCOL_VERSION,
     ClientFrame,
     NodeFrame,
-    Query,
     ReplyRun,
     decode_client_frame,
     decode_commands,
     decode_queries,
 )
-from raftlog.transport.clients.levels import Level, Promise
 from raftlog.transport.clients.link import Link, LinkBroken
 from raftlog.transport.protobuf import BadFrame
 
-_SLICE_QUERIES = 128
-"""Queries answered in a row before other tasks run."""
 _MOST_SHARES = 8
 """A stream has its limits once for each of so many groups: calls of one that stands still hold up no others."""
 
 
-_kind, _machine_and_body = attrgetter("kind"), attrgetter("machine", "body")
-
-
-class _Received:
-    """A frame that was read. It counts against the stream's limits until all of its calls are answered."""
-
-    __slots__ = ("group", "left", "routing", "size")
-
-    def __init__(self, group: GroupId, routing: int, calls: int, size: int) -> None:
-        self.group = group
-        self.routing = routing
-        self.left = calls
-        self.size = size
+_kind = attrgetter("kind")
 
 
 class Conversation:
@@ -72,25 +54,23 @@ class Conversation:
         permit: Permit | None,
     ) -> None:
         self._node = node
-        self._permit = permit
         self._link = link
         self._limits = limits
         self._calls = 0
         self._bytes = 0
-        self._answers: deque[tuple[_Received, int, Sequence[Result], Position | None]] = deque()
+        self._answers: deque[tuple[Received, int, Sequence[Result], Position | None]] = deque()
         """With the first call's number, and for queries where the state stood that they have seen."""
-        self._ready_queries: deque[tuple[_Received, int, Sequence[Query]]] = deque()
         self._pings: dict[GroupId, None] = {}
         self._members: dict[GroupId, tuple[str, ...]] = {}
         """The members' addresses that the client was sent last."""
-        self._misrouted: set[GroupId] = set()
-        """The next frame of these groups takes the directory of machines along."""
         self._client_done = False
         """Whether the client sends no more calls; it still gets its answers."""
         self._link_ended = False
         """Whether the link has ended: answers are dropped."""
         self._has_work = asyncio.Event()
         self._has_room = asyncio.Event()
+        self._checks = CallChecks(node, limits, permit)
+        self._queries = StreamQueries(node, limits, self._checks, self._answer, self._has_work.set)
 
     async def run(self) -> None:
         """Serve until the client leaves and has its answers, or the link breaks.
@@ -139,54 +119,25 @@ class Conversation:
             )
         commands, queries = decode_commands(frame.commands), decode_queries(frame.queries)
         calls = len(commands) + len(queries)
-        received = _Received(frame.group, frame.routing, calls, len(frame.commands) + len(frame.queries))
+        received = Received(frame.group, frame.routing, calls, len(frame.commands) + len(frame.queries))
         if not calls:
             self._pings[frame.group] = None
             self._has_work.set()
             return
         self._calls += calls
         self._bytes += received.size
-        if (refused := self._refuse_frame(frame, calls)) is not None:
+        if (refused := self._checks.frame_refusal(frame, calls)) is not None:
             self._answer(received, frame.first_call, [refused] * calls)
             return
         if commands:
             self._submit_commands(received, frame.first_call, commands)
         if queries:
-            self._submit_queries(received, frame.first_call + len(commands), queries)
-
-    def _refuse_frame(self, frame: ClientFrame, calls: int) -> Result | None:
-        cluster = self._node.cluster_id
-        if not cluster:
-            return refusal(
-                Kind.FAILED,
-                "this node has not been initialised: run `raftlog init`, or ask a node of the cluster",
-                retry_after=1_000_000,
-            )
-        if frame.cluster_id not in (0, cluster):
-            return refusal(
-                Kind.FAILED,
-                f"this node belongs to cluster {cluster:016x}, not to {frame.cluster_id:016x}:"
-                " check the client's addresses",
-            )
-        if frame.routing and (refused := self._routing_refusal(frame.group, frame.routing)) is not None:
-            return refused
-        if not self._node.serves(frame.group):
-            return self._node.no_group(frame.group, expected=bool(frame.routing))
-        if calls > self._limits.frame_calls:
-            return refusal(
-                Kind.FAILED, f"{calls} calls in one frame are over the limit of {self._limits.frame_calls}"
-            )
-        return None
-
-    def _routing_refusal(self, group: GroupId, routing: int) -> Result | None:
-        if (refused := self._node.routing_refusal(group, routing)) is MISROUTED:
-            self._misrouted.add(group)
-        return refused
+            self._queries.submit(received, frame.first_call + len(commands), queries)
 
     # Commands.
 
-    def _submit_commands(self, received: _Received, first: int, commands: Sequence[Command]) -> None:
-        refused = self._refusals(received, commands)
+    def _submit_commands(self, received: Received, first: int, commands: Sequence[Command]) -> None:
+        refused = self._checks.command_refusals(received, commands)
         calls: Sequence[int] = range(first, first + len(commands))
         if refused:
             for position, result in refused.items():
@@ -198,39 +149,9 @@ class Conversation:
                 received.group, commands, partial(self._answer_commands, received, calls, commands)
             )
 
-    def _refusals(self, received: _Received, commands: Sequence[Command]) -> dict[int, Result]:
-        forbidden = self._forbidden(received.group, AccessRole.WRITE, commands)
-        if len(forbidden) == len(commands):
-            return forbidden
-        limit = self._limits.command_bytes
-        if received.size > limit:  # else none of them can be over it
-            refused = {i: self._over_limit(c.body) for i, c in enumerate(commands) if len(c.body) > limit}
-        else:
-            refused = {}
-        for position, found in self._node.refusals(received.group, commands).items():
-            # FAILED: this attempt was not proposed, but an earlier one may have happened.
-            refused.setdefault(position, Result(Kind.FAILED, found.body))
-        return refused | forbidden
-
-    def _forbidden(
-        self, group: GroupId, role: AccessRole, calls: Sequence[Command | Query]
-    ) -> dict[int, Result]:
-        """The error replies to those calls for which the client lacks the role now, by position."""
-        permit = self._permit
-        if permit is None or permit.refusal(role) is None:
-            return {}
-        name, kind = name_of(self._node, group), self._node.machines.class_of(group)
-        reasons = (permit.call_refusal(role, name, kind, call.body, call.machine) for call in calls)
-        return {at: refusal(Kind.FAILED, why) for at, why in enumerate(reasons) if why is not None}
-
-    def _over_limit(self, body: bytes) -> Result:
-        return refusal(
-            Kind.FAILED, f"{len(body)} bytes are over the limit of {self._limits.command_bytes} for one call"
-        )
-
     def _answer_commands(
         self,
-        received: _Received,
+        received: Received,
         calls: Sequence[int],
         commands: Sequence[Command],
         results: Sequence[Result],
@@ -251,114 +172,24 @@ class Conversation:
         return None
 
     def _answer(
-        self, received: _Received, first: int, results: Sequence[Result], seen: Position | None = None
+        self, received: Received, first: int, results: Sequence[Result], seen: Position | None = None
     ) -> None:
         if not self._link_ended:
             self._answers.append((received, first, results, seen))
             self._has_work.set()
-
-    # Queries.
-
-    def _submit_queries(self, received: _Received, first: int, queries: Sequence[Query]) -> None:
-        for (number, bound), run in groupby(queries, key=lambda query: (query.level, query.bound)):
-            same_level = list(run)
-            try:
-                level = Level(Promise(number), bound)
-            except ValueError:
-                refused = refusal(Kind.FAILED, f"level {number} is not one that this node knows")
-                self._answer(received, first, [refused] * len(same_level))
-            else:
-                self._node.read(
-                    received.group, level, partial(self._queue_queries, received, first, same_level)
-                )
-            first += len(same_level)
-
-    def _queue_queries(
-        self, received: _Received, first: int, queries: Sequence[Query], refused: Result | None
-    ) -> None:
-        if self._link_ended:
-            return
-        if refused is not None:
-            self._answer(received, first, [refused] * len(queries))
-            return
-        self._ready_queries.append((received, first, queries))
-        self._has_work.set()
-
-    def _answer_queries(self) -> None:
-        # Only when the answers can be sent: a slow client delays its own queries, and does not fill the node's memory.
-        received, first, queries = self._ready_queries.popleft()
-        if received.routing and (refused := self._routing_refusal(received.group, received.routing)):
-            # While they waited for the read index, this node has heard of other machines.
-            self._answer(received, first, [refused] * len(queries))
-            return
-        take = partial(self._take_answers, received, first, queries, self._node.position(received.group))
-        if isinstance(answers := self._ask(received, queries[:_SLICE_QUERIES]), list):
-            take(answers)
-        else:
-            answers.add_done_callback(lambda late: take(late.result()))
-
-    def _ask(self, received: _Received, queries: Sequence[Query]) -> Answers:
-        group = received.group
-        forbidden = self._forbidden(group, AccessRole.READ, queries)
-        if len(queries) > 1 and not forbidden and received.size <= self._limits.command_bytes:
-            if (together := self._node.query_many(group, list(map(_machine_and_body, queries)))) is not None:
-                return together
-        answers: list[Answer] = []
-        size = 0
-        for at, query in enumerate(queries):
-            answers.append(answer := forbidden[at] if at in forbidden else self._query(group, query))
-            if not isinstance(answer, Result) or (size := size + len(answer.body)) > SLICE_BYTES:
-                break
-        return answers
-
-    def _take_answers(
-        self,
-        received: _Received,
-        first: int,
-        queries: Sequence[Query],
-        seen: Position,
-        answers: Sequence[Answer],
-    ) -> None:
-        """Queue the answers to the first of these queries, and the rest to be asked."""
-        results, last = cast(list[Result], answers[:-1]), answers[-1]
-        if isinstance(last, Result):
-            results.append(last)
-        else:
-            last.add_done_callback(partial(self._answer_late, received, first + len(results), seen))
-        if results:
-            self._answer(received, first, list(map(self._within_limit, results)), seen)
-        if rest := queries[len(answers) :]:
-            self._ready_queries.appendleft((received, first + len(answers), rest))
-            self._has_work.set()
-
-    def _answer_late(
-        self, received: _Received, number: int, seen: Position, late: "asyncio.Future[Result]"
-    ) -> None:
-        if isinstance(result := late.result(), LateResult):
-            seen, result = result.position, Result(result.kind, result.body)
-        self._answer(received, number, [self._within_limit(result)], seen)
-
-    def _query(self, group: GroupId, query: Query) -> Answer:
-        if len(query.body) > self._limits.command_bytes:
-            return self._over_limit(query.body)
-        return self._node.query(group, query.machine, query.body)
-
-    def _within_limit(self, result: Result) -> Result:
-        limit = self._limits.frame_bytes - 1024
-        return result if len(result.body) <= limit else too_large(len(result.body), limit)
 
     # Writing.
 
     async def _write(self) -> None:
         try:
             while not self._link_ended:
-                if self._ready_queries:
-                    self._answer_queries()
+                if self._queries.ready:
+                    self._queries.answer_some()
                 if self._answers or self._pings:
                     await self._send()
-                    if self._ready_queries:
+                    if self._queries.ready:
                         await asyncio.sleep(0)
-                elif self._ready_queries:  # the last one takes long, and these need not wait for it
+                elif self._queries.ready:  # the last one takes long, and these need not wait for it
                     await asyncio.sleep(0)
                 elif self._client_done and not self._calls:
                     return
@@ -378,8 +209,8 @@ class Conversation:
             status = msgspec.structs.replace(status, members=())
         else:
             self._members[group] = status.members
-        if group in self._misrouted:
-            self._misrouted.remove(group)
+        if group in self._checks.misrouted:
+            self._checks.misrouted.remove(group)
             return msgspec.structs.replace(status, machines=msgspec.msgpack.encode(node.machines.directory))
         return status
 
@@ -392,7 +223,7 @@ class Conversation:
         if seen != now:
             status = msgspec.structs.replace(status, applied=seen.index - 1, begun=seen.ordinal)
         self._pings.pop(group, None)
-        taken: list[_Received] = []
+        taken: list[Received] = []
         runs: list[ReplyRun] = []
         while self._answers and self._answers[0][0].group == group and (self._answers[0][3] or now) == seen:
             received, first, results, _ = self._answers.popleft()

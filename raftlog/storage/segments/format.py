@@ -76,6 +76,7 @@ put back in place of all later ones look like a log of that day.
 
 import struct
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -114,6 +115,7 @@ class LogPosition(msgspec.Struct, frozen=True, order=True, array_like=True):
         return f"{segment_name(self.segment)}:{self.offset}"
 
 
+@lru_cache
 def segment_name(sequence: int) -> str:
     """The file of a segment."""
     return f"{sequence:016d}{_SUFFIX}"

@@ -66,7 +66,9 @@ class Driver:
         checks.after_input(host.id, self._context.timeline.now)
         rounds = 0
         while core.has_ready:
-            self._performer.perform(process, core.ready())
+            ready = core.ready()
+            assert not core.has_ready, f"{host.name} has effects that its Ready left out"
+            self._performer.perform(process, ready)
             rounds += 1
             assert rounds < 10_000, f"{host.name} never stops asking"
         process.crowded = False

@@ -148,7 +148,7 @@ _ITS_CORE: _FieldPlan = _STATELESS
 PLANS: Final[dict[type, CopyPlan]] = {
     plan.kind: plan
     for plan in (
-        CopyPlan(Raft, "_installing leadership", state=_PART, role=_PART, _writes=_DEQUE),
+        CopyPlan(Raft, "_installing leadership leads", state=_PART, role=_PART, _writes=_DEQUE),
         CopyPlan(
             State,
             "_unwritten_base _was_member _written applied applying calls committed digest fetching group"
