@@ -360,7 +360,7 @@ class LocalCluster:
         if all(status.cluster_id for status in statuses.values()):
             return  # from now on, its members are changed by `add` and `remove` only
         todo = plan_bootstrap(statuses, ClusterId(SystemClock().entropy()))
-        await write_record(todo, self._operator)
+        await write_record(todo, self._operator, at_once=True)
         if todo.waiting:
             self._on_event(f"initialised cluster {todo.cluster:016x} of {len(todo.membership.voters)} nodes")
 

@@ -38,7 +38,6 @@ class Collector:
         self._running: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
-        gc.collect()
         gc.freeze()
         gc.set_threshold(*YOUNG_THRESHOLDS, _NEVER)
         if gc.get_threshold()[2] == _NEVER:

@@ -142,21 +142,31 @@ async def until_serving(operator: Operator, addresses: Sequence[str], timeout: f
         await asyncio.sleep(_POLL_SECONDS)
 
 
-async def write_record(plan: BootstrapPlan, operator: Operator) -> None:
-    """Give the record to every node that waits for it, one after the other.
+async def write_record(plan: BootstrapPlan, operator: Operator, *, at_once: bool = False) -> None:
+    """Give the record to every node that waits for it, one after the other: of two operators, one fails at the first.
+
+    `at_once` is for the only one that knows of these nodes.
 
     Raises:
         HalfInitialised: a node did not take it.
     """
-    for at, address in enumerate(plan.waiting):
+    have = list(plan.done)
+
+    async def give(address: str) -> Unreachable | Refused | None:
         try:
             await operator.initialise(address, plan.cluster, plan.membership)
         except (Unreachable, Refused) as error:
-            have = ", ".join((*plan.done, *plan.waiting[:at])) or "no node"
+            return error
+        have.append(address)
+        return None
+
+    for addresses in [plan.waiting] if at_once else [(each,) for each in plan.waiting]:
+        for error in filter(None, await asyncio.gather(*map(give, addresses))):
+            lack = ", ".join(each for each in plan.waiting if each not in have)
             raise HalfInitialised(
-                f"{error}. The record of cluster {plan.cluster:016x} is on {have}, and not (or not surely) on "
-                f"{', '.join(plan.waiting[at:])}: mend that and repeat the same command, it goes on where it stopped"
-            ) from None
+                f"{error}. The record of cluster {plan.cluster:016x} is on {', '.join(have) or 'no node'}, and not (or "
+                f"not surely) on {lack}: mend that and repeat the same command, it goes on where it stopped"
+            )
 
 
 async def ask_all(operator: Operator, addresses: Sequence[str]) -> dict[str, StatusReply]:

@@ -246,8 +246,8 @@ class State:
         restarted together would all campaign at its end. Where voters differ in priority, the highest draw from the
         first half of the range and the others from the second.
         """
-        if self.term == 0 and self._campaigns_first:  # just born: the others have to hear of that
-            return self.now + 2 * self.settings.heartbeat
+        if self.term == 0 and self._campaigns_first:  # others have to hear of a further group's birth
+            return self.now + (1 if self.group == META_GROUP else 2) * self.settings.heartbeat
         timeout = self.settings.election_timeout << self.doublings
         drawn, most = self.random.randrange(timeout), timeout
         if leader is not None:

@@ -228,6 +228,15 @@ def search(content: bytes, segment_id: int, start: int) -> Iterator[BatchHeader]
         at += 1
 
 
+def _length_without_zeros(content: bytes) -> int:
+    """Up to the last byte that is not 0. `rstrip` alone takes 0.1 s for an empty segment."""
+    end, zeros = len(content), bytes(1 << 16)
+    while content.endswith(zeros, 0, end):
+        end -= len(zeros)
+    start = max(end - len(zeros), 0)
+    return start + len(content[start:end].rstrip(b"\0"))
+
+
 class BatchReader:
     """Follows the chain of batches through the segments, then searches what lies behind its end."""
 
@@ -300,7 +309,7 @@ class BatchReader:
             self._synced = max(self._synced, batch.synced_to)
             if batch_is_whole(content, batch):
                 self._note_later(content, batch)
-        end = len(content.rstrip(b"\0"))
+        end = _length_without_zeros(content)
         if end > start:
             self._torn.append((header.name, start, -(-end // SECTOR) * SECTOR))
 
