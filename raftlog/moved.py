@@ -3,9 +3,12 @@
 import sys
 from collections.abc import Mapping, Sequence
 from importlib import import_module
-from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
 from types import ModuleType
+from typing import TYPE_CHECKING, cast
+
+if TYPE_CHECKING:
+    from importlib.abc import Loader
 
 _GROUPED: Mapping[str, str] = {
     "raftlog.cli.commands": (
@@ -84,7 +87,9 @@ MOVED: Mapping[str, str] = {
 """The new path by the old one; modules below a package move along."""
 
 
-class _Loader(Loader):
+class _Loader:
+    """Without the base class of `importlib.abc`, whose import takes a tenth as long as all of raftlog's."""
+
     def __init__(self, path: str) -> None:
         self._path = path
         self._spec: ModuleSpec | None = None
@@ -98,14 +103,14 @@ class _Loader(Loader):
         module.__spec__ = self._spec  # the import system has replaced it by that of the old name
 
 
-class _Finder(MetaPathFinder):
+class _Finder:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         old = fullname
         while old:
             if old in MOVED:
-                return ModuleSpec(fullname, _Loader(MOVED[old] + fullname.removeprefix(old)))
+                return ModuleSpec(fullname, cast("Loader", _Loader(MOVED[old] + fullname.removeprefix(old))))
             old = old.rpartition(".")[0]
         return None
 

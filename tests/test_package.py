@@ -22,11 +22,14 @@ def modules_after(statement: str) -> set[str]:
 @pytest.mark.parametrize(
     "statement, needless",
     [
-        ("from raftlog import Machine, command", "grpc uvloop google raftlog.client"),
+        (
+            "from raftlog import Machine, command",
+            "grpc uvloop google raftlog.client hashlib socket importlib.abc",
+        ),
         ("import raftlog; raftlog.client.Client, raftlog.BlockingClient", "grpc raftlog.storage"),
         (
             "import raftlog.cli.app, statemachines.kv_cli",
-            "rich raftlog.storage raftlog.node raftlog.operations",
+            "rich raftlog.storage raftlog.node raftlog.operations raftlog.admin importlib.metadata",
         ),
         ("import raftlog.cli.commands.serve, raftlog.server.http.listener", "rich aiohttp cryptography"),
     ],

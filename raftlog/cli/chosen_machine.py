@@ -4,11 +4,13 @@ import msgspec
 
 from raftlog.cli.exits import CommandFailed
 from raftlog.client.blocking import BlockingCalls
-from raftlog.machine.calls import call_error
+from raftlog.machine.calls import CallError, call_error
 from raftlog.machine.contract import GROUPS
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine
 from raftlog.machine.result import Kind
 from raftlog.transport.clients.levels import Level
+
+_PROMPT_SECONDS = 0.25
 
 
 def read_directory(client: BlockingCalls, level: Level = Level.LINEARIZABLE) -> MachineDirectory | None:
@@ -19,6 +21,17 @@ def read_directory(client: BlockingCalls, level: Level = Level.LINEARIZABLE) -> 
     if result.kind is Kind.BAD_COMMAND:
         return None
     raise call_error("the list of machines", result)
+
+
+def runs_only(client: BlockingCalls, kind: str) -> bool:
+    """Whether a node says at once that the cluster has only ever had one machine, of this class."""
+    try:
+        directory = read_directory(
+            client.options(deadline=min(client.deadline, _PROMPT_SECONDS)), Level.LOCAL
+        )
+    except CallError:
+        return False
+    return directory is not None and not directory.changes and directory.machines[0].classes[0] == kind
 
 
 def choose_machine(client: BlockingCalls, name: str, kind: str) -> str | None:

@@ -6,23 +6,24 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 import msgspec
 from click.core import ParameterSource
 
-from raftlog.admin import Forbidden, Operator, Refused, StatusReply, Unreachable
-from raftlog.cli.chosen_machine import choose_machine
 from raftlog.cli.exits import CommandFailed, Exit
 from raftlog.cli.output import print_json, show
 from raftlog.cli.parameters import ADDRESS, DIRECTORY, FILE, TIMEOUT
 from raftlog.cli.targets import VARIABLE, targets
-from raftlog.client import BlockingClient
 from raftlog.client.engine import SESSION_TTL
 from raftlog.machine.typed import Machine
 from raftlog.server import Address
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
+
+if TYPE_CHECKING:  # a command needs one of them, and each takes a tenth of its time to import
+    from raftlog.admin import Operator
+    from raftlog.client import BlockingClient
 
 F = TypeVar("F", bound=Callable[..., Any] | click.Command)
 T = TypeVar("T")
@@ -58,7 +59,7 @@ class Invocation:
     @contextmanager
     def connect(
         self, machine: type[Machine], *, session_ttl: float = SESSION_TTL
-    ) -> Iterator[BlockingClient]:
+    ) -> Iterator["BlockingClient"]:
         """A client of the cluster's machine of this class, or of the one that `--machine` names; closed at the end of
         the block.
 
@@ -68,10 +69,16 @@ class Invocation:
         if self.past is not None:
             yield self.past(machine.name)
             return
-        firsts = self.run(self._first_classes)
+        from raftlog.cli.chosen_machine import choose_machine, runs_only
+        from raftlog.client import BlockingClient
+
         with BlockingClient(
             self.addresses(), tls=self.tls(), deadline=self.timeout, session_ttl=session_ttl
         ) as client:
+            if not self.machine and runs_only(client, machine.name):
+                yield client
+                return
+            firsts = self.run(self._first_classes)
             if (name := choose_machine(client, self.machine, machine.name)) is not None:
                 yield client.machine(name)
             elif others := ", ".join(sorted(firsts - {machine.name})):
@@ -109,8 +116,10 @@ class Invocation:
                 show(*shown)
         raise failed
 
-    def run(self, work: Callable[[Operator, list[str]], Coroutine[Any, Any, T]]) -> T:
+    def run(self, work: Callable[["Operator", list[str]], Coroutine[Any, Any, T]]) -> T:
         """Run an operator's work to its end, with the addresses of the nodes that the flags name."""
+        from raftlog.admin import Operator
+
         addresses, tls = self.addresses(), self.tls()
 
         async def connected() -> T:
@@ -155,8 +164,10 @@ class Invocation:
         except BadTlsFiles as error:
             raise click.UsageError(str(error)) from None
 
-    async def _first_classes(self, operator: Operator, addresses: list[str]) -> set[str]:
+    async def _first_classes(self, operator: "Operator", addresses: list[str]) -> set[str]:
         """The classes that members run as the first machine. Raises CommandFailed: none answers."""
+        from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
+
         answers = await operator.statuses(addresses, timeout=min(self.timeout, _CHECK_TIMEOUT))
         members = [answer for answer in answers.values() if isinstance(answer, StatusReply) and answer.groups]
         if not members:

@@ -1,6 +1,6 @@
 """The commands that other packages add to `raftlog`, such as `kv`."""
 
-from importlib.metadata import EntryPoint, entry_points
+from pkgutil import resolve_name
 from typing import Any
 
 import click
@@ -11,24 +11,34 @@ from raftlog.worker.origin import prefer_ours
 PLUGINS = "raftlog.commands"
 """The entry-point group in which a package names a click command of its own."""
 
+_READY_MADE = {
+    "kv": "statemachines.kv_cli:kv",
+    "lock": "statemachines.held.cli:lock",
+    "sql": "statemachines.sql.cli:sql",
+    "topics": "statemachines.topics.cli:topics",
+}
+"""Those of the machines that come with raftlog. To look for entry points would be a tenth of `raftlog kv get`."""
 
-def plugins() -> dict[str, EntryPoint]:
-    """All of them, by name; none is imported."""
-    return {plugin.name: plugin for plugin in entry_points(group=PLUGINS)}
+
+def plugins() -> dict[str, str]:
+    """All of them, by name, as `module:attribute`; none is imported."""
+    from importlib.metadata import entry_points
+
+    return {
+        each.name: f"{each.module}:{each.attr or ''}" for each in entry_points(group=PLUGINS)
+    } | _READY_MADE
 
 
 def plugin_command(name: str) -> click.Command | None:
     """Import one; None if there is none of this name."""
-    if (plugin := plugins().get(name)) is None:
+    if (plugin := _READY_MADE.get(name) or plugins().get(name)) is None:
         return None
     try:
-        prefer_ours(plugin.module)
-        command: Any = plugin.load()
+        prefer_ours(plugin.partition(":")[0])
+        command: Any = resolve_name(plugin)
     except Exception as error:
-        raise click.ClickException(
-            f"the command {plugin.name!r} of {plugin.value} cannot be loaded: {error}"
-        ) from error
+        raise click.ClickException(f"the command {name!r} of {plugin} cannot be loaded: {error}") from error
     if not isinstance(command, click.Command):
-        raise click.ClickException(f"{plugin.value} is no click command")
+        raise click.ClickException(f"{plugin} is no click command")
     add_connection_flags(command, calls_machine=True)
     return command

@@ -3,9 +3,7 @@
 `BlockingClient` runs its event loop in one.
 """
 
-import _socket
 import _thread
-import socket
 import sys
 import threading
 from collections.abc import Callable
@@ -52,6 +50,9 @@ class GreenFlag(Flag):
     """The same for the threads of gevent and eventlet, whose locks know no others: they wait for a socket."""
 
     def __init__(self) -> None:
+        import _socket
+        import socket
+
         self.is_set = False
         self._ours, theirs = socket.socketpair()
         self._theirs = _socket.socket(fileno=theirs.detach())

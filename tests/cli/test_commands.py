@@ -52,7 +52,7 @@ def test_a_broken_command_of_another_package_breaks_only_itself(
         "gone": EntryPoint("gone", "not_installed_anywhere:command", PLUGINS),
         "number": EntryPoint("number", "math:pi", PLUGINS),
     }
-    monkeypatch.setattr("raftlog.cli.plugins.entry_points", lambda group: plugins.values())
+    monkeypatch.setattr("importlib.metadata.entry_points", lambda group: plugins.values())
     assert run(["gone"]) == Exit.FAILED
     assert "the command 'gone' of not_installed_anywhere:command cannot be loaded" in capsys.readouterr().err
     assert run(["number"]) == Exit.FAILED

@@ -1,6 +1,5 @@
 """`SharedFile`: a part of a state that never changes any more, which all later snapshots share."""
 
-import hashlib
 import os
 from collections.abc import Iterator
 from contextlib import suppress
@@ -47,6 +46,8 @@ class SharedFile:
             OSError: the file cannot be read.
         """
         if self._checksum is None:
+            import hashlib  # loading OpenSSL would be a twentieth of `import raftlog`
+
             digest = hashlib.sha256()
             for piece in self.pieces():
                 digest.update(piece)
