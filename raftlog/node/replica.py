@@ -26,6 +26,7 @@ from raftlog.machine.contract import StateMachine
 from raftlog.machine.result import Result
 from raftlog.node.answer import future_of_callback
 from raftlog.node.applying.apply_queue import APPLY_SLICE, Applied, ApplyQueue
+from raftlog.node.applying.deferral import Deferral
 from raftlog.node.applying.doubts import Doubts
 from raftlog.node.applying.events import EventStream
 from raftlog.node.applying.queries import Answer, Ask, Question, deliver_answer
@@ -50,9 +51,6 @@ from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.state_digests import StateDigests
 from raftlog.transport.clients.levels import Level
 from raftlog.transport.nodes.events import OnEvent
-
-MAX_DEFERRED_ENTRIES = 16
-"""Entries a follower may leave unapplied for a moment."""
 
 
 class Replica(ReplicaView):
@@ -159,6 +157,7 @@ class Replica(ReplicaView):
         self._expiry = SessionExpiry(self.raft, self.proposals.submit)
         self._timers = TimerSchedule(context, self.raft, self.apply_queue, self.proposals)
         self._reads = ReadQueue(context.boot, limits.reads, timeout=settings.election_timeout)
+        self._deferral = Deferral(context, group, self.apply_queue, self._reads)
         self._overrun = Overrun(
             self.raft, self.apply_queue, self._reads, self.transfer, self._errors.cannot_apply
         )
@@ -171,8 +170,6 @@ class Replica(ReplicaView):
         """The core knows that its state is not here yet."""
         self._leadership = self.raft.leadership
         """That of the last turn."""
-        self._next_apply: Micros = 0
-        """Until when a follower lets committed entries gather."""
 
     def start(self) -> None:
         """Restore its state, and take a first turn."""
@@ -211,7 +208,7 @@ class Replica(ReplicaView):
         """Perform at once what the leader waits for: a write, or an answer. Returns whether a turn is needed, too."""
         now = self.raft.state.now
         self._perform_ready(now)
-        return self.apply_queue.wanted > self.applier.applied.index and not self._defers_applying(now)
+        return self._deferral.needs_turn(now)
 
     def read(self, level: Level, done: ReadDone) -> None:
         """Queue a read that has just arrived."""
@@ -435,7 +432,7 @@ class Replica(ReplicaView):
     def _apply(self, now: Micros) -> bool:
         """Apply entries for one time slice; returns whether the core may have new effects. The rest is left for the
         next turn."""
-        if self._acknowledges_first():
+        if not self.raft.leads and self._deferral.waits_for_write():
             return False
         self._feeder.feed_apply_queue()
         deadline = now + APPLY_SLICE
@@ -460,7 +457,7 @@ class Replica(ReplicaView):
         if self.apply_queue.busy:
             self.context.schedule_turn()
         if done:
-            self._next_apply = now + self._settings.pause
+            self._deferral.until = now + self._settings.pause
         if (done or self._reads) and self.apply_queue.presentable:
             if self._failpoints.armed and self._reads:
                 self._failpoints.hit_now("reads.before_answer")
@@ -468,24 +465,6 @@ class Replica(ReplicaView):
             if self.raft.state.disk.room is not None or self.raft.state.disk.stalled(now):
                 self._reads.give_up_beyond(self.raft.state.log.durable, self._errors.lags_behind())
         return done
-
-    def _defers_applying(self, now: Micros) -> bool:
-        """Whether a follower needs no turn for what it may apply now.
-
-        The leader waits for its acknowledgements only, and a turn costs more than one more entry in it. So under load
-        it applies as often as a spared follower does. The next heartbeat causes a turn in any case.
-        """
-        return self._acknowledges_first() or (now < self._next_apply and self._may_wait_to_apply())
-
-    def _acknowledges_first(self) -> bool:
-        """Whether a follower leaves applying until its write is done."""
-        return (
-            not self.raft.leads and self.context.writer.is_writing(self.group) and self._may_wait_to_apply()
-        )
-
-    def _may_wait_to_apply(self) -> bool:
-        unapplied = self.apply_queue.wanted - self.applier.applied.index
-        return unapplied <= MAX_DEFERRED_ENTRIES and not self._reads
 
     def _step_down(self, now: Micros) -> None:
         """Step down because nothing can be applied: neither commands nor reads could be answered."""

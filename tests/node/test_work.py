@@ -94,9 +94,9 @@ def answer(answered: asyncio.Future, _: object) -> None:
 @pytest.mark.parametrize(
     "load, most",
     [
-        (one_after_the_other, (4700, 100, 2450, 2300, 1000, 3000)),
-        (by_fifty_callers, (100, 5, 50, 48, 20, 60)),
-        (in_calls_of_a_hundred, (50, 5, 25, 24, 10, 30)),
+        (one_after_the_other, (2450, 100, 2450, 2300, 1000, 3000)),
+        (by_fifty_callers, (52, 5, 50, 48, 20, 60)),
+        (in_calls_of_a_hundred, (25, 5, 25, 24, 10, 30)),
     ],
 )
 def test_work_of_a_thousand_writes(

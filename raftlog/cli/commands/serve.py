@@ -91,6 +91,12 @@ from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
     help="Milliseconds between a leader's signs of life; while idle, a quarter of the election timeout.",
 )
 @click.option(
+    "--thrifty/--no-thrifty",
+    default=True,
+    show_default=True,
+    help="Under load, followers that no quorum needs get entries together, five times in a heartbeat.",
+)
+@click.option(
     "--accept-code",
     metavar="CODE",
     default="",
@@ -124,6 +130,7 @@ def command(
     initial_size: int | None,
     election_timeout: int,
     heartbeat: int,
+    thrifty: bool,
     log_json: bool,
     parent_fd: int | None,
     disk_factory: str | None,
@@ -145,7 +152,9 @@ def command(
             join=_parse_join(join, replace, learner=learner),
             initial=_parse_initial_cluster(initial, initial_size, joins=bool(join)),
             tls=invocation.tls(),
-            settings=Settings(election_timeout=election_timeout * 1000, heartbeat=heartbeat * 1000),
+            settings=Settings(
+                election_timeout=election_timeout * 1000, heartbeat=heartbeat * 1000, thrifty=thrifty
+            ),
             disk_factory=LocalDisk if disk_factory is None else resolve_name(disk_factory),
             failpoints=failpoints_from_environment(_log_failpoint),
             **options,  # the other flags have the names of their fields

@@ -10,9 +10,9 @@ from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.reports import Running
 
-CHECK_INTERVAL: Final = 0.25
+CHECK_INTERVAL: Final = 0.5
 """Seconds between two checks."""
-CHECKS_BEFORE_REPORT: Final = 4
+CHECKS_BEFORE_REPORT: Final = 2
 """Looks at the same command or query after which it is named, and again each time that it has taken twice as long."""
 
 

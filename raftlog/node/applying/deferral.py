@@ -1,0 +1,41 @@
+"""`Deferral`: when a follower leaves committed entries unapplied for a moment."""
+
+from collections.abc import Sized
+from typing import Final
+
+from raftlog.core.ids import GroupId, Micros
+from raftlog.node.applying.apply_queue import ApplyQueue
+from raftlog.node.context import GroupContext
+
+MAX_DEFERRED_ENTRIES: Final = 16
+
+
+class Deferral:
+    """The leader waits for a follower's acknowledgements only, and a turn costs more than one more entry in it.
+
+    So a follower applies after its write, and under load only as often as a spared follower gets entries.
+
+    Invariant: nothing is deferred while a read waits, or beyond the next heartbeat after the last write.
+    """
+
+    def __init__(self, context: GroupContext, group: GroupId, queue: ApplyQueue, reads: Sized) -> None:
+        self._context = context
+        self._group = group
+        self._queue = queue
+        self._reads = reads
+        self.until: Micros = 0
+        """The end of the pause that began when entries were last applied."""
+
+    def needs_turn(self, now: Micros) -> bool:
+        """Whether entries are to be applied now."""
+        if self._queue.wanted <= self._queue.applier.applied.index:
+            return False
+        return not (self._may_wait() if now < self.until else self.waits_for_write())
+
+    def waits_for_write(self) -> bool:
+        """Whether not even a turn applies them: the end of the write will."""
+        return self._context.writer.is_writing(self._group) and self._may_wait()
+
+    def _may_wait(self) -> bool:
+        unapplied = self._queue.wanted - self._queue.applier.applied.index
+        return unapplied <= MAX_DEFERRED_ENTRIES and not self._reads
