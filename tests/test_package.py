@@ -24,7 +24,7 @@ def modules_after(statement: str) -> set[str]:
     [
         (
             "from raftlog import Machine, command",
-            "grpc uvloop google raftlog.client hashlib socket importlib.abc",
+            "grpc uvloop google raftlog.client socket importlib.abc",
         ),
         ("import raftlog; raftlog.client.Client, raftlog.BlockingClient", "grpc raftlog.storage"),
         (

@@ -26,7 +26,6 @@ from raftlog.machine.contract import StateMachine
 from raftlog.machine.result import Result
 from raftlog.node.answer import future_of_callback
 from raftlog.node.applying.apply_queue import APPLY_SLICE, Applied, ApplyQueue
-from raftlog.node.applying.deferral import Deferral
 from raftlog.node.applying.doubts import Doubts
 from raftlog.node.applying.events import EventStream
 from raftlog.node.applying.queries import Answer, Ask, Question, deliver_answer
@@ -39,6 +38,7 @@ from raftlog.node.calls.session_expiry import SessionExpiry
 from raftlog.node.calls.timer_schedule import TimerSchedule
 from raftlog.node.context import GroupContext
 from raftlog.node.counts import GroupCounts
+from raftlog.node.deferral import Deferral
 from raftlog.node.event_log import log_event
 from raftlog.node.limits import NodeLimits
 from raftlog.node.log_feeder import LogFeeder

@@ -33,6 +33,7 @@ accept-code = "5f1d"
 access = "access.toml"
 election-timeout = 500
 heartbeat = 50
+thrifty = false
 snapshot-entries = 7
 snapshot-bytes = "3 MiB"
 snapshot-age = 10.5

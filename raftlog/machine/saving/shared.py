@@ -1,5 +1,6 @@
 """`SharedFile`: a part of a state that never changes any more, which all later snapshots share."""
 
+import hashlib
 import os
 from collections.abc import Iterator
 from contextlib import suppress
@@ -46,8 +47,6 @@ class SharedFile:
             OSError: the file cannot be read.
         """
         if self._checksum is None:
-            import hashlib  # loading OpenSSL would be a twentieth of `import raftlog`
-
             digest = hashlib.sha256()
             for piece in self.pieces():
                 digest.update(piece)

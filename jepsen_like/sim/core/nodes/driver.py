@@ -22,6 +22,7 @@ from raftlog.core.ready import (
     Fenced,
     LeftGroup,
     MembershipChanged,
+    Ready,
     ReleaseOutdated,
     RoleChanged,
     StatesDiffer,
@@ -66,9 +67,7 @@ class Driver:
         checks.after_input(host.id, self._context.timeline.now)
         rounds = 0
         while core.has_ready:
-            ready = core.ready()
-            assert not core.has_ready, f"{host.name} has effects that its Ready left out"
-            self._performer.perform(process, ready)
+            self._performer.perform(process, _take_ready(process))
             rounds += 1
             assert rounds < 10_000, f"{host.name} never stops asking"
         process.crowded = False
@@ -175,3 +174,10 @@ def _count(context: CoreContext, host: Host, event: Event) -> None:
             counts["event/hand-over-done" if reason == STEPPED_DOWN else "event/hand-over-failed"] += 1
         case _:
             pass
+
+
+def _take_ready(process: Process) -> Ready:
+    """A node takes one after its inputs, and asks for no second one."""
+    ready = process.core.ready()
+    assert not process.core.has_ready, f"{process.host.name} has effects that its Ready left out"
+    return ready
