@@ -46,6 +46,10 @@ class CommandFailed(Portable, Exception):
 
 def exit_of(error: Exception) -> int:
     """The exit code for an error that ended a command."""
+    if isinstance(error, CommandFailed):
+        return error.code
+    if isinstance(error, click.ClickException):
+        return error.exit_code
     # Not before they are needed: they are a tenth of the time of `raftlog kv get`.
     from raftlog.admin import Unreachable
     from raftlog.archive.errors import ArchiveDamaged
@@ -55,10 +59,6 @@ def exit_of(error: Exception) -> int:
     from raftlog.storage import LogDamaged
 
     match error:
-        case CommandFailed():
-            return error.code
-        case click.ClickException():
-            return error.exit_code
         case Unreachable() | Unled():
             return Exit.UNREACHABLE
         case CallUnknown() | HalfInitialised() | ChangeUnknown():

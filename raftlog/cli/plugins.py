@@ -17,7 +17,7 @@ _READY_MADE = {
     "sql": "statemachines.sql.cli:sql",
     "topics": "statemachines.topics.cli:topics",
 }
-"""Those of the machines that come with raftlog. To look for entry points would be a tenth of `raftlog kv get`."""
+"""Our own entry points. To look them up would be a tenth of `raftlog kv get`."""
 
 
 def plugins() -> dict[str, str]:

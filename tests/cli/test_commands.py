@@ -6,6 +6,7 @@ import shlex
 import signal
 import subprocess
 import sys
+import tomllib
 from importlib.metadata import EntryPoint
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,7 +20,7 @@ from raftlog.cli.app import app, run
 from raftlog.cli.commands.cluster import commands_to_try
 from raftlog.cli.exits import Exit, exit_of
 from raftlog.cli.output import typed_command
-from raftlog.cli.plugins import PLUGINS
+from raftlog.cli.plugins import _READY_MADE, PLUGINS
 from raftlog.machine.calls import CallUnknown
 from raftlog.machine.result import Refusal
 from tests.cli.running import ROOT, TIMEOUT, raftlog, serving_node
@@ -43,6 +44,11 @@ def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
         "init serve cluster kill restart demo status member machine transfer compare timers snapshot backup "
         "archive restore at history readdress skip salvage cert token log docs version kv lock sql topics"
     )
+
+
+def test_our_own_entry_points_are_those_that_the_project_declares() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    assert project["entry-points"][PLUGINS] == _READY_MADE
 
 
 def test_a_broken_command_of_another_package_breaks_only_itself(
