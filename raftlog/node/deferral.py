@@ -15,7 +15,7 @@ class Deferral:
 
     So a follower applies after its write, and under load only as often as a spared follower gets entries.
 
-    Invariant: nothing is deferred while a read waits, or beyond the next heartbeat after the last write.
+    Invariant: nothing is deferred while a read waits, or beyond the next turn, which each heartbeat causes.
     """
 
     def __init__(self, context: GroupContext, group: GroupId, queue: ApplyQueue, reads: Sized) -> None:
@@ -27,15 +27,10 @@ class Deferral:
         """The end of the pause that began when entries were last applied."""
 
     def needs_turn(self, now: Micros) -> bool:
-        """Whether entries are to be applied now."""
-        if self._queue.wanted <= self._queue.applier.applied.index:
-            return False
-        return not (self._may_wait() if now < self.until else self.waits_for_write())
-
-    def waits_for_write(self) -> bool:
-        """Whether not even a turn applies them: the end of the write will."""
-        return self._context.writer.is_writing(self._group) and self._may_wait()
-
-    def _may_wait(self) -> bool:
+        """Whether entries are to be applied now. If not, the end of a write asks again, or a heartbeat does it."""
         unapplied = self._queue.wanted - self._queue.applier.applied.index
-        return unapplied <= MAX_DEFERRED_ENTRIES and not self._reads
+        if unapplied <= 0:
+            return False
+        if self._reads or unapplied > MAX_DEFERRED_ENTRIES:
+            return True
+        return now >= self.until and not self._context.writer.is_writing(self._group)

@@ -199,8 +199,8 @@ class Replica(ReplicaView):
             self.apply_queue.on_entry_readable(
                 self.apply_queue.lost
             )  # a leader has replaced what could not be read
-        is_urgent = type(message) is AppendRequest or (type(message) is Heartbeat and message.for_reads)
-        if is_urgent and self.raft.leadership is self._leadership and not self.raft.leads:
+        leader_waits = type(message) is AppendRequest or (type(message) is Heartbeat and message.for_reads)
+        if leader_waits and self.raft.leadership is self._leadership and not self.raft.leads:
             return self._follow_without_turn()
         return self.raft.has_ready
 
@@ -432,8 +432,6 @@ class Replica(ReplicaView):
     def _apply(self, now: Micros) -> bool:
         """Apply entries for one time slice; returns whether the core may have new effects. The rest is left for the
         next turn."""
-        if not self.raft.leads and self._deferral.waits_for_write():
-            return False
         self._feeder.feed_apply_queue()
         deadline = now + APPLY_SLICE
         done = False

@@ -231,7 +231,8 @@ class Follower(Role):
             hint = state.log.last_not_after(prev)
             state.send(AppendRejected(**state.envelope(message.sender), prev=prev, hint=hint))
             return
-        new = entries if prev == state.log.last else [e for e in entries if not state.log.matches(e.id)]
+        appends = prev == state.log.last
+        new = entries if appends else [entry for entry in entries if not state.log.matches(entry.id)]
         if new and not self._add_entries(message, new):
             return
         end = entries[-1].index if entries else prev.index

@@ -2,7 +2,6 @@
 
 from collections import deque
 from collections.abc import Sequence
-from operator import attrgetter
 
 from raftlog.core.change import Change as MembershipChange
 from raftlog.core.digests import Difference, StateDigest, may_compare
@@ -52,8 +51,6 @@ from raftlog.core.state import State
 from raftlog.core.state.disk_health import DiskLag
 from raftlog.core.state.fencing import fence_state
 from raftlog.core.status import PeerStatus, StatesCompared
-
-_is_full = attrgetter("full")
 
 MOST_PULSES = 7
 """Pulses in a row, after which a whole heartbeat is due: with that, time has its effects on the rest of the group."""
@@ -457,7 +454,7 @@ class Leader(Role):
         This node's disk counts even while its own removal is being committed: it answers only what it has on disk.
         """
         state = self.state
-        if not state.disk.full and not any(map(_is_full, self.progress.values())):
+        if not state.disk.full and not any(progress.full for progress in self.progress.values()):
             return ()
         quorum = state.membership.quorum
         full = tuple(node for node in sorted({*quorum.voters, state.node}) if self._is_full(node))
