@@ -62,6 +62,8 @@ class Peers:
         self._list_interval = settings.election_timeout
         self._list_due: Micros = 0
         self._on_event = on_event
+        self._failed = False
+        """A replica may have lost a write. It must not make the next one before the node has ended."""
         self._waiting_bytes: dict[Lane, int] = {}
         self._joining_nodes = JoiningNodes(settings.election_timeout)
         self._copies = DirectoryCopies(settings.election_timeout)
@@ -73,17 +75,18 @@ class Peers:
     def receive(self, peer: NodeId, lane: Lane, frame: bytes) -> None:
         """Hand a frame to its replica; it is dropped if too many bytes have not been processed yet."""
         waiting = self._waiting_bytes.get(lane, 0)
-        if waiting and waiting + len(frame) > self._limit:
+        if self._failed or (waiting and waiting + len(frame) > self._limit):
             return
         try:
             if self._context.failpoints.armed and self._context.failpoints.fails("node.before_receive"):
                 return
             changed = self._deliver(peer, frame)
-        except FailpointCrash as crash:
-            self._context.start(_raise(crash))  # the transport is not to blame: the node ends
-            return
         except BadFrame as problem:
             self._on_event(f"dropped a frame: {problem}", {"peer": f"{peer:016x}"})
+            return
+        except (Exception, FailpointCrash) as error:  # noqa: BLE001 - the transport is not to blame: the node ends
+            self._failed = True
+            self._context.start(_raise(error))
             return
         if self._joining_nodes:
             self._joining_nodes.frame_received(peer, self._context.clock.monotonic())

@@ -20,7 +20,9 @@ from tests.simulation.cluster import (
     SteppedTally,
     additions,
     cluster_test,
+    follower_of,
     kinds,
+    leader_of,
     machine_of,
     node_of,
     read,
@@ -197,6 +199,32 @@ async def test_p2_a_forward_nested_too_deep_is_dropped(world: World) -> None:
     node.peers.receive(sender, Lane.BULK, encode_frame(Forward(META_GROUP, RequestId(Boot(1), 1), deep)))
     await wait_for_log_line(world, "dropped a frame")
     assert kinds(await submit(node, additions()).wait()) == {Kind.OK}
+
+
+@cluster_test()
+async def test_a_follower_that_has_lost_a_write_ends_and_takes_no_further_frame(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It writes outside its turns. Later entries must not reach the disk behind those that the lost ones replaced."""
+    host = follower_of(world)
+    node, stepped = node_of(host), []
+    receive = node.peers.receive
+
+    def fail(*_: object) -> None:
+        monkeypatch.setattr(node.replica(META_GROUP).raft, "step", lambda *args: stepped.append(args))
+        raise Defect("submit")
+
+    def twice(*frame: Any) -> None:
+        receive(*frame)
+        receive(*frame)
+
+    monkeypatch.setattr(node.writer, "submit", fail)
+    monkeypatch.setattr(node.peers, "receive", twice)
+    await submit(node_of(leader_of(world)), additions()).wait()
+    error = await host.death()
+    assert isinstance(error, BaseExceptionGroup)
+    assert error.split(Defect)[1] is None, error
+    assert not stepped
 
 
 @pytest.mark.parametrize("task", ["pump", "writer", "work"])
