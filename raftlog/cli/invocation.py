@@ -12,18 +12,19 @@ import click
 import msgspec
 from click.core import ParameterSource
 
+from raftlog.cli.chosen_machine import choose_machine, runs_only
 from raftlog.cli.exits import CommandFailed, Exit
 from raftlog.cli.output import print_json, show
 from raftlog.cli.parameters import ADDRESS, DIRECTORY, FILE, TIMEOUT
 from raftlog.cli.targets import VARIABLE, targets
+from raftlog.client import BlockingClient
 from raftlog.client.engine import SESSION_TTL
 from raftlog.machine.typed import Machine
 from raftlog.server import Address
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
 
-if TYPE_CHECKING:  # a command needs one of them, and each takes a tenth of its time to import
+if TYPE_CHECKING:  # importing it would be a tenth of `raftlog kv get`
     from raftlog.admin import Operator
-    from raftlog.client import BlockingClient
 
 F = TypeVar("F", bound=Callable[..., Any] | click.Command)
 T = TypeVar("T")
@@ -59,7 +60,7 @@ class Invocation:
     @contextmanager
     def connect(
         self, machine: type[Machine], *, session_ttl: float = SESSION_TTL
-    ) -> Iterator["BlockingClient"]:
+    ) -> Iterator[BlockingClient]:
         """A client of the cluster's machine of this class, or of the one that `--machine` names; closed at the end of
         the block.
 
@@ -69,9 +70,6 @@ class Invocation:
         if self.past is not None:
             yield self.past(machine.name)
             return
-        from raftlog.cli.chosen_machine import choose_machine, runs_only
-        from raftlog.client import BlockingClient
-
         with BlockingClient(
             self.addresses(), tls=self.tls(), deadline=self.timeout, session_ttl=session_ttl
         ) as client:

@@ -3,7 +3,7 @@
 The client's engine asks its `FrameBuilder` for each frame that it sends.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from raftlog.client.engine.errors import EXPIRED
 from raftlog.client.engine.options import EngineOptions
@@ -83,7 +83,7 @@ class FrameBuilder:
                 cluster_id=self.cluster_id,
                 first_call=first,
                 commands=encode_rows(rows),
-                queries=encode_rows(_query_rows(queries, reflected)) if queries else b"",
+                queries=encode_rows([_query(call, reflected) for call in queries]),
             )
         )
 
@@ -139,15 +139,8 @@ class FrameBuilder:
             size -= call.size
 
 
-def _query_rows(calls: Sequence[PendingCall], reflected: Index) -> list[Query]:
-    return [
-        Query(
-            level.promise,
-            call.machine,
-            call.version,
-            call.body,
-            reflected if level.bound is None else level.bound,
-        )
-        for call in calls
-        if (level := call.level) is not COMMAND
-    ]
+def _query(call: PendingCall, reflected: Index) -> Query:
+    level = call.level
+    assert level is not None, "a command among the queries"
+    bound = reflected if level.bound is None else level.bound
+    return Query(level.promise, call.machine, call.version, call.body, bound)

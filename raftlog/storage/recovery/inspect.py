@@ -16,7 +16,7 @@ from raftlog.storage.directory.identity import DirectoryIdentity, load_identity
 from raftlog.storage.directory.listed import FILE as LIST_FILE
 from raftlog.storage.directory.listed import load_group_list
 from raftlog.storage.disk import SECTOR, Disk
-from raftlog.storage.recovery.recovery import FoundLog, examine, search
+from raftlog.storage.recovery.recovery import FoundLog, examine, length_without_zeros, search
 from raftlog.storage.recovery.repair import only_voter_reason, plan_repair
 from raftlog.storage.segments.format import (
     BATCH_HEADER,
@@ -301,7 +301,7 @@ def _rows(content: bytes, header: SegmentHeader) -> list[LogRow]:
             at = batch.end
             continue
         after = next((found.offset for found in search(content, header.id, at + SECTOR)), len(content))
-        used = len(content[at:after].rstrip(b"\0"))
+        used = length_without_zeros(content[at:after])
         if used or after < len(content):
             reason = "no batch begins here" if batch is None else "the batch does not fit its checksum"
             rows.append(UnreadableRow(header.name, at, after - at if after < len(content) else used, reason))

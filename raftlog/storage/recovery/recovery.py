@@ -228,7 +228,7 @@ def search(content: bytes, segment_id: int, start: int) -> Iterator[BatchHeader]
         at += 1
 
 
-def _length_without_zeros(content: bytes) -> int:
+def length_without_zeros(content: bytes) -> int:
     """Up to the last byte that is not 0. `rstrip` alone takes 0.1 s for an empty segment."""
     end, zeros = len(content), bytes(1 << 16)
     while content.endswith(zeros, 0, end):
@@ -309,7 +309,7 @@ class BatchReader:
             self._synced = max(self._synced, batch.synced_to)
             if batch_is_whole(content, batch):
                 self._note_later(content, batch)
-        end = _length_without_zeros(content)
+        end = length_without_zeros(content)
         if end > start:
             self._torn.append((header.name, start, -(-end // SECTOR) * SECTOR))
 
