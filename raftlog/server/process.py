@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, suppress
+from types import FrameType
 
 import uvloop
 
@@ -107,19 +108,25 @@ class _Stop(asyncio.Event):
 
 
 def _follow_signals(stop: asyncio.Event) -> None:
-    """Stop at the first SIGTERM or SIGINT, and end the process at once at the second."""
-    received: list[int] = []
+    """Stop at the first SIGTERM or SIGINT, and end the process at once at the second.
 
-    def stop_or_exit(number: int) -> None:
+    Not by `add_signal_handler`: uvloop reports a signal twice if it comes while another one is handled, such as a tick
+    of `SwitchingRunner`.
+    """
+    loop, received = asyncio.get_running_loop(), list[int]()
+
+    def stop_or_exit(number: int, _: FrameType | None) -> None:
         if received:
             os._exit(128 + number)
         received.append(number)
-        stop.set()
+        with suppress(RuntimeError):  # the loop has ended by itself
+            loop.call_soon_threadsafe(stop.set)
 
     for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop_or_exit, number)
+        signal.signal(number, stop_or_exit)
+        signal.siginterrupt(number, False)
     in_terminal = sys.stderr.isatty()  # asked later, one that has closed is none any more
-    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, stop.set if in_terminal else _ignore_hangup)
+    loop.add_signal_handler(signal.SIGHUP, stop.set if in_terminal else _ignore_hangup)
 
 
 def _ignore_hangup() -> None:

@@ -5,6 +5,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -64,6 +65,18 @@ def test_a_second_signal_ends_the_process_at_once(tmp_path: Path) -> None:
         server.process.send_signal(signal.SIGTERM)
         os.kill(server.process.pid, signal.SIGCONT)
         assert server.end() in (128 + signal.SIGINT, 128 + signal.SIGTERM)
+
+
+def test_a_signal_that_comes_while_another_is_handled_counts_once(tmp_path: Path) -> None:
+    """As SIGTERM may while the timer of a node that runs commands ticks."""
+    (tmp_path / "sitecustomize.py").write_text(
+        "from signal import *\nsignal(SIGUSR1, lambda *_: raise_signal(SIGTERM))"
+    )
+    with running_node(tmp_path / "n1", environ={"PYTHONPATH": str(tmp_path)}) as server:
+        server.event("listening")
+        time.sleep(0.2)  # only a loop that sleeps meets the two at that moment
+        server.process.send_signal(signal.SIGUSR1)
+        assert server.end() == 0
 
 
 def test_a_failed_sync_ends_the_process_with_one_error_sentence(tmp_path: Path) -> None:
