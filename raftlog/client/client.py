@@ -87,7 +87,7 @@ class Client(Calls):
             ValueError: there is no address, or a malformed one; or `tls` comes with a `dialer`.
         """
         super().__init__(
-            self._entered_router,
+            self._running_router,
             deadline=deadline,
             level=level,
             machine=USER_MACHINE,
@@ -267,14 +267,9 @@ class Client(Calls):
         return self._root._running_router().started_engine(self._name)
 
     def _running_router(self) -> Router:
-        router = self._entered_router()
-        check_same_process(self._opened_at)
-        return router
-
-    def _entered_router(self) -> Router:
-        """For calls, which their engines refuse in a forked process."""
         if self._router is None:
             raise RuntimeError("the client has not been entered: write `async with Client(...) as client:`")
+        check_same_process(self._opened_at)  # a child may run its parent's loop, and would use its sequences
         return self._router
 
     def _check(self) -> None:

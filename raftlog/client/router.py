@@ -71,7 +71,6 @@ class Router:
 
     async def find(self, name: str, owner: str, timeout: float) -> Engine | Result:
         """See `Routes.find`."""
-        self.first.check_caller()
         if isinstance(group := await self._find_group(lambda: self.group_of(name, owner), timeout), Result):
             return group
         engine = self._routes[name, owner] = self._engine_of(group)

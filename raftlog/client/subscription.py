@@ -29,6 +29,7 @@ from raftlog.transport.clients.event_frames import (
     encode_subscribe_frame,
 )
 from raftlog.transport.clients.link import Dialer, Link, LinkBroken, LinkDenied, Purpose
+from raftlog.transport.forks import check_same_process, fork_count
 from raftlog.transport.protobuf import BadFrame
 
 E = TypeVar("E", bound=Event, covariant=True)
@@ -97,6 +98,7 @@ class Subscription(Generic[E]):
         now. `until` is awaited among `tasks`."""
         if not kinds:
             raise TypeError("name the kinds of events to subscribe to, such as client.subscribe(Sold)")
+        self._opened_at = fork_count()
         self._dialer = dialer
         self._nodes = frozenset(addresses)
         self._addresses = Addresses(addresses, random)
@@ -232,6 +234,7 @@ class Subscription(Generic[E]):
 
     async def _receive(self) -> None:
         """Wait for a useful frame, from any node."""
+        check_same_process(self._opened_at)
         if self._until is not None and not self.closed:
             self._until.begin()
         await self._begin()

@@ -105,6 +105,20 @@ with BlockingClient(ADDRESSES) as client:
     client.call(KeyValue.put, "k", b"1")
 """
 
+CHILD_RUNS_THE_LOOP = """
+from signal import alarm
+
+run = asyncio.new_event_loop().run_until_complete
+client = run(Client(ADDRESSES).__aenter__())
+run(client.call(KeyValue.put, "k", b"first"))
+changes = client.subscribe(Changed)
+assert forked(lambda: run(client.call(KeyValue.put, "k", b"child"))) == 1
+assert forked(lambda: run(anext(changes))) == 1
+assert run(client.call(KeyValue.put, "k", b"second")) == 2
+forked(lambda: alarm(3) or run(client.__aexit__(None, None, None)))  # its copy of gRPC may hang
+assert run(client.call(KeyValue.put, "k", b"third")) == 3
+os._exit(0)
+"""
 
 PATCH = """
 from gevent import monkey
@@ -159,6 +173,12 @@ async def test_gevent_may_replace_threads_before_and_after_the_import(
     before: str, after: str, tmp_path: Path
 ) -> None:
     assert await run_program(after + PATCHED, tmp_path / "n1", before) == (0, "")
+
+
+async def test_a_child_that_runs_its_parents_loop_sends_nothing_in_its_session(tmp_path: Path) -> None:
+    code, errors = await run_program(CHILD_RUNS_THE_LOOP, tmp_path / "n1")
+    assert code == 0, errors
+    assert errors.count("works in the parent only") == 2
 
 
 async def test_a_process_forked_while_a_client_is_open_uses_it_too(tmp_path: Path) -> None:

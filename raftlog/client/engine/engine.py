@@ -31,7 +31,7 @@ from raftlog.transport.clients.client_frames import (
 )
 from raftlog.transport.clients.levels import Level
 from raftlog.transport.clients.link import Dialer
-from raftlog.transport.forks import check_same_process, fork_count
+from raftlog.transport.forks import fork_count
 from raftlog.transport.protobuf import BadFrame
 
 _QUEUED = CallState.QUEUED
@@ -67,7 +67,7 @@ class Engine:
         """`on_directory` gets the directory of machines that a node has sent."""
         self._on_directory = on_directory
         self._loop = asyncio.get_running_loop()
-        self._forks = fork_count()
+        self._opened_at = fork_count()
         self._random = random
         self._follows = options.follow
         self._call_bytes = options.limits.call_bytes
@@ -124,18 +124,12 @@ class Engine:
         """Queue one call; the future gets its outcome, within `timeout` seconds."""
         loop = self._loop
         if _running_loop() is not loop:
-            self.check_caller()
+            raise RuntimeError(errors.OTHER_LOOP)
         answer: asyncio.Future[Result] = loop.create_future()
         call = PendingCall(body, level, machine, version, loop.time() + timeout, len(body), method, answer)
         self._deadlines.add_deadline(call)
         self._enqueue(call)
         return call, answer
-
-    def check_caller(self) -> None:
-        """Raise RuntimeError on another loop. A forked process has another, so that takes no check of its own."""
-        if _running_loop() is not self._loop:
-            check_same_process(self._forks)
-            raise RuntimeError(errors.OTHER_LOOP)
 
     async def run_call(
         self,
@@ -159,7 +153,8 @@ class Engine:
     ) -> tuple[Result, Position]:
         """Ask one query; returns its result, and the position in the event stream up to which that reflects
         everything."""
-        self.check_caller()
+        if _running_loop() is not self._loop:
+            raise RuntimeError(errors.OTHER_LOOP)
         answer: asyncio.Future[tuple[Result, Position]] = self._loop.create_future()
 
         def on_result(result: Result) -> None:
@@ -181,7 +176,8 @@ class Engine:
         self, bodies: Sequence[bytes], level: Level | None, deadline: float, machine: int, method: Call
     ) -> CallBatch:
         """Queue many calls that share a deadline and one future for all outcomes."""
-        self.check_caller()
+        if _running_loop() is not self._loop:
+            raise RuntimeError(errors.OTHER_LOOP)
         bulk = CallBatch(len(bodies), deadline, self._loop.create_future())
         bulk.calls = [
             PendingCall(
@@ -266,6 +262,8 @@ class Engine:
 
     def next_frame(self, *, ping: bool) -> bytes | None:
         """See `LinkUser.next_frame`."""
+        if fork_count() != self._opened_at:
+            return None  # link and session are the parent's, who would get the answers
         idle = not self._in_flight.calls
         frame = self._frames.next_frame(self.reflected, ping=ping)
         if idle and self._in_flight.calls:
