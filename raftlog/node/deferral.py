@@ -27,7 +27,9 @@ class Deferral:
         """The end of the pause that began when entries were last applied."""
 
     def needs_turn(self, now: Micros) -> bool:
-        """Whether entries are to be applied now. If not, the end of a write asks again, or a heartbeat does it."""
+        """Whether a turn is due now. If not, the end of a write asks again, or a heartbeat does it."""
+        if self._context.wal.full:
+            return True  # only a turn tells the core how much room is left
         unapplied = self._queue.wanted - self._queue.applier.applied.index
         if unapplied <= 0:
             return False

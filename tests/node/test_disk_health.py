@@ -1,6 +1,7 @@
 """Nodes whose disks are full, slow or hanging, or fail a sync."""
 
 import asyncio
+from contextlib import suppress
 
 import msgspec
 import pytest
@@ -16,6 +17,7 @@ from tests.simulation.cluster import (
     leader_of,
     node_of,
     read,
+    run_cluster,
     submit,
     until,
     wait_for_equal_states,
@@ -73,6 +75,24 @@ async def test_leader_with_a_full_disk_transfers_leadership(world: World) -> Non
     assert count_log_lines(world, full, "its disk has space again") == 1
     assert not await refusal_of_read(full)
     assert leader_of(world) is other, "nobody needed another change"
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_follower_keeps_the_rest_of_its_segment_though_appends_need_no_turn(seed: int) -> None:
+    async def scenario(world: World) -> None:
+        leader = leader_of(world)
+        full, other = [host for host in world.hosts if host is not leader]
+        await other.crash()
+        full.disk.capacity = 0
+        with suppress(TimeoutError):
+            async with asyncio.timeout(1.5):
+                while True:
+                    await write(leader, 24_000)
+                    await asyncio.sleep(0.0001)
+        assert count_log_lines(world, full, "its disk is full") == 1
+        assert not count_log_lines(world, full, "cannot write")
+
+    run_cluster(scenario, seed=seed)
 
 
 @cluster_test(seed=2)
