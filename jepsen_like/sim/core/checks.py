@@ -10,6 +10,7 @@ from jepsen_like.sim.invariants.rules.bounds import Bounds
 from jepsen_like.sim.invariants.rules.disk_space import DiskSpace
 from jepsen_like.sim.invariants.rules.elections import Elections
 from jepsen_like.sim.invariants.rules.promises import Promises
+from jepsen_like.sim.invariants.rules.read_rounds import ReadRounds
 from jepsen_like.sim.invariants.rules.requested_changes import RequestedChanges
 from jepsen_like.sim.plan import Plan
 from raftlog.core.ids import Micros, NodeId
@@ -34,6 +35,7 @@ class Checks:
         self.promises = Promises(newest, settings.vote_span, judged=plan.leases_hold)
         self.requested_changes = RequestedChanges(self.safety.log)
         self.disk_space = DiskSpace(RESERVE, settings.election_timeout)
+        self.read_rounds = ReadRounds()
         self._answers = Answers()
         self._bounds = Bounds(settings)
 
@@ -44,12 +46,14 @@ class Checks:
         self.elections.started(node, view, now)
         self._answers.started(node, view)
         self.promises.started(node, view)
+        self.read_rounds.started(node, view)
         self.disk_space.space_reported(node, full=False)
 
     def before_message(self, process: Process, message: Message, now: Micros) -> None:
         """A core is about to be given a message."""
         self.elections.before_message(message, now)
         self._answers.before_message(message)
+        self.read_rounds.before_message(message)
         self._bounds.before_message(message, process.view)
 
     def after_message(self, message: Message, now: Micros) -> None:
@@ -71,6 +75,7 @@ class Checks:
         self.elections.message_made(message)
         self._bounds.message_made(message, process.view)
         self.promises.message_made(message, now)
+        self.read_rounds.message_made(message)
 
     def write_queued(self, process: Process, write: Write) -> bool:
         """A core asks for a write; returns whether it replaces entries."""

@@ -52,7 +52,7 @@ RULES = {
     "G4": "after the faults each group is led by the voter that is preferred for it",
     "G5": "after the faults no file of an ended group is left, and no segment stays for one",
     "M14": "a change of members ends with the members that were asked for",
-    "Q1": "a leader that hears no majority steps down",
+    "Q1": "a leader that hears no majority confirms no read, and steps down",
     "R2": "a new leader soon has an entry of its own term",
     "R10": "a late rejection does not set a follower's progress back",
     "R14": "a node rejects no append that continues what is committed there",

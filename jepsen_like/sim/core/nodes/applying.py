@@ -99,6 +99,7 @@ class Applying:
         match read:
             case ReadReleased():
                 self._context.checks.safety.read_released(host.id, read.id, read.index)
+                self._context.checks.read_rounds.read_released(host.id, read.id)
                 process.released.append((read.index, request))
                 process.answer_released(self._context.answer)
             case ReadRefused():

@@ -57,6 +57,8 @@ class Serving:
         process.reads[id] = request
         context.counts["event/read"] += 1
         context.checks.safety.read_begun(id, promised=context.plan.leases_hold or not request.lease)
+        if not request.lease:
+            context.checks.read_rounds.read_begun(host.id, id)
         process.core.read_index(id, host.clock.monotonic(context.timeline.now), lease=request.lease)
         if request.lease and process.view.leased:
             context.counts["event/lease-read"] += 1
