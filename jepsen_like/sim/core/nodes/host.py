@@ -9,7 +9,7 @@ from jepsen_like.sim.core.clients.requests import Answer, Done, Request
 from jepsen_like.sim.core.environment.clock import Act, Clock
 from jepsen_like.sim.core.environment.store import SimulatedDisk
 from jepsen_like.sim.core.registers import Registers
-from jepsen_like.sim.image import Image
+from jepsen_like.sim.image import Image, Snapshot
 from jepsen_like.sim.invariants.view import View
 from jepsen_like.sim.notation import node_text
 from jepsen_like.sim.plan import Plan
@@ -67,6 +67,8 @@ class Process:
     capturing: bool = False
     """A snapshot is being written."""
     snapshot_wanted: bool = False
+    fetched: Snapshot | None = None
+    """The last one that the core was told of. The disk may have a newer one, which the core did not want."""
 
     @property
     def ended(self) -> bool:

@@ -136,6 +136,7 @@ class Snapshots:
             return
         host = process.host
         self._context.trace.event("heard", host.id, snapshot.meta.last.index)
+        process.fetched = snapshot
         process.core.snapshot_fetched(
             snapshot.meta, snapshot.digest, host.clock.monotonic(self._timeline.now)
         )
@@ -175,7 +176,7 @@ class Snapshots:
 
         The snapshot does not tell the results of the commands in it, so clients that wait for one get no result.
         """
-        host, snapshot = process.host, process.host.store.durable.snapshot
+        host, snapshot = process.host, process.fetched
         assert snapshot is not None, f"{host.name} is to restore {meta.last}, and has nothing"
         assert snapshot.meta == meta, f"{host.name} is to restore {meta.last}, and has {snapshot.meta.last}"
         self._counts["event/snapshot-installed"] += 1

@@ -42,8 +42,9 @@ class ReadRounds:
 
     def before_message(self, message: Message) -> None:
         """A message is about to be processed."""
-        if isinstance(message, HeartbeatAck):
-            answered = self._running[message.to].answered
+        running = self._running[message.to]
+        if isinstance(message, HeartbeatAck) and message.term == running.view.state.term:
+            answered = running.answered
             answered[message.sender] = max(answered.get(message.sender, _NONE), (message.term, message.round))
 
     def read_begun(self, node: NodeId, read: RequestId) -> None:
