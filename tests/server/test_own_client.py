@@ -5,6 +5,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from raftlog import AnswerLater, CallFailed, Machine, query
 from raftlog.cluster import free_ports
 from raftlog.core.ids import META_GROUP
 from raftlog.core.settings import Settings
@@ -43,3 +44,16 @@ async def test_it_needs_no_connection_to_its_own_node_and_follows_the_leader(tmp
 
         with pytest.raises(ZeroDivisionError):  # as it is, in no group
             await call_and_fail()
+
+
+class Waits(Machine):
+    @query
+    def for_ever(self) -> None:
+        raise AnswerLater(lambda ready: None, 1.0, lambda: None)
+
+
+async def test_it_is_left_though_its_node_never_answers_a_call(tmp_path):
+    own = Server(options(tmp_path, Waits, single_node=True))
+    async with own, asyncio.timeout(60), own.client(deadline=0.3) as client:
+        with pytest.raises(CallFailed):
+            await client.call(Waits.for_ever)

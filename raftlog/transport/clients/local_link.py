@@ -75,6 +75,7 @@ class LocalDialer:
         """`serve` is given the node's end of each link."""
         self._serve = serve
         self._tasks = asyncio.TaskGroup()
+        self._serving: dict[asyncio.Task[None], None] = {}
 
     async def __aenter__(self) -> Self:
         await self._tasks.__aenter__()
@@ -83,6 +84,8 @@ class LocalDialer:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        for task in self._serving:  # a service would wait for the answers to calls that were given up
+            task.cancel()
         # The task group must see a cancellation, which it may have caused; the block's errors it would wrap in a group.
         is_cancelled = isinstance(error, asyncio.CancelledError)
         await self._tasks.__aexit__(*((kind, error, trace) if is_cancelled else (None, None, None)))
@@ -90,7 +93,11 @@ class LocalDialer:
     async def dial(self, address: str, purpose: Purpose = Purpose.CALLS) -> Link:
         """See `Dialer.dial`."""
         near, far = LocalLink.pair()
-        self._tasks.create_task(self._serve_link(far, purpose), name=f"{purpose.value} of this process")
+        task = self._tasks.create_task(
+            self._serve_link(far, purpose), name=f"{purpose.value} of this process"
+        )
+        self._serving[task] = None
+        task.add_done_callback(self._serving.pop)
         return near
 
     async def close(self) -> None:
