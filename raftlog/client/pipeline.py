@@ -90,6 +90,7 @@ class _PipelineRoute:
             raise RuntimeError(
                 "the pipeline has not been entered: write `async with client.pipeline() as pipeline:`"
             )
+        self._router()  # raises in a forked process
         return self
 
     def engine(self, name: str, owner: str) -> Engine | None:

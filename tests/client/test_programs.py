@@ -114,7 +114,9 @@ run(client.call(KeyValue.put, "k", b"first"))
 changes = client.subscribe(Changed)
 assert forked(lambda: run(client.call(KeyValue.put, "k", b"child"))) == 1
 assert forked(lambda: run(anext(changes))) == 1
-assert run(client.call(KeyValue.put, "k", b"second")) == 2
+pipeline = run(client.pipeline().__aenter__())
+assert run(pipeline.call(KeyValue.put, "k", b"second")) == 2
+assert forked(lambda: run(pipeline.call(KeyValue.put, "k", b"child"))) == 1
 forked(lambda: alarm(3) or run(client.__aexit__(None, None, None)))  # its copy of gRPC may hang
 assert run(client.call(KeyValue.put, "k", b"third")) == 3
 os._exit(0)
@@ -178,7 +180,7 @@ async def test_gevent_may_replace_threads_before_and_after_the_import(
 async def test_a_child_that_runs_its_parents_loop_sends_nothing_in_its_session(tmp_path: Path) -> None:
     code, errors = await run_program(CHILD_RUNS_THE_LOOP, tmp_path / "n1")
     assert code == 0, errors
-    assert errors.count("works in the parent only") == 2
+    assert errors.count("works in the parent only") == 3
 
 
 async def test_a_process_forked_while_a_client_is_open_uses_it_too(tmp_path: Path) -> None:
