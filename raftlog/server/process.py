@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import io
 import os
 import signal
 import sys
@@ -67,6 +68,7 @@ def run(options: ServeOptions, *, log_json: bool = False, parent_fd: int | None 
     """
     sys.setswitchinterval(_SWITCH_SECONDS)
     raise_file_limit()
+    _unbuffer_standard_error()
     start_log(as_json=log_json, name=options.display_name)
     if rules := options.failpoints.rules:
         log_warning("FAILPOINTS ARE ARMED: this node fails on purpose", rules="; ".join(map(str, rules)))
@@ -75,6 +77,14 @@ def run(options: ServeOptions, *, log_json: bool = False, parent_fd: int | None 
             runner.run(_serve(options, parent_fd))
     except (Exception, BaseExceptionGroup) as error:
         raise ServerFailed(first_cause(error)) from error
+
+
+def _unbuffer_standard_error() -> None:
+    """Do as `python -u` does: commands log, too, and `SwitchingRunner` may interrupt one that has locked the buffer."""
+    if isinstance(buffered := sys.stderr, io.TextIOWrapper) and buffered is sys.__stderr__:
+        buffered.flush()
+        raw = io.FileIO(buffered.fileno(), "w", closefd=False)
+        sys.stderr = io.TextIOWrapper(raw, buffered.encoding, buffered.errors, write_through=True)
 
 
 async def _serve(options: ServeOptions, parent_fd: int | None) -> None:

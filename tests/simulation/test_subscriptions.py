@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import chain
 from random import Random
 
@@ -9,13 +10,14 @@ import pytest
 
 from raftlog.client import Client, Compacted, Subscription, SubscriptionRefused
 from raftlog.client.subscription import Batch
-from raftlog.core.ids import ClusterId
+from raftlog.core.ids import META_GROUP, ClusterId
 from raftlog.machine.contract import Context
 from raftlog.machine.event import BEGINNING, Event, Position
 from raftlog.machine.method import command, query
 from raftlog.machine.typed import Machine
 from raftlog.node.snapshots.retention import Retention
 from raftlog.testing.offload import InlineRunner
+from raftlog.transport.clients.levels import Level
 from statemachines.counter import Counter
 from tests.scenarios import simulated
 from tests.simulation import cluster
@@ -286,8 +288,12 @@ def test_a_subscription_that_no_node_can_serve_is_refused() -> None:
 
 
 @pytest.mark.parametrize("readers", [1, 3])
-def test_late_answer_has_the_position_of_its_state(readers: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Queries wait for commands, and commands for queries; what has waited runs before the answer leaves."""
+@pytest.mark.parametrize("level", [Level.LINEARIZABLE, Level.LOCAL], ids=str)
+def test_late_answer_has_the_position_of_its_state(
+    readers: int, level: Level, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Queries wait for commands, and commands for queries; what has waited runs before the answer leaves. Some
+    queries come between the end of a command and the turn that takes its outcome."""
 
     random = Random(1)
 
@@ -300,10 +306,17 @@ def test_late_answer_has_the_position_of_its_state(readers: int, monkeypatch: py
 
     async def scenario(world: World, client: Client) -> None:
         async def read() -> list[tuple[int, Position]]:
-            return [await client.call_with_position(Speaker.count) for _ in range(20)]
+            found = []
+            for _ in range(40):
+                found.append(await client.at(level).call_with_position(Speaker.count))
+                await asyncio.sleep(random.random() / 100)
+            return found
 
         await say(client, 1, 1)
         monkeypatch.setattr(InlineRunner, "run", run_late)
+        for host in world.hosts:
+            queue = cluster.node_of(host).replica(META_GROUP).apply_queue
+            queue.on_late = partial(asyncio.get_running_loop().call_later, 0.003, queue.on_late)
         found = await asyncio.gather(
             *(read() for _ in range(readers)), *(say(client, 1, 30) for _ in range(2))
         )

@@ -100,7 +100,8 @@ class Isolation:
         self._depth, self.query_depth = _Depth(), _Depth()
         self._shared = copy_context()
         self._shared.run(setcontext, self._arithmetic.copy())
-        self.isolates_calls = bool(self._locals) or mentions(machine, _OUTLASTS_A_CALL)
+        self.has_thread_locals = bool(self._locals)
+        self.isolates_calls = self.has_thread_locals or mentions(machine, _OUTLASTS_A_CALL)
         """Whether each call is to be run by `run_alone`."""
 
     def run(self, work: Callable[..., R], *args: object, at: "_Depth | None" = None) -> R:

@@ -92,7 +92,6 @@ class ApplyQueue:
         self._clock = clock
         self._failpoints = failpoints
         self._on_event = on_event
-        self._runner = runner
         self.wanted: Index = 0
         """Everything up to here may be applied."""
         self._entries: list[Entry] = []
@@ -125,6 +124,7 @@ class ApplyQueue:
             skipped=skipped,
             folder=folder,
         )
+        self._runner = runner = runner.in_own_thread() if self.applier.has_thread_locals else runner
         self.queries = Queries(self.applier, runner, clock, lambda: self.on_late())  # noqa: PLW0108 - it is set later
         self.events: EventStream | None = None
         """Where what the machine emits goes, if it emits anything."""
@@ -151,8 +151,8 @@ class ApplyQueue:
 
     @property
     def running(self) -> bool:
-        """Whether a command or a query runs at this moment: nothing else may touch the state."""
-        return (self._slice is not None and not self._slice.ended) or self.queries.running is not None
+        """Whether a query runs, or a slice whose outcome `step` has not given yet: nothing else may touch the state."""
+        return self._slice is not None or self.queries.running is not None
 
     @property
     def next(self) -> Index:

@@ -1,6 +1,6 @@
 """Runs the state machine on a thread of its own, for which the event loop waits as long as most commands take.
 
-Nodes within another program use it; `raftlog serve` has a `SwitchingRunner`.
+Nodes within another program use it; `raftlog serve` has a `SwitchingRunner`, which has one in reserve.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, Protocol, Self
 
 from raftlog.machine.applying.interruption import CallInterrupted
 
@@ -48,6 +48,10 @@ class Runner(Protocol):
         """Interrupt what still runs; there will be no more work."""
         ...
 
+    def in_own_thread(self) -> "Runner":
+        """One to use in its place, whose work is never half done in a thread in which other code runs."""
+        ...
+
 
 class ThreadRunner:
     """A `Runner` with a thread of its own. To hand work over and back takes some 20 µs."""
@@ -74,6 +78,10 @@ class ThreadRunner:
     def close(self) -> None:
         """See `Runner.close`."""
         self.interrupt()
+
+    def in_own_thread(self) -> Self:
+        """See `Runner.in_own_thread`."""
+        return self
 
 
 class _Worker:

@@ -3,6 +3,9 @@
 Handing work to another thread and back takes 20 µs, and milliseconds on a busy computer, where each thread waits for a
 processor. A switch between greenlets takes one. So commands run in a greenlet; a timer interrupts those that take long,
 as it could interrupt a thread, and then the loop and the command take turns until the command has ended.
+
+Thread locals and re-entrant locks, such as those of imports, take all greenlets of a thread for one. So only one
+command at a time is in a greenlet, other groups meanwhile use threads, and nothing is switched within an import.
 """
 
 import asyncio
@@ -10,13 +13,14 @@ import atexit
 import signal
 import time
 from collections.abc import Callable
+from traceback import walk_stack
 from types import FrameType
 from typing import Final
 
 from greenlet import getcurrent, greenlet
 
 from raftlog.machine.applying.interruption import CallInterrupted
-from raftlog.node.applying.runner import INTERRUPT_SECONDS
+from raftlog.node.applying.runner import INTERRUPT_SECONDS, Runner, ThreadRunner
 
 TURN_SECONDS: Final = 0.01
 """Seconds after which the other one goes on."""
@@ -26,10 +30,10 @@ class _Ticker:
     """The timer of the process, for all its runners."""
 
     def __init__(self) -> None:
-        self.running: dict[greenlet, None] = {}
-        """The greenlets whose work has not ended; the one that has waited for longest first."""
+        self.running: greenlet | None = None
+        """The greenlet whose work has not ended."""
         self.began = 0.0
-        """When the one that runs now did, or the loop."""
+        """When the turn began, its or the loop's."""
         self.ticks = False
         """It goes on after quick work, since to set it costs as much as a command, and ends with a tick at which there
         is none. Python may miss a single tick."""
@@ -48,23 +52,26 @@ class _Ticker:
             signal.setitimer(signal.ITIMER_REAL, 0)
 
     def tick(self, number: int, frame: FrameType | None) -> None:
-        """Let another one go on, if this one has had its turn.
+        """Let the other one go on, if this one has had its turn. Another tick may come on any line.
 
         A loop that does not come to the end of its turn may wait for a lock that a command holds.
         """
-        if not self.running:
+        if (machine := self.running) is None:
             self.stop()
             return
         now = time.monotonic()
-        if now - self.began < TURN_SECONDS / 2:
+        if now - self.began < TURN_SECONDS / 2 or _is_importing(frame):
             return
         self.began = now
-        current, waiting = getcurrent(), next(iter(self.running))
-        if current in self.running and current.parent is not None:
-            current.parent.switch()
-        elif current is waiting.parent:
-            self.running[waiting] = self.running.pop(waiting)
-            waiting.switch()
+        current, loop = getcurrent(), machine.parent
+        if current is machine and loop is not None:
+            loop.switch()
+        elif current is loop:
+            machine.switch()
+
+
+def _is_importing(frame: FrameType | None) -> bool:
+    return any(each.f_code.co_filename == "<frozen importlib._bootstrap>" for each, _ in walk_stack(frame))
 
 
 _ticker = _Ticker()
@@ -75,31 +82,43 @@ class SwitchingRunner:
 
     It must be made and used on the main thread, of a process whose SIGALRM nobody else needs.
 
-    Python runs the handler of a signal between two steps of the interpreter, so never within C code.
+    Python runs the handler of a signal between two steps of the interpreter, and in C code that asks for it. Buffered
+    files do while they are locked: the loop must not write to one that commands use.
     """
 
     def __init__(self) -> None:
         self._work: Callable[[], object] | None = None
-        """What was begun and has not ended."""
-        self.processor_seconds = 0.0
-        """See `Runner.processor_seconds`."""
+        """What was begun in the greenlet and has not ended."""
+        self._seconds = 0.0
         self._machine = greenlet(self._serve)
+        self._thread = ThreadRunner()
+        self._is_in_thread = False
+        """Where the newest work runs."""
         self._next: asyncio.Handle | None = None
         self._closed = False
         signal.signal(signal.SIGALRM, _ticker.tick)
 
+    @property
+    def processor_seconds(self) -> float:
+        """See `Runner.processor_seconds`."""
+        return self._thread.processor_seconds if self._is_in_thread else self._seconds
+
+    def in_own_thread(self) -> Runner:
+        """See `Runner.in_own_thread`."""
+        return self._thread
+
     def run(self, work: Callable[[], object], on_late: Callable[[], object]) -> bool:
         """See `Runner.run`."""
         assert self._has_ended(), "the work before has not ended"
+        self._is_in_thread = _ticker.running is not None
+        if self._is_in_thread:
+            return self._thread.run(work, on_late)
         _ticker.began = time.monotonic()
         self._work = work
-        _ticker.running[self._machine] = None
-        if not _ticker.ticks:
-            _ticker.start()
         self._machine.switch()
         if self._has_ended():
             return True
-        self.processor_seconds = 0.0
+        self._seconds = 0.0
         self._next = asyncio.get_running_loop().call_soon(self._go_on, on_late)
         return False
 
@@ -111,7 +130,7 @@ class SwitchingRunner:
         if not self._has_ended():
             _ticker.began, before = time.monotonic(), time.thread_time()
             self._machine.switch()
-            self.processor_seconds += time.thread_time() - before
+            self._seconds += time.thread_time() - before
         if self._has_ended():
             on_late()
         else:
@@ -123,14 +142,22 @@ class SwitchingRunner:
         while not self._closed:
             if self._work is not None:
                 try:
+                    _ticker.running = self._machine
+                    if not _ticker.ticks:
+                        _ticker.start()
                     self._work()
+                    _ticker.running = None  # up to here it may be switched out, and interrupted
+                except CallInterrupted:
+                    pass  # just before the work, or just after it
                 finally:
-                    _ticker.running.pop(self._machine, None)
+                    _ticker.running = None
                 self._work = None
             loop.switch()
 
     def interrupt(self) -> bool:
         """See `Runner.interrupt`."""
+        if self._is_in_thread:
+            return self._thread.interrupt()
         if self._next is not None:
             self._next.cancel()
         end = time.monotonic() + INTERRUPT_SECONDS
@@ -145,6 +172,7 @@ class SwitchingRunner:
         self._closed = True
         if self.interrupt():
             self._machine.switch()  # it ends: a greenlet that waits is never collected
-        _ticker.running.pop(self._machine, None)
-        if not _ticker.running:
+        self._thread.close()
+        if _ticker.running in (None, self._machine):
+            _ticker.running = None
             _ticker.stop()
