@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from functools import partial
 from types import SimpleNamespace
 
 import msgspec
@@ -19,12 +20,17 @@ from raftlog.node.applying.queries import Queries
 from raftlog.node.applying.runner import Runner
 
 NAPS: list[int] = []
+TIMEOUTS: list[bool] = []
 
 
 class SlowQueries(Machine):
     @query
     def wait(self) -> None:
         raise AnswerLater(lambda ready: None, 60.0, lambda: None)
+
+    @query
+    def wait_briefly(self) -> None:
+        raise AnswerLater(lambda ready: None, 0.01, lambda: TIMEOUTS.append(True))
 
     @query
     def search(self) -> None:
@@ -114,6 +120,22 @@ async def test_a_client_asks_again_what_a_node_has_lost() -> None:
     asked.refuse_waiting()
     refused = msgspec.msgpack.decode((await answer).body, type=Refusal)
     assert refused.retry_after, "or a program would get the refusal"
+
+
+async def test_the_end_of_a_wait_changes_no_machine_while_something_runs() -> None:
+    held, timed_out = LateRunner(), asyncio.Event()
+    asked = Queries(Applier(SlowQueries), held, SystemClock(), timed_out.set)
+    asked.ask(MACHINE, encode_call(SlowQueries.wait_briefly))
+    held.late.pop()()
+    timed_out.clear()
+    asked.waiting.append(queries.Question(partial(asked.ask, MACHINE, encode_call(SlowQueries.quick)), list))
+    await timed_out.wait()
+    asked.ask_waiting()
+    assert asked.running is not None
+    assert not TIMEOUTS
+    held.late.pop()()
+    asked.ask_waiting()
+    assert TIMEOUTS.pop()
 
 
 async def test_a_slow_one_among_many_ends_their_slice(runner: Runner) -> None:

@@ -1,6 +1,7 @@
 """Answers a group's queries from its present state; one that takes long runs beside the event loop."""
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias, cast
@@ -90,10 +91,11 @@ class Queries:
         """The machine has them wait."""
 
     def ask_waiting(self) -> None:
-        """Ask what had to wait, for nothing runs any more."""
-        waiting, self.waiting = self.waiting, []
-        for question in waiting:
-            question.ask()
+        """Ask what had to wait, for nothing runs any more; behind one that takes long the rest waits on."""
+        waiting, self.waiting = deque(self.waiting), []
+        while waiting and self.running is None:
+            waiting.popleft().ask()
+        self.waiting[:0] = waiting
 
     def refuse_waiting(self) -> None:
         """Refuse what waits."""
@@ -191,25 +193,22 @@ class Queries:
     def _ask_later(self, ask: Callable[[], Answer], later: AnswerLater) -> "asyncio.Future[Result]":
         loop = asyncio.get_running_loop()
 
-        def ask_again(question: Question) -> None:
-            if question in self._postponed:
-                self._postponed.remove(question)
-                self.waiting.append(question)
-                self._on_end()
-
-        def end_wait(question: Question, timer: asyncio.TimerHandle) -> None:
-            timer.cancel()
-            ask_again(question)
-
-        def time_out(question: Question) -> None:
-            if question in self._postponed:
-                later.on_timeout()
-                ask_again(question)
-
         def postpone(done: Callable[[Result], None]) -> None:
-            question = Question(lambda: deliver_answer(ask(), done), lambda: done(_ASK_AGAIN))
+            def ask_again(*, timed_out: bool) -> None:
+                if timed_out:
+                    later.on_timeout()  # not by the timer: it may change what a command is changing then
+                deliver_answer(ask(), done)
+
+            def end_wait(timed_out: bool) -> None:
+                timer.cancel()
+                if question in self._postponed:
+                    self._postponed.remove(question)
+                    self.waiting.append(question._replace(ask=partial(ask_again, timed_out=timed_out)))
+                    self._on_end()
+
+            question = Question(partial(ask_again, timed_out=False), lambda: done(_ASK_AGAIN))
             self._postponed.append(question)
-            timer = loop.call_later(later.seconds, time_out, question)
-            later.wait(lambda: loop.call_soon_threadsafe(end_wait, question, timer))
+            timer = loop.call_later(later.seconds, end_wait, True)
+            later.wait(lambda: loop.call_soon_threadsafe(end_wait, False))
 
         return future_of_callback(postpone)
