@@ -3,12 +3,23 @@
 import logging
 import sys
 from collections.abc import Mapping
+from typing import TextIO
 
 from raftlog.on_demand import hidden
 from raftlog.text import printable
 
 with hidden("rich"):  # for colours that this log does not have; it would be a sixth of a node's start
     import structlog
+
+
+class _UnlockedHandler(logging.StreamHandler[TextIO]):
+    """A query that is interrupted between taking the lock and its `try` would keep it. A line is one write anyway."""
+
+    def acquire(self) -> None:
+        """From Python 3.13 on the lock is taken by `with`, which is safe."""
+
+    def release(self) -> None:
+        """See `acquire`."""
 
 
 def start_log(*, as_json: bool, **always: object) -> None:
@@ -36,7 +47,7 @@ def start_log(*, as_json: bool, **always: object) -> None:
             *rendered,
         ],
     )
-    lines = logging.StreamHandler(sys.stderr)
+    lines = _UnlockedHandler(sys.stderr)
     lines.setFormatter(formatter)
     logging.basicConfig(handlers=[lines], level=logging.INFO, force=True)
     structlog.configure(

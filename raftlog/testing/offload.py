@@ -44,7 +44,3 @@ class InlineRunner:
 
     def close(self) -> None:
         """See `Runner.close`."""
-
-    def in_own_thread(self) -> Runner:
-        """See `Runner.in_own_thread`."""
-        return self

@@ -7,14 +7,15 @@ import threading
 import time
 from importlib import import_module
 
+import msgspec
 import pytest
 
 from raftlog import Client, LocalCluster, Machine, command, encode_call, query
 from raftlog.clock import SystemClock
-from raftlog.core.ids import META_GROUP
+from raftlog.machine.applying.applier import Applier
 from raftlog.machine.contract import MACHINE
 from raftlog.node.applying import switching
-from raftlog.node.applying.apply_queue import ApplyQueue
+from raftlog.node.applying.queries import Queries
 from raftlog.node.applying.switching import SwitchingRunner
 
 CURRENT = threading.local()
@@ -43,28 +44,7 @@ def begin(runner, work):
     return ended.wait()
 
 
-async def test_commands_of_two_groups_respect_each_others_reentrant_locks(runners):
-    lock, has_lock, may_end, steps = threading.RLock(), asyncio.Event(), threading.Event(), []
-
-    def first():
-        with lock:
-            has_lock.set()
-            may_end.wait()
-            steps.append("first")
-
-    def second():
-        with lock:
-            steps.append("second")
-
-    ends = [begin(runners[0], first)]
-    await has_lock.wait()
-    ends.append(begin(runners[1], second))
-    may_end.set()
-    await asyncio.gather(*ends)
-    assert steps == ["first", "second"]
-
-
-@pytest.mark.parametrize("first", ["loop", "command"])
+@pytest.mark.parametrize("first", ["loop", "command", "another command"])
 async def test_nobody_gets_a_half_imported_module(runners, first, tmp_path, monkeypatch):
     (tmp_path / "slow_to_import.py").write_text("import time\ntime.sleep(0.1)\nWHOLE = True")
     monkeypatch.syspath_prepend(tmp_path)
@@ -79,29 +59,38 @@ async def test_nobody_gets_a_half_imported_module(runners, first, tmp_path, monk
         use()
 
     ended = begin(runners[0], work)
-    use()
+    if first == "another command":
+        await begin(runners[1], use)
+    else:
+        use()
     await ended
     del sys.modules["slow_to_import"]
     assert found == [True, True]
 
 
+def room():
+    try:
+        return room() + 1
+    except RecursionError:
+        return 0
+
+
 class Remembers(Machine):
     @query
-    def remember(self) -> bool:
-        CURRENT.value = True
-        compute(0.1)
-        return hasattr(CURRENT, "value")
+    def remember(self, value: str, seconds: float) -> tuple[str | None, int]:
+        CURRENT.value, before = value, room()
+        compute(seconds)
+        return vars(CURRENT).get("value"), round((room() - before) / 3)  # a tick may take the last frame
 
 
-async def test_a_capture_on_the_loop_leaves_the_thread_locals_of_another_group_alone(runners):
-    asked, captured = (
-        ApplyQueue(Remembers, META_GROUP, SystemClock(), lambda text, fields: None, each) for each in runners
+async def test_calls_that_overlap_keep_their_thread_locals_and_their_room_for_recursion(runners):
+    first, second = (Queries(Applier(Remembers), each, SystemClock(), lambda: None) for each in runners)
+    answers = (
+        first.ask(MACHINE, encode_call(Remembers.remember, "a", 0.1)),
+        second.ask(MACHINE, encode_call(Remembers.remember, "b", 0.2)),
     )
-    answer = asked.queries.ask(MACHINE, encode_call(Remembers.remember))
-    while isinstance(answer, asyncio.Future) and not answer.done():
-        captured.applier.capture()
-        await asyncio.sleep(0)
-    assert (answer.result() if isinstance(answer, asyncio.Future) else answer).body == b"\xc3"
+    results = [await each if isinstance(each, asyncio.Future) else each for each in answers]
+    assert [msgspec.msgpack.decode(each.body) for each in results] == [["a", 0], ["b", 0]]
 
 
 async def test_work_may_end_in_a_tick_within_a_tick(runners, monkeypatch):

@@ -125,8 +125,6 @@ class Applier:
         self.generations = Generations(make, folder)
         self.checks = CommandChecks(self._machine_of, self.generations)
         isolation = self._isolation = Isolation(self.generations.newest)
-        self.has_thread_locals = isolation.has_thread_locals
-        """Each call resets them, so none may be made in a thread in which another one is half done."""
         self.first_versions = versions or Versions(LEVEL, self.generations.version)
         """The versions in force before the first entry."""
         self.skipped = tuple(skipped)

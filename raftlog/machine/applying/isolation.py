@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import copy_context
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from decimal import getcontext, setcontext
 from typing import TypeVar
 
@@ -80,10 +80,29 @@ class _RecursionLimit:
 
     usual: int = 0
     raised_by: int = 0
-    """How many calls run."""
+    """How many calls run. No function is called between lowering this and the limit, so nothing else runs there."""
+    raised: list[int] = field(default_factory=list)
+    """What each of them has set it to."""
 
 
 _limit = _RecursionLimit()
+_locals_in_use: dict[int, threading.local] = {}
+"""Those of all machines of the process, by their ids."""
+
+
+class ThreadLocals:
+    """What the machines' thread locals hold now, for a call beside which others will run in the same thread."""
+
+    def __init__(self) -> None:
+        self._kept = []
+        for each in tuple(_locals_in_use.values()):
+            self._kept.append((vars(each), dict(vars(each))))
+
+    def restore(self) -> None:
+        """Have them hold that again."""
+        for now, then in self._kept:
+            now.clear()
+            now.update(then)
 
 
 class Isolation:
@@ -97,11 +116,11 @@ class Isolation:
         self.arithmetic = Arithmetic.of(machine.__module__)
         self._arithmetic = self.arithmetic.context()
         self._locals = [(each, dict(vars(each))) for each in thread_locals(machine)]
+        _locals_in_use.update((id(each), each) for each, _ in self._locals)
         self._depth, self.query_depth = _Depth(), _Depth()
         self._shared = copy_context()
         self._shared.run(setcontext, self._arithmetic.copy())
-        self.has_thread_locals = bool(self._locals)
-        self.isolates_calls = self.has_thread_locals or mentions(machine, _OUTLASTS_A_CALL)
+        self.isolates_calls = bool(self._locals) or mentions(machine, _OUTLASTS_A_CALL)
         """Whether each call is to be run by `run_alone`."""
 
     def run(self, work: Callable[..., R], *args: object, at: "_Depth | None" = None) -> R:
@@ -120,16 +139,18 @@ class Isolation:
     def _with_room(self, depth: "_Depth", work: Callable[..., R], *args: object) -> R:
         if not depth.is_current():
             depth.measure()
-        limit = sys.getrecursionlimit()
+        raised = _limit.raised
         if not _limit.raised_by:
-            _limit.usual = limit
+            _limit.usual = sys.getrecursionlimit()
         _limit.raised_by += 1
+        raised.append(limit := _limit.usual + depth.levels)
         try:
-            sys.setrecursionlimit(_limit.usual + depth.levels)
+            sys.setrecursionlimit(limit)
             return work(*args)
         finally:
+            raised.remove(limit)
             _limit.raised_by -= 1
-            sys.setrecursionlimit(limit if _limit.raised_by else _limit.usual)
+            sys.setrecursionlimit(raised[-1] if raised else _limit.usual)
 
     def run_alone(self, work: Callable[..., R], *args: object) -> R:
         """Do work with settings of its own; also beside the thread that applies."""

@@ -92,6 +92,7 @@ class ApplyQueue:
         self._clock = clock
         self._failpoints = failpoints
         self._on_event = on_event
+        self._runner = runner
         self.wanted: Index = 0
         """Everything up to here may be applied."""
         self._entries: list[Entry] = []
@@ -124,7 +125,6 @@ class ApplyQueue:
             skipped=skipped,
             folder=folder,
         )
-        self._runner = runner = runner.in_own_thread() if self.applier.has_thread_locals else runner
         self.queries = Queries(self.applier, runner, clock, lambda: self.on_late())  # noqa: PLW0108 - it is set later
         self.events: EventStream | None = None
         """Where what the machine emits goes, if it emits anything."""

@@ -1,6 +1,6 @@
 """Runs the state machine on a thread of its own, for which the event loop waits as long as most commands take.
 
-Nodes within another program use it; `raftlog serve` has a `SwitchingRunner`, which has one in reserve.
+Nodes within another program use it; `raftlog serve` has a `SwitchingRunner`.
 """
 
 import asyncio
@@ -9,8 +9,9 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
-from typing import Final, Protocol, Self
+from typing import Final, Protocol
 
 from raftlog.machine.applying.interruption import CallInterrupted
 
@@ -48,10 +49,6 @@ class Runner(Protocol):
         """Interrupt what still runs; there will be no more work."""
         ...
 
-    def in_own_thread(self) -> "Runner":
-        """One to use in its place, whose work is never half done in a thread in which other code runs."""
-        ...
-
 
 class ThreadRunner:
     """A `Runner` with a thread of its own. To hand work over and back takes some 20 µs."""
@@ -78,10 +75,6 @@ class ThreadRunner:
     def close(self) -> None:
         """See `Runner.close`."""
         self.interrupt()
-
-    def in_own_thread(self) -> Self:
-        """See `Runner.in_own_thread`."""
-        return self
 
 
 class _Worker:
@@ -132,7 +125,8 @@ class _Worker:
                 self._on_end = _do_nothing
                 interrupt(self._thread)
         self._work = None
-        self._handed.release()
+        with suppress(RuntimeError):  # it has not even taken the work
+            self._handed.release()
         self._thread.join(INTERRUPT_SECONDS)
         return not self._thread.is_alive()
 

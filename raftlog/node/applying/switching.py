@@ -4,8 +4,9 @@ Handing work to another thread and back takes 20 µs, and milliseconds on a busy
 processor. A switch between greenlets takes one. So commands run in a greenlet; a timer interrupts those that take long,
 as it could interrupt a thread, and then the loop and the command take turns until the command has ended.
 
-Thread locals and re-entrant locks, such as those of imports, take all greenlets of a thread for one. So only one
-command at a time is in a greenlet, other groups meanwhile use threads, and nothing is switched within an import.
+Imports and thread locals take all greenlets of a thread for one. So nothing is switched within an import, and each
+greenlet gets its thread locals back with its turn. Threads would be no better: their stacks differ in depth, they
+cannot be interrupted while they wait, and the system may refuse them.
 """
 
 import asyncio
@@ -13,14 +14,14 @@ import atexit
 import signal
 import time
 from collections.abc import Callable
-from traceback import walk_stack
 from types import FrameType
 from typing import Final
 
 from greenlet import getcurrent, greenlet
 
 from raftlog.machine.applying.interruption import CallInterrupted
-from raftlog.node.applying.runner import INTERRUPT_SECONDS, Runner, ThreadRunner
+from raftlog.machine.applying.isolation import ThreadLocals
+from raftlog.node.applying.runner import INTERRUPT_SECONDS
 
 TURN_SECONDS: Final = 0.01
 """Seconds after which the other one goes on."""
@@ -30,13 +31,15 @@ class _Ticker:
     """The timer of the process, for all its runners."""
 
     def __init__(self) -> None:
-        self.running: greenlet | None = None
-        """The greenlet whose work has not ended."""
+        self.running: dict[greenlet, None] = {}
+        """The greenlets whose work has not ended; the one that has waited for longest first."""
         self.began = 0.0
-        """When the turn began, its or the loop's."""
+        """When the one that runs now did, or the loop."""
         self.ticks = False
         """It goes on after quick work, since to set it costs as much as a command, and ends with a tick at which there
         is none. Python may miss a single tick."""
+        self._is_choosing = False
+        """Another tick may come on any line of one."""
         # Python gives up its handlers at its end, and a tick would then end the process.
         atexit.register(self.stop)
 
@@ -52,26 +55,42 @@ class _Ticker:
             signal.setitimer(signal.ITIMER_REAL, 0)
 
     def tick(self, number: int, frame: FrameType | None) -> None:
-        """Let the other one go on, if this one has had its turn. Another tick may come on any line.
-
-        A loop that does not come to the end of its turn may wait for a lock that a command holds.
-        """
-        if (machine := self.running) is None:
-            self.stop()
+        """Let another one go on, if this one has had its turn."""
+        if self._is_choosing:
             return
+        self._is_choosing = True
+        try:
+            following, kept = self._following(frame), ThreadLocals()
+        except RecursionError:  # not for a command that still has room itself
+            return
+        finally:
+            self._is_choosing = False
+        if following is not None:
+            following.switch()
+            kept.restore()
+
+    def _following(self, frame: FrameType | None) -> greenlet | None:
+        """A loop that does not come to the end of its turn may wait for a lock that a command holds."""
+        if not self.running:
+            self.stop()
+            return None
         now = time.monotonic()
         if now - self.began < TURN_SECONDS / 2 or _is_importing(frame):
-            return
+            return None
         self.began = now
-        current, loop = getcurrent(), machine.parent
-        if current is machine and loop is not None:
-            loop.switch()
-        elif current is loop:
-            machine.switch()
+        current, waiting = getcurrent(), next(iter(self.running))
+        if current in self.running:
+            return current.parent
+        if current is not waiting.parent:
+            return None
+        self.running[waiting] = self.running.pop(waiting)
+        return waiting
 
 
 def _is_importing(frame: FrameType | None) -> bool:
-    return any(each.f_code.co_filename == "<frozen importlib._bootstrap>" for each, _ in walk_stack(frame))
+    while frame is not None and frame.f_code.co_filename != "<frozen importlib._bootstrap>":
+        frame = frame.f_back
+    return frame is not None
 
 
 _ticker = _Ticker()
@@ -88,37 +107,23 @@ class SwitchingRunner:
 
     def __init__(self) -> None:
         self._work: Callable[[], object] | None = None
-        """What was begun in the greenlet and has not ended."""
-        self._seconds = 0.0
+        """What was begun and has not ended."""
+        self.processor_seconds = 0.0
+        """See `Runner.processor_seconds`."""
         self._machine = greenlet(self._serve)
-        self._thread = ThreadRunner()
-        self._is_in_thread = False
-        """Where the newest work runs."""
         self._next: asyncio.Handle | None = None
         self._closed = False
         signal.signal(signal.SIGALRM, _ticker.tick)
 
-    @property
-    def processor_seconds(self) -> float:
-        """See `Runner.processor_seconds`."""
-        return self._thread.processor_seconds if self._is_in_thread else self._seconds
-
-    def in_own_thread(self) -> Runner:
-        """See `Runner.in_own_thread`."""
-        return self._thread
-
     def run(self, work: Callable[[], object], on_late: Callable[[], object]) -> bool:
         """See `Runner.run`."""
         assert self._has_ended(), "the work before has not ended"
-        self._is_in_thread = _ticker.running is not None
-        if self._is_in_thread:
-            return self._thread.run(work, on_late)
         _ticker.began = time.monotonic()
         self._work = work
         self._machine.switch()
         if self._has_ended():
             return True
-        self._seconds = 0.0
+        self.processor_seconds = 0.0
         self._next = asyncio.get_running_loop().call_soon(self._go_on, on_late)
         return False
 
@@ -130,7 +135,7 @@ class SwitchingRunner:
         if not self._has_ended():
             _ticker.began, before = time.monotonic(), time.thread_time()
             self._machine.switch()
-            self._seconds += time.thread_time() - before
+            self.processor_seconds += time.thread_time() - before
         if self._has_ended():
             on_late()
         else:
@@ -142,22 +147,20 @@ class SwitchingRunner:
         while not self._closed:
             if self._work is not None:
                 try:
-                    _ticker.running = self._machine
+                    _ticker.running[self._machine] = None
                     if not _ticker.ticks:
                         _ticker.start()
                     self._work()
-                    _ticker.running = None  # up to here it may be switched out, and interrupted
+                    _ticker.running.pop(self._machine, None)  # up to here it may be switched out
                 except CallInterrupted:
                     pass  # just before the work, or just after it
                 finally:
-                    _ticker.running = None
+                    _ticker.running.pop(self._machine, None)
                 self._work = None
             loop.switch()
 
     def interrupt(self) -> bool:
         """See `Runner.interrupt`."""
-        if self._is_in_thread:
-            return self._thread.interrupt()
         if self._next is not None:
             self._next.cancel()
         end = time.monotonic() + INTERRUPT_SECONDS
@@ -172,7 +175,6 @@ class SwitchingRunner:
         self._closed = True
         if self.interrupt():
             self._machine.switch()  # it ends: a greenlet that waits is never collected
-        self._thread.close()
-        if _ticker.running in (None, self._machine):
-            _ticker.running = None
+        _ticker.running.pop(self._machine, None)
+        if not _ticker.running:
             _ticker.stop()

@@ -96,10 +96,6 @@ class SlowRunner:
         """See `Runner.close`."""
         self.interrupt()
 
-    def in_own_thread(self) -> "SlowRunner":
-        """See `Runner.in_own_thread`."""
-        return self
-
 
 class SlowOffload(InlineOffload):
     """An `Offload` whose work takes virtual time, in which the node goes on."""
