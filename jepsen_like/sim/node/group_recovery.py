@@ -54,6 +54,8 @@ def _not_following(world: World, members: Sequence[Host]) -> Iterator[str]:
         if host.node is None or host.node.groups() != live:
             runs = "nothing" if host.node is None else f"{host.node.groups()} {host.node.impairments}"
             yield f"{host.name} runs {runs}; listed are {live}"
+        elif host.node.group_requests:
+            yield f"{host.name} has not answered a request that may change the list of groups"
     for group in world.live_groups[1:]:
         if not _follows(group.membership, world.first.membership, members):
             yield (

@@ -46,6 +46,8 @@ class ObservedNode(Node):
         self._silent = False
         self._known_lists = NO_GROUPS, NO_GROUPS
         """The list of groups in its state, and that on its disk, at the last look."""
+        self.group_requests = 0
+        """An operator's requests to add or remove a group that it has not answered."""
         super().__init__(**options)
         self.writer = _ObservedWriter(
             self._observers,

@@ -39,7 +39,7 @@ class GroupChanges:
         return fault.name
 
     def give_up(self) -> None:
-        """Ask no more. What was proposed may still be committed."""
+        """Ask no more. What was asked for may still be committed."""
         for waiting in self._waiting.values():
             waiting.clear()
 
@@ -69,6 +69,7 @@ class GroupChanges:
 
     async def _ask(self, host: Host, node: ObservedNode, fault: AddGroup | RemoveGroup) -> None:
         world = self._world
+        node.group_requests += 1
         with suppress(CallFailed, CallUnknown, MachineNotChanged):
             if isinstance(fault, AddGroup):
                 classes = CLASSES[fault.machine]
@@ -87,3 +88,4 @@ class GroupChanges:
                 world.fail_run(
                     Violation("G1", f"{host.name} has done {fault}, and the list is {world.listed}")
                 )
+        node.group_requests -= 1
