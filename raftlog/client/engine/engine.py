@@ -123,8 +123,8 @@ class Engine:
     ) -> tuple[PendingCall, asyncio.Future[Result]]:
         """Queue one call; the future gets its outcome, within `timeout` seconds."""
         loop = self._loop
-        if _running_loop() is not loop:
-            raise RuntimeError(errors.OTHER_LOOP)
+        if _running_loop() is not loop:  # saves each call a function
+            self._check_loop()
         answer: asyncio.Future[Result] = loop.create_future()
         call = PendingCall(body, level, machine, version, loop.time() + timeout, len(body), method, answer)
         self._deadlines.add_deadline(call)
@@ -153,8 +153,7 @@ class Engine:
     ) -> tuple[Result, Position]:
         """Ask one query; returns its result, and the position in the event stream up to which that reflects
         everything."""
-        if _running_loop() is not self._loop:
-            raise RuntimeError(errors.OTHER_LOOP)
+        self._check_loop()
         answer: asyncio.Future[tuple[Result, Position]] = self._loop.create_future()
 
         def on_result(result: Result) -> None:
@@ -176,8 +175,7 @@ class Engine:
         self, bodies: Sequence[bytes], level: Level | None, deadline: float, machine: int, method: Call
     ) -> CallBatch:
         """Queue many calls that share a deadline and one future for all outcomes."""
-        if _running_loop() is not self._loop:
-            raise RuntimeError(errors.OTHER_LOOP)
+        self._check_loop()
         bulk = CallBatch(len(bodies), deadline, self._loop.create_future())
         bulk.calls = [
             PendingCall(
@@ -196,6 +194,10 @@ class Engine:
         for call in work.calls if isinstance(work, CallBatch) else (work,):
             if call.state is not CallState.DONE:
                 self._give_up(call)
+
+    def _check_loop(self) -> None:
+        if _running_loop() is not self._loop:
+            raise RuntimeError(errors.OTHER_LOOP)
 
     def _enqueue(self, call: PendingCall) -> None:
         if self._closed or call.size > self._call_bytes:
