@@ -9,7 +9,6 @@ from bench.cluster import RaftlogNodes, initialise_cluster
 from raftlog.admin import Operator
 from raftlog.cluster import free_ports
 from raftlog.core.ids import META_GROUP
-from raftlog.node.applying.switching import SwitchingRunner
 from raftlog.node.collecting import Collector
 from raftlog.server import Address, ServeOptions, Server
 from statemachines.kv import KeyValue
@@ -35,7 +34,7 @@ class EmbeddedTarget(RaftlogTarget):
     def __init__(self, addresses: Sequence[str], home: pathlib.Path) -> None:
         self._addresses = tuple(addresses)
         options = ServeOptions(data_dir=home, listen=Address.parse(addresses[0]), machine=KeyValue)
-        self._server = Server(options, runner=SwitchingRunner)
+        self._server = Server(options)
         self._stack = AsyncExitStack()
 
     async def open(self) -> None:

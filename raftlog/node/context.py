@@ -45,6 +45,11 @@ class NodeContext(Protocol):
     snapshot_turns: asyncio.Semaphore
     """Held while a snapshot is made, so that the groups do not all make theirs at once."""
 
+    @property
+    def runs_state_machine_code(self) -> bool:
+        """Whether a command or query of any group is running concurrently with the event loop."""
+        ...
+
     def schedule_full_turn(self) -> None:
         """Have every group take a full turn soon."""
         ...
@@ -90,6 +95,11 @@ class GroupContext:
     def writer(self) -> LogWriter:
         """That of the node's log."""
         return self._node.writer
+
+    @property
+    def runs_state_machine_code(self) -> bool:
+        """See `NodeContext.runs_state_machine_code`."""
+        return self._node.runs_state_machine_code
 
     def schedule_full_turn(self) -> None:
         """Have the group take a full turn soon."""

@@ -23,6 +23,7 @@ from raftlog.failpoints import INERT, FailpointError, Failpoints
 from raftlog.machine.contract import StateMachine
 from raftlog.node.answer import future_of_callback
 from raftlog.node.applying.apply_queue import APPLY_SLICE
+from raftlog.node.applying.runner import INTERRUPT_SECONDS
 from raftlog.node.applying.watchdog import Watchdog
 from raftlog.node.context import GroupContext, Tasks
 from raftlog.node.copies import ProcessCopies
@@ -258,6 +259,8 @@ class Node(NodeEntrance):
                 self._pumping.cancel()
                 self.writer.close()
                 await self._tasks.__aexit__(kind, error, trace)
+            for replica in self._replicas.values():  # an interrupted command may still write scratch files
+                await replica.apply_queue.wait_until_idle(INTERRUPT_SECONDS)
             if self.failpoints.armed:
                 await self.failpoints.hit("node.before_log_close", FailpointError)
         finally:
@@ -306,6 +309,11 @@ class Node(NodeEntrance):
     def _on_group_list(self, listed: GroupList) -> None:
         if not self.membership_watch.joining:  # one that joins is no group's voter, and will get the log
             self.machines.learn(listed)
+
+    @property
+    def runs_state_machine_code(self) -> bool:
+        """Whether a command or query of any group is running concurrently with the event loop."""
+        return any(replica.apply_queue.running for replica in self._replicas.values())
 
     def report_long_calls(self) -> AbstractContextManager[object]:
         """Have a thread name commands and queries that take long."""

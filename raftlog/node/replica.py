@@ -29,6 +29,7 @@ from raftlog.node.applying.apply_queue import APPLY_SLICE, Applied, ApplyQueue
 from raftlog.node.applying.doubts import Doubts
 from raftlog.node.applying.events import EventStream
 from raftlog.node.applying.queries import Answer, Ask, Question, deliver_answer
+from raftlog.node.applying.runner import INTERRUPT_SECONDS
 from raftlog.node.calls.command_versions import CommandVersions
 from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.node.calls.overrun import Overrun
@@ -185,6 +186,7 @@ class Replica(ReplicaView):
         await self.snapshot_schedule.end()
         await self.context.cancel_tasks()
         await self._fetcher.drop_incomplete()
+        await self.apply_queue.wait_until_idle(INTERRUPT_SECONDS)
         self.apply_queue.release()
         self.raft.state.log.forget_recent()
 

@@ -154,6 +154,8 @@ class ReplicaView:
             yield f"{failed}; {serves}: {remedy} (`raftlog docs changing#a-migration-that-fails`)"
         if self.apply_queue.reports.unreleased:
             yield self.apply_queue.reports.unreleased
+        if (stuck := self.apply_queue.queries.trouble) is not None:
+            yield stuck
         if self._timers.are_held:
             yield (
                 "no timer runs, since those in the backup may have run in the old cluster: list them with `raftlog "

@@ -21,6 +21,9 @@ from raftlog.transport.nodes.events import OnEvent
 
 COMPARISON_INTERVAL: Final[Micros] = 3_600_000_000
 """How often the states of a group that has commands are compared."""
+_MAX_CAPTURED_BYTES = 32 << 20
+"""The largest snapshot size of a state that is captured when the process cannot fork: about 0.2 s of the event loop."""
+_IDLE_POLL_SECONDS = 0.25
 _encode = msgspec.msgpack.encode
 
 
@@ -28,6 +31,9 @@ class StateDigests:
     """One digest at a time; an entry that asks for one meanwhile is passed over, and the leader asks again.
 
     A state that is captured in no time is digested by a thread, any other in a copy of this process.
+
+    The process does not fork while another group's command or query runs. The copy would inherit the locks that such
+    code holds, and OpenBLAS deadlocks if a process forks during a computation.
     """
 
     def __init__(self, context: GroupContext, group: GroupId, raft: Raft, on_event: OnEvent) -> None:
@@ -52,6 +58,8 @@ class StateDigests:
             self._changed = False
             if self._digested is not None:
                 self._passed_over = entry.index
+            elif recent and self._context.runs_state_machine_code and self._needs_fork(applier):
+                self._context.start_aside(self._skip_until_idle(entry.index))
             elif recent:
                 self._begin(applier, in_parts=entry.payload == COMPARE_PARTS)
             else:
@@ -63,9 +71,24 @@ class StateDigests:
             self._due = now + COMPARISON_INTERVAL
             self._raft.compare_states(now)
 
+    def _needs_fork(self, applier: Applier) -> bool:
+        """Whether capturing the state would block the event loop for too long."""
+        if self._context.copies is None or isinstance(applier.machine, KeepsFiles):
+            return False
+        newest = self._context.wal.snapshots.newest(self._group)
+        return newest is not None and newest.size > _MAX_CAPTURED_BYTES
+
+    async def _skip_until_idle(self, index: Index) -> None:
+        """Have the leader repeat the comparison once the process can fork."""
+        while self._context.runs_state_machine_code:  # noqa: ASYNC110 - no event covers all groups
+            await asyncio.sleep(_IDLE_POLL_SECONDS)
+        self._passed_over = max(self._passed_over, index)
+        self._raft.state_passed_over(self._passed_over)
+        self._context.schedule_full_turn()
+
     def _begin(self, applier: Applier, *, in_parts: bool) -> None:
         """Hold fast to the state as it is now, and digest it aside."""
-        copies = self._context.copies
+        copies = None if self._context.runs_state_machine_code else self._context.copies
         try:
             if copies is None or isinstance(applier.machine, KeepsFiles):
                 digesting = self._in_thread(state_digest(applier, in_parts=in_parts))

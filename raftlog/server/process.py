@@ -2,7 +2,6 @@
 
 import asyncio
 import ctypes
-import io
 import os
 import signal
 import sys
@@ -13,7 +12,6 @@ from types import FrameType
 
 import uvloop
 
-from raftlog.node.applying.switching import SwitchingRunner
 from raftlog.node.collecting import Collector
 from raftlog.node.membership.removal import Removed
 from raftlog.operations.members import CannotJoin
@@ -68,7 +66,6 @@ def run(options: ServeOptions, *, log_json: bool = False, parent_fd: int | None 
     """
     sys.setswitchinterval(_SWITCH_SECONDS)
     raise_file_limit()
-    _unbuffer_standard_error()
     start_log(as_json=log_json, name=options.display_name)
     if rules := options.failpoints.rules:
         log_warning("FAILPOINTS ARE ARMED: this node fails on purpose", rules="; ".join(map(str, rules)))
@@ -79,21 +76,13 @@ def run(options: ServeOptions, *, log_json: bool = False, parent_fd: int | None 
         raise ServerFailed(first_cause(error)) from error
 
 
-def _unbuffer_standard_error() -> None:
-    """Do as `python -u` does: commands log, too, and `SwitchingRunner` may interrupt one that has locked the buffer."""
-    if isinstance(buffered := sys.stderr, io.TextIOWrapper) and buffered is sys.__stderr__:
-        buffered.flush()
-        raw = io.FileIO(buffered.fileno(), "w", closefd=False)
-        sys.stderr = io.TextIOWrapper(raw, buffered.encoding, buffered.errors, write_through=True)
-
-
 async def _serve(options: ServeOptions, parent_fd: int | None) -> None:
     stop = _Stop()
     _follow_signals(stop)
     if parent_fd is not None:
         _follow_parent(parent_fd, stop, options.drain_seconds + _ORPHAN_SECONDS)
     async with AsyncExitStack() as stack:
-        server = Server(options, on_event=log_event, runner=SwitchingRunner)
+        server = Server(options, on_event=log_event)
         try:
             async with asyncio.timeout(None) as stop.start:
                 await stack.enter_async_context(server)
@@ -120,8 +109,7 @@ class _Stop(asyncio.Event):
 def _follow_signals(stop: asyncio.Event) -> None:
     """Stop at the first SIGTERM or SIGINT, and end the process at once at the second.
 
-    Not by `add_signal_handler`: uvloop reports a signal twice if it comes while another one is handled, such as a tick
-    of `SwitchingRunner`.
+    Not by `add_signal_handler`: uvloop reports a signal twice if it comes while another signal is handled.
     """
     loop, received = asyncio.get_running_loop(), list[int]()
 

@@ -1,19 +1,15 @@
-"""Fixtures for tests of nodes: each way to run the commands of a state machine."""
+"""Fixtures for tests of nodes."""
 
-import signal
 from collections.abc import Iterator
 
 import pytest
 
 from raftlog.node.applying.runner import Runner, ThreadRunner
-from raftlog.node.applying.switching import SwitchingRunner
 
 
-@pytest.fixture(params=[ThreadRunner, SwitchingRunner])
-def runner(request: pytest.FixtureRequest) -> Iterator[Runner]:
-    """Both ways to run a state machine beside the event loop."""
-    before = signal.getsignal(signal.SIGALRM)
-    made = request.param()
+@pytest.fixture
+def runner() -> Iterator[Runner]:
+    """The runner of real nodes."""
+    made = ThreadRunner()
     yield made
     made.close()
-    signal.signal(signal.SIGALRM, before)

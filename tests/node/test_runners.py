@@ -1,77 +1,115 @@
-"""Both runners of a state machine, in the event loop's thread and in another one: work is done once and does not block
-the loop."""
+"""`ThreadRunner` runs each piece of work once, and never blocks the event loop for long."""
 
 import asyncio
 import threading
-import time
-from collections.abc import Callable
 from functools import partial
+from random import Random
 
 from raftlog.machine.applying.interruption import CallInterrupted
+from raftlog.node.applying import runner as runner_module
 from raftlog.node.applying.runner import Runner
 
 
-def work_until(event: threading.Event, log: list[str]) -> Callable[[], None]:
-    """Work that ends only if the loop goes on beside it."""
-
-    def work() -> None:
-        while not event.is_set():
-            pass
-        log.append("done")
-
-    return work
+async def run_to_end(runner, work):
+    late = asyncio.Event()
+    if not runner.run(work, late.set):
+        await late.wait()
 
 
 async def test_runner_runs_each_work_once(runner: Runner) -> None:
-    done: list[int] = []
+    done = []
     for number in range(1000):
-        late = asyncio.Event()
-        if not runner.run(partial(done.append, number), late.set):
-            await late.wait()
+        await run_to_end(runner, partial(done.append, number))
     assert done == list(range(1000))
 
 
-async def test_event_loop_runs_beside_long_work(runner: Runner) -> None:
-    log: list[str] = []
+async def test_event_loop_runs_concurrently_with_long_work(runner: Runner) -> None:
+    done = []
+
+    def work(may_end):
+        while not may_end.is_set():
+            pass
+        done.append(True)
+
     for _ in range(3):
         may_end, late = threading.Event(), asyncio.Event()
-        assert not runner.run(work_until(may_end, log), late.set)
+        assert not runner.run(partial(work, may_end), late.set)
         assert not late.is_set()
         may_end.set()
         await late.wait()
-    assert log == ["done"] * 3
+    assert len(done) == 3
 
 
-async def test_interrupted_work_ends_silently(runner: Runner) -> None:
-    heard: list[str] = []
+async def test_interrupted_work_ends_and_its_thread_is_reused(runner: Runner) -> None:
+    threads, began, ended = [], threading.Event(), asyncio.Event()
 
-    def work() -> None:
+    def work():
         try:
+            began.set()
             while True:
                 pass
         except CallInterrupted:
-            heard.append("interrupted")
+            threads.append(threading.current_thread())
 
-    assert not runner.run(work, lambda: heard.append("late"))
-    assert runner.interrupt()
-    await asyncio.sleep(0)
-    assert heard == ["interrupted"]
-    late = asyncio.Event()
-    if not runner.run(lambda: heard.append("next"), late.set):
-        await late.wait()
-    assert heard == ["interrupted", "next"]
+    assert not runner.run(work, ended.set)
+    began.wait()
+    assert not runner.interrupt()
+    await ended.wait()
+    await run_to_end(runner, lambda: threads.append(threading.current_thread()))
+    first, second = threads
+    assert first is second
 
 
-async def test_lock_held_by_the_work_does_not_block_the_loop(runner: Runner) -> None:
-    lock, late = threading.Lock(), asyncio.Event()
+async def test_work_that_waits_in_c_is_abandoned_and_gets_the_exception_later(runner: Runner) -> None:
+    log, began, lock, ended = [], threading.Event(), threading.Lock(), asyncio.Event()
+    threads = []
 
-    def work() -> None:
-        with lock:
-            end = time.monotonic() + 0.05
-            while time.monotonic() < end:
-                pass
+    def work():
+        threads.append(threading.current_thread())
+        try:
+            began.set()
+            lock.acquire()
+            log.append("continued")
+        except CallInterrupted:
+            log.append("interrupted")
 
-    if not runner.run(work, late.set):
-        with lock:
+    lock.acquire()
+    assert not runner.run(work, ended.set)
+    began.wait()
+    assert not runner.interrupt()
+    await run_to_end(runner, lambda: log.append("next"))
+    lock.release()
+    await ended.wait()
+    threads[0].join()
+    assert sorted(log) == ["interrupted", "next"]
+
+
+async def test_an_interruption_never_reaches_the_next_work(runner: Runner, monkeypatch) -> None:
+    monkeypatch.setattr(runner_module, "LOOP_WAIT_SECONDS", 0)
+    random, done = Random(1), []
+
+    def count_to(end):
+        for _ in range(end):
             pass
-        await late.wait()
+
+    for number in range(300):
+        ended = asyncio.Event()
+        if not runner.run(partial(count_to, random.randrange(3000)), ended.set):
+            count_to(random.randrange(3000))
+            if not runner.interrupt():
+                await ended.wait()
+        await run_to_end(runner, lambda number=number: (count_to(100), done.append(number)))
+    assert done == list(range(300))
+
+
+async def test_work_waits_while_the_host_refuses_threads(runner: Runner, monkeypatch) -> None:
+    def refuse(thread):
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(runner_module, "_START_RETRY_SECONDS", 0)
+    done, ended = [], asyncio.Event()
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", refuse)
+        assert not runner.run(lambda: done.append(True), ended.set)
+    await ended.wait()
+    assert done == [True]

@@ -68,7 +68,6 @@ def test_a_second_signal_ends_the_process_at_once(tmp_path: Path) -> None:
 
 
 def test_a_signal_that_comes_while_another_is_handled_counts_once(tmp_path: Path) -> None:
-    """As SIGTERM may while the timer of a node that runs commands ticks."""
     (tmp_path / "sitecustomize.py").write_text(
         "from signal import *\nsignal(SIGUSR1, lambda *_: raise_signal(SIGTERM))"
     )

@@ -311,7 +311,7 @@ class Applier:
         Raises:
             ApplyStopped: this node cannot go on; see there.
         """
-        return self._isolation.run(self._run_slice, deadline)
+        return self._isolation.run_commands(self._run_slice, deadline)
 
     def advance_to(self, ordinal: int) -> list[Result]:
         """Run the commands of the entry begun that come before this one, and leave the entry half applied.
@@ -324,7 +324,7 @@ class Applier:
         runner = self._runner
         whole, runner.commands = runner.commands, runner.commands[:ordinal]
         try:
-            self._isolation.run(runner.run, self.applied.index + 1, None)
+            self._isolation.run_commands(runner.run, self.applied.index + 1, None)
         finally:
             runner.commands = whole
         return list(runner.results)
@@ -442,7 +442,12 @@ class Applier:
 
     def with_queries(self, work: Callable[[Callable[[int, bytes], Result]], R]) -> R:
         """Do work that is given `query`, by machine and body. Setting the interpreter up costs as much as a query."""
-        return self._isolation.run(work, self._answer, at=self._isolation.query_depth)
+        return self._isolation.run_queries(work, self._answer)
+
+    def abandon_query(self) -> str:
+        """Stop reporting the running query, whose thread is abandoned, and return the name of its method."""
+        body, self._running_query = self._running_query, None
+        return self.machine.name if body is None else self.machine.method_of(body)
 
     def _answer(self, machine: int, body: bytes) -> Result:
         asked, isolation = self._machine_of(machine), self._isolation
@@ -463,7 +468,8 @@ class Applier:
         except BaseException as error:  # noqa: BLE001 - a query that breaks is the asker's answer, not the node's end
             return self._failed(asked.method_of(body), error)
         finally:
-            self._running_query = None
+            if self._running_query is body:  # otherwise this query was abandoned, and another may be running
+                self._running_query = None
 
     def capture(self) -> StateView:
         """The whole state after `applied`, to be handed to `write`. The cost is that of the machine's own capture."""

@@ -48,8 +48,13 @@ def mentions(machine: type, words: re.Pattern[str]) -> bool:
 
 def thread_locals(machine: type) -> list[threading.local]:
     """The objects in the same modules that have other attributes in each thread."""
-    values = (value for module in _modules(machine) for value in list(vars(module).values()))
-    return [value for value in values if isinstance(value, threading.local)]
+    found = {id(value): value for value in global_values(machine) if isinstance(value, threading.local)}
+    return list(found.values())
+
+
+def global_values(machine: type) -> list[object]:
+    """The values of all globals of the user's modules that the state machine uses."""
+    return [value for module in _modules(machine) for value in list(vars(module).values())]
 
 
 def sources(machine: type) -> list[tuple[ModuleType, str]]:

@@ -1,22 +1,23 @@
-"""Runs a machine's code under the same settings of the interpreter, in whatever thread and after whatever ran there.
+"""Runs a state machine's code under the same interpreter settings on every thread, whatever ran there before.
 
-`Applier` calls every command, query and snapshot method by way of it.
+`Applier` calls every command, query and snapshot method through an `Isolation`.
 """
 
 import decimal
+import os
 import re
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from contextvars import copy_context
-from dataclasses import dataclass, field
+from contextvars import Context, copy_context
+from copy import deepcopy
 from decimal import getcontext, setcontext
 from typing import TypeVar
 
 import msgspec
 
-from raftlog.machine.applying.code import mentions, thread_locals
+from raftlog.machine.applying.code import global_values, mentions, thread_locals
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -59,115 +60,174 @@ class Arithmetic(msgspec.Struct, frozen=True):
 
 
 _after_import: dict[str, Arithmetic] = {}
+_imported_locals: dict[int, tuple[threading.local, dict[str, object]]] = {}
+"""By id, each thread local that `importing_apart` saw created, with its attributes in the importing thread."""
 
 
 @contextmanager
 def importing_apart(module: str) -> Iterator[None]:
-    """Keep the decimal context that a module sets while it is imported for its own machines, and from all others.
+    """Record the decimal context and the thread locals that a module sets while it is imported.
 
-    Nodes import the machines of a cluster in different orders and threads, and must compute alike.
+    Nodes import the state machines of a cluster in different orders and threads, and must compute alike. The decimal
+    context is kept from all other modules.
     """
-    is_new = module not in sys.modules
+    known = set(sys.modules)
     with decimal.localcontext(decimal.Context()):
         yield
-        if is_new:
+        if module not in known:
             _after_import[module] = Arithmetic.present()
-
-
-@dataclass(slots=True)
-class _RecursionLimit:
-    """The limit of the process while no machine runs. Calls of several machines overlap, and end in any order."""
-
-    usual: int = 0
-    raised_by: int = 0
-    """How many calls run. No function is called between lowering this and the limit, so nothing else runs there."""
-    raised: list[int] = field(default_factory=list)
-    """What each of them has set it to."""
-
-
-_limit = _RecursionLimit()
-_locals_in_use: dict[int, threading.local] = {}
-"""Those of all machines of the process, by their ids."""
-
-
-class ThreadLocals:
-    """What the machines' thread locals hold now, for a call beside which others will run in the same thread."""
-
-    def __init__(self) -> None:
-        self._kept = []
-        for each in tuple(_locals_in_use.values()):
-            self._kept.append((vars(each), dict(vars(each))))
-
-    def restore(self) -> None:
-        """Have them hold that again."""
-        for now, then in self._kept:
-            now.clear()
-            now.update(then)
+    for name in sys.modules.copy().keys() - known:
+        for value in list(getattr(sys.modules.get(name), "__dict__", {}).values()):
+            if issubclass(type(value), threading.local):
+                _imported_locals.setdefault(id(value), (value, dict(vars(value))))
 
 
 class Isolation:
-    """What a machine finds beside its state: recursion depth, context variables, decimal arithmetic, thread locals.
+    """The environment of a state machine's code: recursion depth, context variables, decimal context, thread locals.
 
-    They are those of the moment when this was made, in every thread. Only a machine whose source names one of them can
-    change it for its next call. So its calls are run apart, which takes 1 µs each; those of all others share.
+    Every call finds them as they were when the `Isolation` was created. Only a state machine whose source names one of
+    them can change them for its next call. Its calls are isolated one by one, which takes 1 µs each; the calls of all
+    other state machines share an environment.
+
+    Python counts the frames below a call towards the recursion limit, and their number differs between a node, the
+    process that makes its snapshots and a test. So the `run` methods raise the limit by that number: a command that
+    recurses too far must fail at the same depth everywhere.
     """
 
     def __init__(self, machine: type) -> None:
         self.arithmetic = Arithmetic.of(machine.__module__)
         self._arithmetic = self.arithmetic.context()
-        self._locals = [(each, dict(vars(each))) for each in thread_locals(machine)]
-        _locals_in_use.update((id(each), each) for each, _ in self._locals)
-        self._depth, self.query_depth = _Depth(), _Depth()
+        self._locals = [_ThreadLocalReset(each, machine) for each in thread_locals(machine)]
+        # Measuring a depth takes as long as several queries, so each kind of caller keeps its measurement.
+        self._command_depth, self._query_depth, self._other_depth = _Depth(), _Depth(), _Depth()
         self._shared = copy_context()
         self._shared.run(setcontext, self._arithmetic.copy())
         self.isolates_calls = bool(self._locals) or mentions(machine, _OUTLASTS_A_CALL)
-        """Whether each call is to be run by `run_alone`."""
+        """Whether each call must go through `run_alone`."""
 
-    def run(self, work: Callable[..., R], *args: object, at: "_Depth | None" = None) -> R:
-        """Do work with room for the same recursion on every node; one thread at a time may do so.
+    def run_commands(self, work: Callable[..., R], *args: object) -> R:
+        """Run work that applies commands, with exactly the same room for recursion on every node."""
+        return self._run(self._shared, self._command_depth, work, args)
 
-        `at` is `query_depth` for queries: they come from another thread than commands, and to measure how deep a place
-        is takes as long as several of them.
+    def run_queries(self, work: Callable[..., R], *args: object) -> R:
+        """Run work that answers queries. The work may be abandoned, so it gets a context that nobody else enters."""
+        return self._run(self._shared.copy(), self._query_depth, work, args)
 
-        Python counts the frames below, too, and they differ between a node, the process that makes its snapshots and a
-        test: a command that recurses too far has to fail at the same depth in all of them.
-        """
-        run = self.run_alone if self.isolates_calls else self._shared.run
-        result: R = run(self._with_room, at or self._depth, work, *args)
-        return result
-
-    def _with_room(self, depth: "_Depth", work: Callable[..., R], *args: object) -> R:
-        if not depth.is_current():
-            depth.measure()
-        raised = _limit.raised
-        if not _limit.raised_by:
-            _limit.usual = sys.getrecursionlimit()
-        _limit.raised_by += 1
-        raised.append(limit := _limit.usual + depth.levels)
-        try:
-            sys.setrecursionlimit(limit)
-            return work(*args)
-        finally:
-            raised.remove(limit)
-            _limit.raised_by -= 1
-            sys.setrecursionlimit(raised[-1] if raised else _limit.usual)
+    def run(self, work: Callable[..., R], *args: object) -> R:
+        """Run other work, such as a constructor or `capture`, but never concurrently with `run_commands`."""
+        return self._run(self._shared, self._other_depth, work, args)
 
     def run_alone(self, work: Callable[..., R], *args: object) -> R:
-        """Do work with settings of its own; also beside the thread that applies."""
+        """Run work in an environment of its own, on any thread."""
         return self._shared.copy().run(self._with_settings, work, *args)
-
-    def _with_settings(self, work: Callable[..., R], *args: object) -> R:
-        setcontext(self._arithmetic.copy())
-        for each, values in self._locals:
-            vars(each).clear()
-            vars(each).update(values)
-        return work(*args)
 
     def each(self, pieces: Iterable[T]) -> Iterator[T]:
         """The same pieces, each made by `run_alone`."""
         left = iter(pieces)
         while (piece := self.run_alone(next, left, None)) is not None:
             yield piece
+
+    def _run(self, context: Context, depth: "_Depth", work: Callable[..., R], args: tuple[object, ...]) -> R:
+        run = self.run_alone if self.isolates_calls else context.run
+        result: R = run(self._with_room, depth, work, *args)
+        return result
+
+    def _with_room(self, depth: "_Depth", work: Callable[..., R], *args: object) -> R:
+        if not depth.is_current():
+            depth.measure()
+        _limit.acquire(depth.levels, is_exact=depth is self._command_depth)
+        try:
+            return work(*args)
+        finally:
+            _limit.release()
+
+    def _with_settings(self, work: Callable[..., R], *args: object) -> R:
+        setcontext(self._arithmetic.copy())
+        if not self._locals:
+            return work(*args)
+        previous = [each.reset() for each in self._locals]
+        try:
+            return work(*args)
+        finally:
+            for each, attributes in zip(self._locals, previous, strict=True):
+                each.replace(attributes)
+
+
+class _ThreadLocalReset:
+    """Gives each call a deep copy of the initial attributes of one `threading.local`.
+
+    A shallow copy would share a list between threads. Objects that are also globals of the user's modules keep their
+    identity. An attribute that cannot be copied, such as a connection, is the one that the class's `__init__` has made
+    for the calling thread, or else the original.
+    """
+
+    def __init__(self, local: threading.local, machine: type) -> None:
+        self._local = local
+        self._globals = {id(value): value for value in global_values(machine)}
+        self._constant: dict[str, object] = {}
+        self._mutable: dict[str, object] = {}
+        self._uncopyable: dict[str, object] = {}
+        _, initial = _imported_locals.get(id(local), (local, vars(local)))
+        memo = self._globals.copy()
+        for name, value in initial.items():
+            try:
+                copied = deepcopy(value, memo)
+            except Exception:  # noqa: BLE001 - whatever the user's objects raise
+                self._uncopyable[name] = value
+                memo = self._globals.copy()  # the old memo holds half-made copies
+            else:
+                (self._constant if copied is value else self._mutable)[name] = copied
+
+    def reset(self) -> dict[str, object]:
+        """Set the calling thread's attributes to their initial values, and return the previous attributes."""
+        previous = dict(vars(self._local))
+        attributes = self._constant | {
+            name: previous.get(name, each) for name, each in self._uncopyable.items()
+        }
+        if self._mutable:
+            attributes |= deepcopy(self._mutable, self._globals.copy())
+        self.replace(attributes)
+        return previous
+
+    def replace(self, attributes: dict[str, object]) -> None:
+        """Replace all attributes of the calling thread."""
+        vars(self._local).clear()
+        vars(self._local).update(attributes)
+
+
+class _RecursionLimit:
+    """Raises the process's recursion limit while state machines run. Calls overlap on threads, and end in any order.
+
+    All state machine threads apply commands at the same depth, so their commands agree on the limit. Other calls never
+    change the limit under a running call, and no call undoes a limit that the user's code has set.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._calls = 0
+        self._usual = self._raised = 0
+        os.register_at_fork(after_in_child=self._replace_lock)
+
+    def acquire(self, levels: int, *, is_exact: bool) -> None:
+        with self._lock:
+            if not self._calls:
+                self._usual = self._raised = sys.getrecursionlimit()
+            if (is_exact or not self._calls) and sys.getrecursionlimit() == self._raised:
+                self._raised = self._usual + levels
+                sys.setrecursionlimit(self._raised)
+            self._calls += 1
+
+    def release(self) -> None:
+        with self._lock:
+            self._calls -= 1
+            if not self._calls and sys.getrecursionlimit() == self._raised:
+                sys.setrecursionlimit(self._usual)
+
+    def _replace_lock(self) -> None:
+        self._lock = threading.Lock()
+
+
+_limit = _RecursionLimit()
 
 
 class _Depth:

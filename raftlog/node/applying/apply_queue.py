@@ -1,7 +1,9 @@
 """Applies committed entries in slices of a few milliseconds, and rebuilds the state after a command ran out of
 resources."""
 
+import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -19,12 +21,13 @@ from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.contract import ApplyStopped, StateMachine
 from raftlog.machine.event import Emitted, Position
+from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.result import Result
 from raftlog.node.applying.command_reports import CommandReports
 from raftlog.node.applying.events import EventStream
 from raftlog.node.applying.queries import Queries
-from raftlog.node.applying.runner import Runner, StuckError
-from raftlog.transport.nodes.events import OnEvent
+from raftlog.node.applying.runner import Runner
+from raftlog.transport.nodes.events import ERROR, OnEvent
 
 APPLY_SLICE: Micros = 4_000
 """How long applying may hold the event loop at a stretch."""
@@ -51,7 +54,7 @@ class Applied(msgspec.Struct, frozen=True):
 class _Slice:
     """Work on the state that was begun, and whose outcome the loop does not know yet."""
 
-    __slots__ = ("before", "begun_at", "defect", "done", "ended", "stop")
+    __slots__ = ("before", "begun_at", "defect", "discarded", "done", "ended", "stop")
 
     def __init__(self, before: Position, begun_at: Micros) -> None:
         self.before = before
@@ -63,6 +66,8 @@ class _Slice:
         self.defect: BaseException | None = None
         """An error of ours."""
         self.ended = False
+        self.discarded = False
+        """The slice was interrupted because its state is being replaced, and its thread has yet to notice."""
 
 
 class ApplyQueue:
@@ -73,7 +78,7 @@ class ApplyQueue:
 
     Invariants: `wanted` never decreases; entries are begun in order, each once per state built; a state with a half
     applied command, or older than one that was shown before, is not shown (`presentable`); while a slice is `running`,
-    nothing else touches the state and the entries at hand.
+    nothing else touches the state; that includes a discarded slice, so a new state waits for `wait_until_idle`.
     """
 
     def __init__(
@@ -125,7 +130,8 @@ class ApplyQueue:
             skipped=skipped,
             folder=folder,
         )
-        self.queries = Queries(self.applier, runner, clock, lambda: self.on_late())  # noqa: PLW0108 - it is set later
+        self._work_ended = asyncio.Event()
+        self.queries = Queries(self.applier, runner, clock, self._report_late_end, self._on_query_abandoned)
         self.events: EventStream | None = None
         """Where what the machine emits goes, if it emits anything."""
 
@@ -195,6 +201,8 @@ class ApplyQueue:
             return f"the state cannot be restored: {self.refused}"
         if self.running and self.overruns(self._clock.monotonic()) and (running := self.applier.running_text):
             text = f"{running} is still running, and everything waits for it"
+            if self._slice is not None and self._slice.discarded:
+                return f"{text}; it has ignored an interruption: if it never ends, restart this node"
             now = self.applier.running
             can_be_skipped = now is not None and now.is_command
             return f"{text}; if it never ends, see `raftlog skip --help`" if can_be_skipped else text
@@ -216,29 +224,43 @@ class ApplyQueue:
         return self.presentable and self._slice is None and not self.running and self._begun is None
 
     def close(self) -> None:
-        """Stop what still runs."""
-        self.queries.interrupt()
+        """Interrupt what still runs, and answer all queries."""
         self._runner.close()
+        self._interrupt()
+        self.queries.fail_running()
         self.queries.refuse_waiting()
 
-    def release(self) -> None:
-        """Let go of the state, once closed. A replica has cycles, and a node's collector never frees old ones."""
-        self._entries.clear()
-        self.events = None
-        self._reset()
+    async def wait_until_idle(self, seconds: float | None = None) -> None:
+        """Wait until an interrupted command or query has ended or was abandoned, but no longer than `seconds`."""
+        if self.running:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    while self.running:
+                        self._work_ended.clear()
+                        await self._work_ended.wait()
 
-    def _abandon(self) -> None:
-        """Stop what still runs on a state that is to be replaced."""
+    def release(self) -> None:
+        """Drop the state after `close`. A replica has cycles, and a node's collector never frees old cycles."""
+        self.events = None
+        if self.running:
+            self.on_late = self.release
+        else:
+            self._reset()
+
+    def _interrupt(self) -> None:
+        """Interrupt what runs on a state that is to be replaced, and drop the entries at hand."""
         self.queries.interrupt()
-        if self.running and not self._runner.interrupt():
-            raise StuckError(f"{self.applier.running_text} cannot be ended: this process has to be")
-        self._slice = None
+        if self._slice is not None and not self._slice.discarded:
+            if self._slice.ended or self._runner.interrupt():
+                self._slice = None
+            else:
+                self._slice.discarded = True
+        self._entries.clear()
+        self._begun = None
 
     def await_state(self, index: Index) -> None:
         """Drop the entries at hand and wait for the state at `index`, which comes from a snapshot."""
-        self._abandon()
-        self._entries.clear()
-        self._begun = None
+        self._interrupt()
         self._awaited = index
         self.refused = self.held_up = ""
         if self.lost is not None and self.lost <= index:
@@ -250,6 +272,7 @@ class ApplyQueue:
         """The state of a snapshot was restored; returns False if another one is awaited by now."""
         if index != self._awaited:
             return False
+        assert not self.running, "the state is replaced under a command or query"
         self._awaited = None
         self.held_up = ""
         self.applier.install(rebuilt)
@@ -259,9 +282,11 @@ class ApplyQueue:
 
     def begin_anew(self) -> None:
         """Apply the log from its first entry to the machine's initial state."""
-        self._abandon()
-        self._entries.clear()
-        self._begun = self._awaited = None
+        self._interrupt()
+        self._awaited = None
+        if self.running:
+            self._retry_at = self._clock.monotonic()  # `retry` resets the state once nothing runs
+            return
         if self.applier.applied.index:
             self._reset()
         if self.events is not None:
@@ -313,7 +338,21 @@ class ApplyQueue:
 
     def _on_late_end(self, slice: _Slice) -> None:
         slice.ended = True
+        if slice.discarded:
+            self._slice = self._begun = None
+        self._report_late_end()
+
+    def _report_late_end(self) -> None:
+        self._work_ended.set()
         self.on_late()
+
+    def _on_query_abandoned(self, method: str) -> None:
+        self._on_event(
+            f"query {method} is stuck: its caller gets a fault, and its thread is abandoned", ERROR
+        )
+        if isinstance(self.applier.machine, KeepsFiles) and self._awaited is None:
+            # The query still holds the database connection or an open file, so commands must not use them.
+            self._schedule_rebuild("an abandoned query still uses its files")
 
     def _work(
         self, slice: _Slice, deadline: Micros, commands_of: Callable[[Entry], Sequence[Command] | None]
@@ -328,7 +367,7 @@ class ApplyQueue:
                     self._begun = self._entries.pop()
                     applier.begin(self._begun, commands_of(self._begun))
                 results = applier.advance(deadline)
-                if results is None:
+                if results is None or slice.discarded:
                     return
                 done, self._begun = self._begun, None
                 told = self.reports.results_for_callers(done.index, results)
@@ -364,16 +403,17 @@ class ApplyQueue:
     def start_over(self, reason: str) -> None:
         """Have the state built anew from the log, unless it is not here anyway."""
         if not self.stopped and self._awaited is None:
-            self._abandon()
-            self._entries.clear()
-            self._begun = None
-            self._stop = ApplyStopped(self.applier.applied.index, 0, "none", RuntimeError(reason))
-            self._retry_at = self._clock.monotonic()
-            self._on_event(f"the state is built anew from the log: {reason}", {})
+            self._schedule_rebuild(reason)
+
+    def _schedule_rebuild(self, reason: str) -> None:
+        self._interrupt()
+        self._stop = ApplyStopped(self.applier.applied.index, 0, "none", RuntimeError(reason))
+        self._retry_at = self._clock.monotonic()
+        self._on_event(f"the state is built anew from the log: {reason}", {})
 
     def retry(self, now: Micros) -> bool:
         """Rebuild the state if it is time; returns whether applying starts again from the initial state."""
-        if self._retry_at is None or now < self._retry_at:
+        if self._retry_at is None or now < self._retry_at or self.running:
             return False
         if self._failpoints.armed:
             self._failpoints.hit_now("applying.before_rebuild")

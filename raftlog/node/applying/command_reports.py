@@ -48,7 +48,7 @@ class CommandReports:
             self._on_event(f"{what}, and nobody waits for an answer", {**fields, **ERROR})
             return
         answers = "this node answers" if fault.ordinal is None else "every replica answers"
-        self._on_event(f"{what}; {answers} machine_fault", fields)
+        self._on_event(f"{what}; {answers} machine_fault", {**fields, **ERROR})
         if isinstance(fault.cause, EmittedTooMuch) and fault.ordinal is not None:
             self._too_much.append((fault.index, fault.ordinal, fault.cause))
 

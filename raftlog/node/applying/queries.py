@@ -1,4 +1,4 @@
-"""Answers a group's queries from its present state; one that takes long runs beside the event loop."""
+"""Answers a group's queries from its current state, on the state machine's thread, and ends overdue queries."""
 
 import asyncio
 from collections import deque
@@ -11,17 +11,19 @@ from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.interruption import CallInterrupted
 from raftlog.machine.applying.runner import FAULT
-from raftlog.machine.contract import AnswerBeside, AnswerLater
+from raftlog.machine.contract import MACHINE, AnswerBeside, AnswerLater
 from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node.answer import future_of_callback
-from raftlog.node.applying.runner import Runner, StuckError
+from raftlog.node.applying.runner import INTERRUPT_SECONDS, Runner
 from raftlog.shortage import shortage
 
 QUERY_TIMEOUT: Final[Micros] = 30_000_000
-"""How long a query may take."""
+"""How long a query may take before it is interrupted."""
 MAX_PROCESSOR_SECONDS: Final = 2.25
-"""How many seconds it may compute. Everything waits for it, and a caller that gives up asks the next node."""
+"""How long a query may compute. Its state machine waits meanwhile, and a caller that gives up asks the next node."""
+MAX_ABANDONED: Final = 8
+"""From this many abandoned threads on, a state machine rejects calls of the methods that are stuck in them."""
 
 _SLICE: Final[Micros] = 2_000
 """After which no further one of several queries is begun."""
@@ -57,12 +59,13 @@ class LateResult(Result, frozen=True, array_like=True, gc=False):
 class _Query:
     """A query that was begun, and those that are to follow it at once."""
 
-    __slots__ = ("answers", "ask_again", "begun_at", "calls", "done")
+    __slots__ = ("answers", "ask_again", "begun_at", "calls", "done", "interrupted_at")
 
     def __init__(self, calls: Sequence[tuple[int, bytes]], begun_at: Micros, ask_again: Ask) -> None:
         self.calls = calls
         self.ask_again = ask_again
         self.begun_at = begun_at
+        self.interrupted_at: Micros | None = None
         self.answers: list[Result | AnswerBeside | AnswerLater] = []
         self.done: Callable[[list[Answer]], None] | None = None
         """Whom to tell; None: the caller still waits for `ask` to return."""
@@ -76,19 +79,46 @@ class Question(NamedTuple):
 
 
 class Queries:
-    """The queries of one group. Invariant: `ask` is called only while nothing else runs."""
+    """The queries of one group.
 
-    def __init__(self, applier: Applier, runner: Runner, clock: Clock, on_end: Callable[[], object]) -> None:
-        """`on_end` is called once a query has ended that took long."""
+    An overdue query is interrupted. A query that waits in C code does not notice that, so after `QUERY_TIMEOUT` it is
+    answered with a fault and its thread is abandoned. The thread gets the exception if it ever returns to Python.
+
+    Invariant: `ask` is called only while nothing runs except abandoned queries.
+    """
+
+    def __init__(
+        self,
+        applier: Applier,
+        runner: Runner,
+        clock: Clock,
+        on_end: Callable[[], object],
+        on_abandoned: Callable[[str], object] = lambda method: None,
+    ) -> None:
+        """`on_end` is called after a long query has ended, `on_abandoned` before that if its thread still runs."""
         self._applier = applier
         self._runner = runner
         self._clock = clock
         self._on_end = on_end
+        self._on_abandoned = on_abandoned
+        self._abandoned: dict[_Query, str] = {}
+        """The method of each query whose thread was abandoned and still runs."""
         self.running: _Query | None = None
         self.waiting: list[Question] = []
         """They are asked once nothing runs."""
         self._postponed: list[Question] = []
         """The machine has them wait."""
+
+    @property
+    def trouble(self) -> str | None:
+        """A sentence for operators while abandoned queries still run."""
+        if not self._abandoned:
+            return None
+        methods = ", ".join(sorted(set(self._abandoned.values())))
+        return (
+            f"abandoned queries still hold threads ({len(self._abandoned)}, in {methods}): "
+            "fix the query so that it cannot block, and restart the node"
+        )
 
     def ask_waiting(self) -> None:
         """Ask what had to wait, for nothing runs any more; behind one that takes long the rest waits on."""
@@ -138,39 +168,61 @@ class Queries:
     def _answer_slice(self, query: _Query, ask: Callable[[int, bytes], Result]) -> None:
         """It may be interrupted anywhere: `answers` grows in single steps."""
         size, until, now = 0, query.begun_at + _SLICE, self._clock.monotonic
+        is_at_limit = len(self._abandoned) >= MAX_ABANDONED
         for machine, body in query.calls:
-            query.answers.append(result := ask(machine, body))
+            result = (self._rejection(machine, body) if is_at_limit else None) or ask(machine, body)
+            query.answers.append(result)
             if (size := size + len(result.body)) > SLICE_BYTES or now() >= until:
                 return
 
+    def _rejection(self, machine: int, body: bytes) -> Result | None:
+        """The error for a call of a method that is stuck in an abandoned thread."""
+        method = self._applier.machine.method_of(body)
+        if machine != MACHINE or method not in tuple(self._abandoned.values()):
+            return None
+        return refusal(Kind.FAILED, f"this node rejects the query {method}, because {self.trouble}")
+
     def _end(self, query: _Query) -> None:
-        if query is not self.running:
-            return  # it had just ended when it was interrupted, and another one may run by now
+        if query is not self.running:  # it was answered when it was interrupted or abandoned
+            self._abandoned.pop(query, None)
+            return
         self.running = None
+        if not query.answers:  # interrupted before the state machine's method began, or just after it
+            query.answers.append(FAULT)
         assert query.done is not None, "its caller waits for it"
         query.done(self._answers_of(query))
         self._on_end()
 
     def end_overdue(self, now: Micros) -> None:
-        """End a query that has taken too long: it is answered with a fault."""
-        query = self.running
-        if query is not None and (
-            now >= query.begun_at + QUERY_TIMEOUT or self._runner.processor_seconds >= MAX_PROCESSOR_SECONDS
-        ):
-            self.interrupt()
+        """Interrupt a query that has taken too long, or abandon a query that has ignored its interruption."""
+        if (query := self.running) is None:
+            return
+        has_timed_out = now >= query.begun_at + QUERY_TIMEOUT
+        if query.interrupted_at is None:
+            if has_timed_out or self._runner.processor_seconds >= MAX_PROCESSOR_SECONDS:
+                self.interrupt()
+        elif has_timed_out and now >= query.interrupted_at + INTERRUPT_SECONDS * 1e6:
+            method = self._abandoned[query] = self._applier.abandon_query()
+            self._on_abandoned(method)
+            self.fail_running()
 
     def interrupt(self) -> None:
-        """End the query that runs, if one does.
+        """Interrupt the running query, if there is one. The query stays `running` until it ends or is abandoned."""
+        if (query := self.running) is not None and query.interrupted_at is None:
+            query.interrupted_at = self._clock.monotonic()
+            if self._runner.interrupt():
+                self._end(query)
 
-        Raises:
-            StuckError: it does not end.
-        """
+    def fail_running(self) -> None:
+        """Answer the running query, if there is one, with a fault, without waiting for its thread."""
         if (query := self.running) is not None:
-            if not self._runner.interrupt():
-                raise StuckError(f"{self._applier.running_text} cannot be ended: this process has to be")
-            if not query.answers:  # interrupted before the machine's method began, or just after it
-                query.answers.append(FAULT)
-            self._end(query)
+            # A copy, because the thread may still append answers that were computed concurrently with commands.
+            self.running = failed = _Query(query.calls, query.begun_at, query.ask_again)
+            failed.answers += [each for each in tuple(query.answers) if isinstance(each, Result)]
+            if len(failed.answers) < len(query.calls):
+                failed.answers.append(FAULT)
+            failed.done = query.done
+            self._end(failed)
 
     def _answers_of(self, query: _Query) -> list[Answer]:
         return [*cast(list[Result], query.answers[:-1]), self._last_answer(query)]

@@ -1,60 +1,72 @@
-"""Runs the state machine on a thread of its own, for which the event loop waits as long as most commands take.
+"""Runs a state machine's commands and queries on a thread of its own.
 
-Nodes within another program use it; `raftlog serve` has a `SwitchingRunner`.
+The event loop waits a few milliseconds for each piece of work, so that quick work needs no callback. After that the
+event loop continues concurrently with the work.
 """
 
 import asyncio
 import ctypes
+import os
+import select
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
 
 from raftlog.machine.applying.interruption import CallInterrupted
+from raftlog.shortage import shortage
 
 LOOP_WAIT_SECONDS: Final = 0.008
-"""Seconds for which the loop waits: twice a slice, so that it goes on only beside single commands that take long."""
+"""How long the event loop waits for work: twice a time slice, so that only a single long command outlasts the wait."""
 INTERRUPT_SECONDS: Final = 1.0
-"""Seconds in which interrupted work has to end."""
+"""How long interrupted work gets to end before its owner continues without it."""
+_START_RETRY_SECONDS: Final = 0.5
 
 
 class StuckError(Exception):
-    """What never returns from C code keeps the state from being replaced, or shown."""
+    """No longer raised: a node outlives work that cannot be interrupted."""
 
 
 class Runner(Protocol):
-    """Runs one piece of work after the other."""
+    """Runs one piece of work at a time. All methods are called on the event loop."""
 
     @property
     def processor_seconds(self) -> float:
-        """Seconds of processor time that the present work has taken, if it takes long."""
+        """Processor time that the current work has used since the event loop stopped waiting for it."""
         ...
 
     def run(self, work: Callable[[], object], on_late: Callable[[], object]) -> bool:
-        """Begin work, which must not raise; returns whether it has ended. If not, `on_late` is called on the event loop
-        once it has."""
+        """Start `work`, which must not raise, and return whether it has ended.
+
+        If the work has not ended, `on_late` is called on the event loop when it does. The previous work must have
+        ended or been interrupted. Interrupted work that still runs is abandoned: it continues concurrently.
+        """
         ...
 
     def interrupt(self) -> bool:
-        """Raise `CallInterrupted` in work that has not ended; its `on_late` is never called.
+        """Raise `CallInterrupted` in the current work, once, and return whether the work has ended. Never blocks.
 
-        Returns whether it has ended: C code goes on.
+        C code gets the exception only when it returns to Python. If the work has not ended, `on_late` is called when
+        it does. Otherwise `on_late` may or may not be called.
         """
         ...
 
     def close(self) -> None:
-        """Interrupt what still runs; there will be no more work."""
+        """Interrupt the current work and accept no more."""
         ...
 
 
 class ThreadRunner:
-    """A `Runner` with a thread of its own. To hand work over and back takes some 20 µs."""
+    """A `Runner` with one thread, which is replaced only when its work is abandoned."""
 
     def __init__(self) -> None:
         self._worker: _Worker | None = None
+        self._start_retry: asyncio.TimerHandle | None = None
+        """Set while work waits because the host has refused a new thread."""
 
     @property
     def processor_seconds(self) -> float:
@@ -63,98 +75,175 @@ class ThreadRunner:
 
     def run(self, work: Callable[[], object], on_late: Callable[[], object]) -> bool:
         """See `Runner.run`."""
+        if self._worker is not None and self._worker.is_busy:
+            self._worker.stop()
+            self._worker = None
         if self._worker is None:
-            self._worker = _Worker()
+            try:
+                self._worker = _Worker()
+            except (RuntimeError, OSError) as error:
+                if shortage(error) is None:
+                    raise
+                loop = asyncio.get_running_loop()
+                self._start_retry = loop.call_later(_START_RETRY_SECONDS, self._retry, work, on_late)
+                return False
         return self._worker.run(work, on_late)
 
     def interrupt(self) -> bool:
-        """See `Runner.interrupt`. The exception may come late, so the thread gets no more work."""
-        worker, self._worker = self._worker, None
-        return worker is None or worker.interrupt()
+        """See `Runner.interrupt`."""
+        if self._start_retry is not None:
+            self._start_retry.cancel()
+            self._start_retry = None
+        return self._worker is None or self._worker.interrupt()
 
     def close(self) -> None:
         """See `Runner.close`."""
-        self.interrupt()
+        has_ended = self.interrupt()
+        if self._worker is not None:
+            self._worker.stop()
+        if has_ended:
+            self._worker = None
+
+    def _retry(self, work: Callable[[], object], on_late: Callable[[], object]) -> None:
+        self._start_retry = None
+        if self.run(work, on_late):
+            on_late()
 
 
 class _Worker:
-    """The thread, and the locks with which it and the loop take turns."""
+    """A daemon thread, and the handover of work between the event loop and that thread.
+
+    Invariants: the end of each piece of work is reported once, by `_done` or by `_on_late`; `CallInterrupted` is raised
+    at most once per piece of work, and never reaches the next piece.
+    """
 
     def __init__(self) -> None:
-        self._handed, self._done = threading.Lock(), threading.Lock()
-        self._handed.acquire()
-        self._done.acquire()
+        self._started, self._done = _Wakeup(), _Wakeup()
+        self._lock = threading.Lock()
+        """Guards the following five fields while there is work."""
         self._work: Callable[[], object] | None = None
-        self._deciding = threading.Lock()
-        """Held while either side finds out whether the loop still waits."""
-        self._ended = True
-        self._before: float | None = None
-        """The thread's processor time when the loop ceased to wait."""
-        self._on_end: Callable[[], object] | None = None
-        """How to tell the loop, which waits no longer."""
+        self._on_late: Callable[[], object] | None = None
+        """Set once the event loop has stopped waiting for the work."""
+        self._is_interruptible = False
+        self._is_interrupted = False
+        self._is_stopping = False
+        self._processor_time_when_late = 0.0
         self._thread = threading.Thread(target=self._serve, name="state machine", daemon=True)
         self._thread.start()
 
-    def run(self, work: Callable[[], object], on_late: Callable[[], object]) -> bool:
-        assert self._ended, "the work before has not ended"
-        self._work, self._ended, self._on_end = work, False, None
-        self._before = None
-        self._handed.release()
-        if self._done.acquire(timeout=LOOP_WAIT_SECONDS):
-            return True
-        with self._deciding:
-            if not self._ended:
-                self._on_end = partial(_call_on_loop, asyncio.get_running_loop(), on_late)
-                self._before = self._processor_time()
-                return False
-        return self._done.acquire()
+    @property
+    def is_busy(self) -> bool:
+        return self._work is not None
 
     @property
     def processor_seconds(self) -> float:
-        return 0.0 if self._before is None else self._processor_time() - self._before
+        with self._lock:  # a thread that has exited has no clock
+            return self._processor_time() - self._processor_time_when_late if self.is_busy else 0.0
+
+    def run(self, work: Callable[[], object], on_late: Callable[[], object]) -> bool:
+        assert not self._is_stopping, "a stopped worker was given work"
+        self._work, self._on_late = work, None
+        self._is_interruptible = self._is_interrupted = False
+        self._started.set()
+        if self._done.wait(LOOP_WAIT_SECONDS):
+            return True
+        with self._lock:
+            if self.is_busy:
+                self._on_late = partial(asyncio.get_running_loop().call_soon_threadsafe, on_late)
+                self._processor_time_when_late = self._processor_time()
+                return False
+        return self._done.wait()  # the work ended just after the timeout
+
+    def interrupt(self) -> bool:
+        with self._lock:
+            if self._is_interruptible and not self._is_interrupted:
+                interrupt(self._thread)
+            self._is_interrupted = True
+            return not self.is_busy
+
+    def stop(self) -> None:
+        """Let the thread exit once its work, which must have been interrupted, has ended."""
+        with self._lock:
+            assert self._is_interrupted, "work is abandoned that was never interrupted"
+            self._is_stopping = True
+        self._started.set()
+
+    def _serve(self) -> None:
+        while self._started.wait() and self.is_busy:
+            try:  # noqa: SIM105 - the exception could hit the Python code of `suppress`
+                self._run_interruptibly()
+            except CallInterrupted:
+                pass
+            with self._lock:
+                self._work, on_late, is_stopping = None, self._on_late, self._is_stopping
+            if on_late is None:
+                self._done.set()
+            else:
+                with suppress(RuntimeError):  # the event loop is closed
+                    on_late()
+            if is_stopping:
+                return
+
+    def _run_interruptibly(self) -> None:
+        with self._lock:
+            if self._is_interrupted:
+                return
+            self._is_interruptible = True
+        assert self._work is not None
+        try:
+            self._work()
+        finally:
+            with self._lock:
+                self._is_interruptible = False
+                self._clear_interruption()
+
+    def _clear_interruption(self) -> None:
+        if self._is_interrupted:
+            _raise_in_thread(self._thread, None)
 
     def _processor_time(self) -> float:
-        """That of the thread; always 0 on systems that do not tell."""
+        """The thread's processor time in seconds; always 0 except on Linux."""
         if sys.platform != "linux" or self._thread.ident is None:
             return 0.0
         return time.clock_gettime(time.pthread_getcpuclockid(self._thread.ident))
 
-    def interrupt(self) -> bool:
-        with self._deciding:
-            if not self._ended:
-                self._on_end = _do_nothing
-                interrupt(self._thread)
-        self._work = None
-        with suppress(RuntimeError):  # it has not even taken the work
-            self._handed.release()
-        self._thread.join(INTERRUPT_SECONDS)
-        return not self._thread.is_alive()
 
-    def _serve(self) -> None:
-        try:
-            while self._handed.acquire() and self._work is not None:
-                self._work()
-                with self._deciding:
-                    self._ended = True
-                if self._on_end is None:
-                    self._done.release()
-                else:
-                    self._on_end()
-        except CallInterrupted:
-            return  # it came when the work had just ended
+class _Wakeup:
+    """An event that resets when a wait returns, made of an eventfd or a pipe.
 
+    A lock would wake the other thread while this thread still holds the GIL, which costs six context switches per
+    handover on a busy host. `os.write` releases the GIL first, and costs two.
+    """
 
-def _call_on_loop(loop: asyncio.AbstractEventLoop, on_late: Callable[[], object]) -> None:
-    if not loop.is_closed():
-        loop.call_soon_threadsafe(on_late)
+    _ONE: Final = (1).to_bytes(8, sys.byteorder)
 
+    def __init__(self) -> None:
+        if sys.platform == "linux":
+            self._reader = self._writer = os.eventfd(0)
+        else:
+            self._reader, self._writer = os.pipe()
+        for descriptor in {self._reader, self._writer}:
+            weakref.finalize(self, os.close, descriptor).atexit = False
+        self._poll = select.poll()
+        self._poll.register(self._reader, select.POLLIN)
 
-def _do_nothing() -> None:
-    """The loop has given it up."""
+    def set(self) -> None:
+        os.write(self._writer, self._ONE)
+
+    def wait(self, seconds: float | None = None) -> bool:
+        """Wait until the event is set, and return False after a timeout."""
+        if seconds is not None and not self._poll.poll(seconds * 1000):
+            return False
+        os.read(self._reader, len(self._ONE))
+        return True
 
 
 def interrupt(thread: threading.Thread) -> None:
-    """Raise `CallInterrupted` in a thread that runs Python code; one that waits in C code gets it afterwards."""
-    ctypes.pythonapi.PyThreadState_SetAsyncExc(
-        ctypes.c_ulong(thread.ident or 0), ctypes.py_object(CallInterrupted)
-    )
+    """Raise `CallInterrupted` in a thread as soon as the thread runs Python code."""
+    _raise_in_thread(thread, CallInterrupted)
+
+
+def _raise_in_thread(thread: threading.Thread, error: type[BaseException] | None) -> None:
+    """Set the thread's pending exception, or clear it with None."""
+    exception = None if error is None else ctypes.py_object(error)
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), exception)

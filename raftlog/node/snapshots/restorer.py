@@ -121,6 +121,7 @@ class StateRestorer:
 
     async def _restore(self, manifest: Manifest, attempt: int) -> None:
         at = manifest.meta.last
+        await self._apply_queue.wait_until_idle()
         try:
             rebuilt = await self._rebuild(manifest, attempt)
         except SnapshotDamaged as damage:

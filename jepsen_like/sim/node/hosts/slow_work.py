@@ -50,6 +50,10 @@ class CommandTimes:
         self._on_slow()
         return max(self._slow.values()), self._random.random() < 0.5
 
+    def is_interruptible(self) -> bool:
+        """Decide whether running work notices an interruption. Work in C code does not."""
+        return self._random.random() < 0.5
+
 
 class SlowRunner:
     """A `Runner` (see `raftlog.node.applying.runner`) whose commands take virtual time."""
@@ -82,19 +86,20 @@ class SlowRunner:
     def end(self) -> None:
         """End what runs now."""
         if self._timer is not None:
-            self.interrupt()
+            self.close()
             self._context.run(self._end)
 
     def interrupt(self) -> bool:
         """See `Runner.interrupt`."""
-        timer, self._timer = self._timer, None
-        if timer is not None:
-            timer.cancel()
-        return True
+        if self._timer is not None and self._times.is_interruptible():
+            self.close()
+        return self._timer is None
 
     def close(self) -> None:
         """See `Runner.close`."""
-        self.interrupt()
+        timer, self._timer = self._timer, None
+        if timer is not None:
+            timer.cancel()
 
 
 class SlowOffload(InlineOffload):
