@@ -5,6 +5,8 @@ The encodings of arguments, errors and snapshots ask it, and refuse what would b
 
 import dataclasses
 from collections.abc import Iterable, Iterator
+from functools import cached_property
+from inspect import ismemberdescriptor
 from typing import Any, Self, get_origin
 
 import msgspec
@@ -26,7 +28,7 @@ class ObjectPlace:
     """One place in an argument, and the classes that an object there may have.
 
     An object is sent as its fields. The receiver makes of them what is declared, and drops what that does not have: so
-    an object of a subclass would arrive as less than it was.
+    an object of a subclass with more fields or attributes would arrive as less than it was.
     """
 
     def __init__(self, declared: Iterable[shapes.Type]) -> None:
@@ -87,7 +89,7 @@ class ObjectPlace:
         if kind is dict:
             return self._misfit_of_dict(value)
         if self._classes and (field_names(kind) or issubclass(kind, tuple(self._classes))):
-            return self._misfit_of_object(kind)
+            return self._misfit_of_object(value)
         if not isinstance(value, list | tuple | set | frozenset):
             return None
         if len(self._parts) == len(value):
@@ -104,8 +106,12 @@ class ObjectPlace:
             return f"has the key {unknown[0]!r}, which is not declared and would be dropped"
         return _first(self._fields[key].misfit(each) for key, each in value.items() if key in self._fields)
 
-    def _misfit_of_object(self, kind: type) -> str | None:
-        above = [each for each in self._classes if issubclass(kind, each)]
+    def _misfit_of_object(self, value: object) -> str | None:
+        kind = type(value)
+        above = [each for each in kind.__mro__ if each in self._classes]
+        for base in above:
+            if _has_same_encoding(kind, base) and not _has_more_attributes(value, base):
+                return _first(place.misfit(getattr(value, name, None)) for name, place in self._classes[base])
         if not above and self._fields.keys() >= set(field_names(kind)):
             return None  # one class that was imported under two names, say
         declared = " or ".join(each.__name__ for each in above or self._classes)
@@ -113,6 +119,46 @@ class ObjectPlace:
             f"is a {kind.__name__} and would arrive as {declared}, without what that does not have: annotate "
             f"{kind.__name__}, or several classes as a union of msgspec.Structs with tag=True"
         )
+
+
+def _has_same_encoding(kind: type, base: type) -> bool:
+    """Whether an instance of a subclass is encoded exactly as an instance of `base` with the same field values."""
+    if not (issubclass(kind, msgspec.Struct) and issubclass(base, msgspec.Struct)):
+        return field_names(kind) == field_names(base)
+    own, declared = kind.__struct_config__, base.__struct_config__
+    return (
+        kind.__struct_encode_fields__ == base.__struct_encode_fields__
+        and (own.tag, own.tag_field, own.array_like)
+        == (declared.tag, declared.tag_field, declared.array_like)
+        and (not own.omit_defaults or kind.__struct_defaults__ == base.__struct_defaults__)
+    )
+
+
+def _has_more_attributes(value: object, base: type) -> bool:
+    """Whether an instance of a subclass holds attributes that it would not have after arriving as `base`."""
+    extra = _extra_attributes(value)
+    if not extra:
+        return False
+    try:  # the `__post_init__` of `base` may set the same attributes
+        arrived: object = msgspec.msgpack.decode(msgspec.msgpack.encode(value), type=base)
+    except (TypeError, ValueError):
+        return True
+    return not extra <= _extra_attributes(arrived)
+
+
+def _extra_attributes(value: object) -> set[str]:
+    """Return the names of an object's attributes, except for its fields and cached properties."""
+    kind = type(value)
+    slots = (
+        name for each in kind.__mro__ for name, member in vars(each).items() if ismemberdescriptor(member)
+    )
+    return {
+        name
+        for name in (*getattr(value, "__dict__", ()), *slots)
+        if hasattr(value, name)
+        and not name.startswith("__")
+        and not isinstance(getattr(kind, name, None), cached_property)
+    } - set(field_names(kind))
 
 
 def _has_own_init(kind: type) -> bool:

@@ -173,14 +173,43 @@ def test_objects_are_sent_stored_and_returned_whole(kind: Any, value: Any) -> No
     check_machine(shop, [encode_call(shop.keep, value)] * 3, hash_seeds=())
 
 
+class MarkedTrimmed(Trimmed):
+    pass
+
+
+class Stamped(Item):
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
+        self.stamp = 1
+
+
+class Insert(Append):
+    """Has its own tag."""
+
+
+@pytest.mark.parametrize(
+    "kind, value, arrives",
+    [
+        (Item, Marked("tea"), Item("tea")),
+        (list[Item], [Marked("tea")], [Item("tea")]),
+        (Row, LongRow(Marked("tea")), Row(Item("tea"))),
+        (Trimmed, MarkedTrimmed(" a "), Trimmed("a")),
+    ],
+)
+def test_a_subclass_that_adds_no_data_arrives_as_its_base(kind: Any, value: Any, arrives: Any) -> None:
+    shop = machine(kind)
+    assert encode_call(shop.keep, value) == encode_call(shop.keep, arrives)
+
+
 REFUSED: list[tuple[Any, Any, str]] = [
     (Item, Gift("tea", "Ann"), "argument 'value' is a Gift and would arrive as Item"),
-    (Item, Marked("tea"), "is a Marked"),
+    (Item, Stamped("tea"), "is a Stamped"),
+    (Row, LongRow(Gift("tea", "Ann")), "is a Gift"),
+    (Append | Remove, Insert(Item("tea")), "is a Insert"),
     (list[Item], [Item("a"), Gift("tea", "Ann")], "is a Gift"),
     (dict[str, Item], {"a": Gift("tea", "Ann")}, "is a Gift"),
     (dict[str, tuple[int, Item]], {"a": (1, Gift("tea", "Ann"))}, "is a Gift"),
     (Row, Row(Gift("tea", "Ann")), "is a Gift"),
-    (Row, LongRow(Item("tea")), "is a LongRow"),
     (Typed, {"item": Item("tea"), "note": 1}, "has the key 'note', which is not declared"),
     (Typed, {"item": Gift("tea", "Ann")}, "is a Gift"),
     (Item, {"name": "tea", "to": "Ann"}, "has the key 'to'"),
