@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
 from raftlog.admin.messages import read_finding
@@ -11,8 +11,11 @@ from raftlog.admin.values import StatesOf
 from raftlog.core.digests import Difference, Finding
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.operations.members import Members, MembersView, Unled
+from raftlog.operations.status import release_of
 
 _POLL = 0.1
+_COMPARES_STATES = 4
+"""Releases that support this feature level can digest their whole state."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +35,8 @@ class ComparisonResult:
     """The messages of nodes that were fenced meanwhile because their state differs, such as the leader."""
     outvoted: tuple[NodeId, ...] = ()
     """The nodes of `differences` against which a majority agreed."""
+    other_releases: Mapping[NodeId, str] = field(default_factory=dict)
+    """The release of each member that runs another release than the leader."""
 
     def sentences(self) -> list[str]:
         """The result in words, a line for each fact."""
@@ -44,6 +49,12 @@ class ComparisonResult:
         if self.missing:
             names = ", ".join(self.names[node] for node in self.missing)
             lines.append(f"no digest came from: {names}")
+        lines += [
+            f"{self.names[node]} runs another release than the leader ({self.other_releases[node]}): compare again "
+            "once all nodes run the same release"
+            for node in self.missing
+            if node in self.other_releases
+        ]
         return lines
 
 
@@ -66,10 +77,11 @@ async def compare(
         on_progress: called with the number of nodes that have one, and of all.
 
     Raises:
-        Unreachable, Unled, Refused: there is no leader to compare with.
+        Unreachable, Unled, Refused: there is no leader to compare with, or a member's release is too old.
     """
     ends = asyncio.get_running_loop().time() + timeout
     view, begin = await members.view(group), True
+    other_releases = await _check_releases(members, view)
     since = view.last + 1
     findings: list[Finding] = []
     while True:
@@ -88,11 +100,31 @@ async def compare(
             on_progress(digested, digested + len(reply.missing))
             if over or not reply.compared.unfinished:
                 findings += await _findings(members, group)
-                return _result(view, reply, _first_of_each_node(findings, since))
+                result = _result(view, reply, _first_of_each_node(findings, since))
+                return replace(result, other_releases=other_releases)
         await asyncio.sleep(_POLL)
         if begin:
             with suppress(Unreachable, Unled):
                 view = await members.view(group)
+
+
+async def _check_releases(members: Members, view: MembersView) -> dict[NodeId, str]:
+    """Return the release of each member that runs another release than the leader.
+
+    Raises:
+        Refused: a member's release cannot compare states, so waiting for its digest would be in vain.
+    """
+    answers = (await members.operator.statuses(members.known)).values()
+    ids = {member.id for member in view.membership.members}
+    nodes = {each.node_id: each for each in answers if isinstance(each, StatusReply) and each.node_id in ids}
+    if old := sorted(
+        f"{each.name} ({release_of(each)})" for each in nodes.values() if each.can.level < _COMPARES_STATES
+    ):
+        raise Refused(
+            f"too old to compare states: {', '.join(old)}. Upgrade every node first (`raftlog docs upgrading`)"
+        )
+    leader = release_of(nodes[view.leader]) if view.leader in nodes else None
+    return {node: release_of(each) for node, each in nodes.items() if leader not in (None, release_of(each))}
 
 
 async def _findings(members: Members, of_group: GroupId) -> list[Finding]:

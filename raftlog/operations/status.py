@@ -135,13 +135,17 @@ def archive_sentence(archive: ArchiveStatus) -> str:
     return f"archive {archive.place}: {archive.lag_seconds:,.1f} s behind, {state}{trouble}"
 
 
+def release_of(node: StatusReply) -> str:
+    """Return the release that a node runs, such as `raftlog 0.2.0, build 3f2a9c1e`."""
+    return f"raftlog {node.version}, {f'build {node.build}' if node.build else 'an earlier build'}"
+
+
 def _different_releases(answers: Answers) -> Iterator[str]:
     """During an upgrade: which nodes run which release."""
     releases: dict[str, list[str]] = {}
     for answer in answers.values():
         if isinstance(answer, StatusReply):
-            build = f"build {answer.build}" if answer.build else "an earlier build"
-            releases.setdefault(f"raftlog {answer.version}, {build}", []).append(answer.name)
+            releases.setdefault(release_of(answer), []).append(answer.name)
     if len(releases) > 1:
         listed = "; ".join(f"{', '.join(names)}: {release}" for release, names in sorted(releases.items()))
         yield f"the nodes run different releases: {listed} (`raftlog docs upgrading`)"
@@ -197,12 +201,18 @@ def _waiting_versions(view: GroupView) -> Iterator[str]:
 
 
 def _change_under_way(view: GroupView) -> Iterator[str]:
-    """During a change of the machine's class: the nodes that run other code than the leader."""
+    """Name the nodes that run other code than the leader, because of their release or a change of the class."""
     if (leader := view.leader) is None:
         return
     code = leader.status.code
-    others = [node.name for node, status in view.replicas if code and status.code not in (0, code)]
-    if others:
+    differing = [node for node, status in view.replicas if code and status.code not in (0, code)]
+    # The ready-made state machines are part of the release, so their code changes with it.
+    if upgrading := [node.name for node in differing if release_of(node) != release_of(leader.node)]:
+        yield (
+            f"{', '.join(upgrading)} and the leader {leader.node.name} run different releases of raftlog: their states "
+            "are compared once all run the same release (`raftlog docs upgrading`)"
+        )
+    if others := [node.name for node in differing if node.name not in upgrading]:
         yield (
             f"{', '.join(others)} and the leader {leader.node.name} run different code of {leader.status.machine}: "
             "their states are compared once all run the same (`raftlog docs changing`)"

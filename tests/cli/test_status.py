@@ -4,12 +4,13 @@ import platform
 from io import StringIO
 from pathlib import Path
 
+import pytest
 from rich.console import Console
 
 from raftlog.admin import Forbidden, GroupStatus, StatusReply, Unreachable
 from raftlog.cli.commands.status import as_table
 from raftlog.cluster import FORMAT, ClusterFile, NodeEntry, free_ports
-from raftlog.operations.status import Answers, verdict
+from raftlog.operations.status import Answers, remarks, verdict
 from raftlog.pb.admin_pb2 import Can
 from raftlog.server.runtime import runtime
 from tests.cli.running import raftlog
@@ -138,3 +139,14 @@ def test_a_voter_out_of_contact_with_its_leader_is_named() -> None:
     assert any(
         "the leader n1 does not hear n2" in line for line in render_table({"a:1": leader, "b:1": follower})
     )
+
+
+@pytest.mark.parametrize(
+    "build, cause", [("", "different releases of raftlog"), ("ab", "different code of Sql")]
+)
+def test_status_says_whether_the_release_or_the_class_makes_code_differ(build: str, cause: str) -> None:
+    leader, follower = replica(1, "Sql"), replica(2, "Sql")
+    leader.name, leader.build, leader.groups[0].code, leader.groups[0].role = "n1", "ab", 1, "leader"
+    follower.name, follower.build, follower.groups[0].code = "n2", build, 2
+    [remark] = [each for each in remarks({"a:1": leader, "b:1": follower}) if "compared" in each]
+    assert remark.startswith(f"n2 and the leader n1 run {cause}")

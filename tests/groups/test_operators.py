@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from raftlog.admin import Refused
 from raftlog.core.change import Remove
 from raftlog.core.membership import Member
 from raftlog.core.versions import LEVEL, Versions
@@ -150,3 +151,10 @@ async def test_node_that_stops_hands_over_all_its_groups_without_an_election_tim
         assert old.name not in leaders(world)
         await old.stop()
     assert longest < election_timeout / 2
+
+
+@cluster_test(level=3)
+async def test_compare_names_the_nodes_that_are_too_old(world: World) -> None:
+    await asyncio.sleep(1)
+    with pytest.raises(Refused, match=r"too old to compare states: h1 \(raftlog .*, h2 .*, h3 "):
+        await compare(members_of(world), timeout=30)
