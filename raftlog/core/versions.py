@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-LEVEL = 6
+LEVEL = 7
 """The highest feature level of this release.
 
 Level 2: an ordinary exception of a command is answered as a fault, where level 1 stopped applying for some. Level 3:
@@ -12,7 +12,8 @@ snapshots may name files that they share (`SHARES_FILES`), and results may have 
 declared errors and private fields of results are sent whole (`SENDS_WHOLE`), machines have a clock for durations, and
 clients are told that they lost something with a session (`KEEPS_TIME`). SQL scripts run in their order. Level 5: `Sql`
 has transactions that clients keep open (`TRANSACTIONS`). Level 6: a cluster may have many groups (`MANY_GROUPS`),
-and machines have timers (`HAS_TIMERS`).
+and machines have timers (`HAS_TIMERS`). Level 7: in `Sql`, dropping a table runs the foreign key actions of the tables
+that refer to it.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a higher
 level. Code that uses it first checks `Membership.versions`.
@@ -24,6 +25,8 @@ COMPARES_MIGRATIONS = 4
 """The level from which on the digest says whether a migration has failed."""
 SENDS_WHOLE = 4
 """The level from which on errors with an `__init__` of their own, and objects with private fields, are sent whole."""
+COMPOSES_STATE = 4
+"""The level from which on a snapshot holds the state of several base classes and a subclass as one map."""
 KEEPS_TIME = 4
 """The level from which on `Context.monotonic` leaves out the time between leaders, and the session table remembers lost
 sessions."""

@@ -84,6 +84,8 @@ class Machine(StateMachine):
     _queries: ClassVar[_Table] = _Table(())
     _attributes: ClassVar[ClassState] = ClassState("Machine", {})
     """The state of the nearest class that does not."""
+    _saving_bases: ClassVar[tuple[type, ...]] = ()
+    """The base classes whose own `capture`, `write` and `restore` this class inherits."""
     _composed: ClassVar[bool]
     """Its way of saving is made of those of its bases."""
 

@@ -9,10 +9,13 @@ import msgspec
 import pytest
 
 from raftlog import Context, Machine, MachineRefused, check_machine, command, encode_call, query
+from raftlog.core.versions import COMPOSES_STATE, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.readback import check_restorable, read_back
+from raftlog.machine.saving.snapshot import StreamReader, write_stream
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
+from statemachines.lists import Lists
 from statemachines.lock import Locks
 from statemachines.queue import Queue
 from statemachines.sets import GrowSet
@@ -87,11 +90,7 @@ def apply_and_restore(make: Any, calls: Iterable[bytes], into: Any = None) -> tu
 
 
 def attributes(machine: Any) -> Any:
-    return {
-        name: value
-        for name, value in vars(machine).items()
-        if name not in ("_ready", "_ending", "_raftlog_beginning")
-    }
+    return {name: value for name, value in vars(machine).items() if name not in ("_ready", "_ending")}
 
 
 @pytest.mark.parametrize("make", [Shop, App, Turned, All, Renamed])
@@ -251,8 +250,68 @@ def test_a_setting_is_no_state_until_a_command_changes_it() -> None:
     make = partial(Limited, 5)
     _, again, _ = apply_and_restore(make, CALLS[4:5])
     assert again.limit == 5
-    with pytest.raises(MachineRefused, match=r"Limited\.count_ is set but not annotated"):
-        apply_and_restore(make, [*CALLS[4:5], encode_call(Limited.reserve)])
+    applier = Applier(make)
+    assert applier.unsaved == []
+    applier.apply(Log().entry(sessionless(encode_call(Limited.reserve))))
+    applier.capture()
+    assert applier.unsaved == ["count_"]
+
+
+@pytest.mark.parametrize("base", [KeyValue, Queue, GrowSet, Lists, Sql, Topics, Shop, App])
+def test_an_unannotated_attribute_is_reported_and_not_saved(base: Any) -> None:
+    class Cached(base):
+        def __init__(self) -> None:
+            super().__init__()
+            self.cache: dict[str, int] = {}
+
+    check_restorable(Cached)
+    applier = Applier(Cached)
+    assert applier.unsaved == ["cache"]
+    applier.machine.cache["tea"] = 1
+    assert applier.rebuild(applier.write(applier.capture())).machine.cache == {}
+
+
+def applier_at_level(make: Any, level: int) -> Applier:
+    applier, log = Applier(make, versions=Versions(level)), Log()
+    for body in CALLS:
+        applier.apply(log.entry(sessionless(body)))
+    return applier
+
+
+def machine_chunks(written: list[bytes]) -> list[bytes]:
+    reader = StreamReader(written)
+    reader.head()
+    list(reader.parts())  # the session table
+    return list(reader.parts())
+
+
+@pytest.mark.parametrize("make, base", [(Shop, KeyValue), (App, Queue), (All, Queue)])
+def test_snapshots_keep_the_format_of_the_base_until_the_level_rises(make: Any, base: Any) -> None:
+    lived = applier_at_level(make, COMPOSES_STATE - 1)
+    written = list(lived.write(lived.capture()))
+    base_chunks = list(base.write(lived.machine, base.capture(lived.machine)))
+    assert machine_chunks(written) == base_chunks
+    read_back(lived.rebuild, lambda: written, lived.machine)
+    restored = lived.rebuild(written)
+    assert (attributes(restored.machine), restored.missing) == (attributes(lived.machine), ())
+
+    risen = applier_at_level(make, COMPOSES_STATE)
+    assert b"raftlog_parts" in machine_chunks(list(risen.write(risen.capture())))[0]
+
+
+def test_a_composed_snapshot_opens_below_its_level() -> None:
+    lived = applier_at_level(Shop, COMPOSES_STATE - 1)
+    view = lived.capture()
+    written = write_stream(
+        view.head, (lived.sessions.write(view.sessions), lived.machine.write(view.machine))
+    )
+    restored = lived.rebuild(written)
+    assert (restored.machine.orders, restored.missing) == (["tea"], ())
+
+
+def test_state_that_an_earlier_release_did_not_save_is_reported() -> None:
+    old = applier_at_level(type("Shop", (KeyValue,), {}), COMPOSES_STATE - 1)
+    assert Applier(Shop).rebuild(old.write(old.capture())).missing == ("orders",)
 
 
 def test_issubclass_works_after_combining_machines() -> None:
@@ -260,11 +319,6 @@ def test_issubclass_works_after_combining_machines() -> None:
     assert not issubclass(Locks, Queue)
     assert not issubclass(Queue, KeyValue)
     assert issubclass(App, Queue)
-
-
-def with_orders(self: Any) -> None:
-    KeyValue.__init__(self)
-    self.orders = ["tea"]
 
 
 def with_orders_alone(self: Any) -> None:
@@ -279,8 +333,8 @@ SAVES_ITSELF = {name: vars(GrowSet)[name] for name in ("capture", "write", "rest
     "bases, members, why",
     [
         (
-            (KeyValue,),
-            {"__init__": with_orders},
+            (Counter,),
+            {"__init__": with_orders_alone},
             r"Shop.orders is set but not .* write `orders: list\[str\]` there",
         ),
         (
@@ -290,7 +344,6 @@ SAVES_ITSELF = {name: vars(GrowSet)[name] for name in ("capture", "write", "rest
         ),
         ((KeyValue, GrowSet), {}, "KeyValue and GrowSet have a method 'count' each.*: define one in Shop"),
         ((Topics,), ANNOTATED, "Shop keeps its state in files"),
-        ((Sql,), {"__init__": with_orders_alone}, "Shop.orders is set beside the files of SqlMachine"),
         ((Queue, type("Queue", (Machine,), SAVES_ITSELF)), {}, "two bases of Shop have one name"),
     ],
 )

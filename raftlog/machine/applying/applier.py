@@ -9,7 +9,7 @@ from functools import partial
 from itertools import chain
 from operator import attrgetter
 from pathlib import Path
-from typing import TypeVar
+from typing import TypeVar, cast
 
 import msgspec
 import xxhash
@@ -19,7 +19,15 @@ from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_comm
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId, Micros
 from raftlog.core.membership import decode_membership
-from raftlog.core.versions import COMPARES_MIGRATIONS, HAS_TIMERS, KEEPS_TIME, LEVEL, SHARES_FILES, Versions
+from raftlog.core.versions import (
+    COMPARES_MIGRATIONS,
+    COMPOSES_STATE,
+    HAS_TIMERS,
+    KEEPS_TIME,
+    LEVEL,
+    SHARES_FILES,
+    Versions,
+)
 from raftlog.machine.applying.checks import CommandChecks
 from raftlog.machine.applying.faults import LocalFailure, may_be_local
 from raftlog.machine.applying.generations import Generations
@@ -42,6 +50,7 @@ from raftlog.machine.contract import (
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.protocols import KeepsFiles, KeepsTimes, SharesFiles
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.saving.composed import ComposedState, unsaved_attributes
 from raftlog.machine.saving.shared import SharedFile
 from raftlog.machine.saving.snapshot import (
     FORMAT,
@@ -91,6 +100,8 @@ class Applier:
     """The one begun and not finished."""
     failed_migration: FailedMigration | None
     """Why an earlier class of the machine runs than the group's version asks for; None: it does not."""
+    unsaved: Sequence[str]
+    """The attributes of the state machine that the last capture omitted; see `unsaved_attributes`."""
     doubtful: bool
     """In the last entry something failed that other replicas may not have met, or at another point: the digest after it
     covers the whole state, and its answers may be told once a quorum has the same."""
@@ -148,9 +159,7 @@ class Applier:
         self._running_query: bytes | None = None
         self._migrating = False
         self.reset()
-        isolation.run(
-            self._runner.machine.capture
-        )  # a state that no snapshot can hold is refused now, not after hours of work
+        isolation.run(self._capture_machine)  # refuse a state that no snapshot can hold now, not after hours
 
     def reset(self) -> None:
         """Back to the state before the first entry.
@@ -498,14 +507,29 @@ class Applier:
         return StateView(
             head,
             self._runner.sessions.capture(),
-            self._isolation.run(self._runner.machine.capture),
+            self._isolation.run(self._capture_machine),
             self.timers.capture(),
         )
 
+    def _capture_machine(self) -> object:
+        machine = self._runner.machine
+        view = machine.capture()
+        self.unsaved = unsaved_attributes(machine, self.generations.initial_attributes.get(type(machine), {}))
+        return view
+
     def write(self, view: StateView) -> Iterator[bytes]:
         """The view as a stream of chunks; may run in another thread, beside `apply`."""
+        state, versions = self.machine._state, view.head.versions
+        if isinstance(state, ComposedState) and versions is not None and versions.level < COMPOSES_STATE:
+            return self._isolation.each(self._write_split(state, view))
         machine = self._isolation.each(self._runner.machine.write(view.machine))
         return write_stream(view.head, (self._write_tables(view), machine))
+
+    def _write_split(self, state: ComposedState, view: StateView) -> Iterator[bytes]:
+        """Write a stream that members of earlier releases can read too."""
+        chunks, extension = state.split(cast("dict[str, object]", view.machine))
+        head = msgspec.structs.replace(view.head, extension=extension)
+        yield from write_stream(head, (self._write_tables(view), chunks))
 
     def _write_tables(self, view: StateView) -> Iterator[bytes]:
         """The first part of a snapshot: the session table, and the timers if there are any."""

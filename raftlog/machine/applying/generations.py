@@ -13,6 +13,7 @@ from raftlog.machine.contract import StateMachine
 from raftlog.machine.known_calls import Shape, known_calls
 from raftlog.machine.protocols import FollowsVersion, KeepsFiles
 from raftlog.machine.saving.snapshot import FailedMigration
+from raftlog.machine.saving.state import attributes_of
 
 
 class Generations:
@@ -25,7 +26,9 @@ class Generations:
     def __init__(self, make: Callable[[], StateMachine], folder: Path | None = None) -> None:
         """`make` gives a fresh machine of the newest class; `folder` is for files that an instance needs."""
         self._folder = folder
-        newest = self._with_folder(make())
+        self.initial_attributes: dict[type, Mapping[str, object]] = {}
+        """The attributes that a new instance of each class has."""
+        newest = self._create(make)
         self._unused: StateMachine | None = newest  # what `__init__` does may be dear
         self.name = newest.name
         """The name of the machine in snapshots, the same for all classes."""
@@ -49,7 +52,7 @@ class Generations:
         unused, self._unused = self._unused, None
         at = self._at(version)
         is_newest = at == len(self._factories) - 1
-        machine = unused if unused is not None and is_newest else self._with_folder(self._factories[at][1]())
+        machine = unused if unused is not None and is_newest else self._create(self._factories[at][1])
         _reach_version(machine, version)
         return machine
 
@@ -60,7 +63,7 @@ class Generations:
             Exception: whatever a class's own `migrate` does.
         """
         for _, make in self._factories[self._at(type(machine).version) + 1 : self._at(version) + 1]:
-            new = self._with_folder(make())
+            new = self._create(make)
             new._succeed(machine)
             machine = new
         _reach_version(machine, version)
@@ -71,7 +74,10 @@ class Generations:
         due = self._factories[self._at(version)][0]
         return FailedMigration(due) if type(machine).version < due else None
 
-    def _with_folder(self, machine: StateMachine) -> StateMachine:
+    def _create(self, make: Callable[[], StateMachine]) -> StateMachine:
+        machine = make()
+        if getattr(type(machine), "_saving_bases", ()):
+            self.initial_attributes[type(machine)] = attributes_of(machine)
         if self._folder is not None and isinstance(machine, KeepsFiles):
             machine.use_scratch_folder(self._folder)
         return machine

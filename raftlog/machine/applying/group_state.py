@@ -12,11 +12,11 @@ import xxhash
 from raftlog.core.digests import Origin
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
-from raftlog.core.versions import Versions
+from raftlog.core.versions import COMPOSES_STATE, Versions
 from raftlog.machine.applying.generations import Generations
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.protocols import SharesFiles
-from raftlog.machine.saving.composed import part_for
+from raftlog.machine.saving.composed import ComposedState, detect_composed, part_for
 from raftlog.machine.saving.shared import SharedFile
 from raftlog.machine.saving.snapshot import (
     WITH_FILES,
@@ -62,6 +62,8 @@ class RestoredState:
     failed_migration: FailedMigration | None = None
     timers: Timers = field(default_factory=Timers)
     groups: GroupList | None = None
+    missing: tuple[str, ...] = ()
+    """Attributes and base classes that have their initial state, because an earlier release did not save them."""
 
 
 def rebuild(
@@ -89,18 +91,25 @@ def rebuild(
     _restore_machine(
         sessions, head.machines[0][1], timers.restore_from_among(reader.parts()), sessions.restore
     )
+    composed = False
     if head.format == WITH_FILES:
         if not isinstance(machine, SharesFiles):
             raise SnapshotRefused(f"{name} shares no files with snapshots, and this one has some")
         _restore_machine(machine, written_as, reader.parts_and_files(), machine.restore_shared)
     else:
-        parts = reader.parts()
+        composed, parts = detect_composed(reader.parts())
         saves_itself = isinstance(machine, Machine) and machine._state is None
         _restore_machine(
             machine, written_as, part_for(machine.name, parts) if saves_itself else parts, machine.restore
         )
     reader.end()
     versions = head.versions or Versions(command_version=written_as)
+    missing: tuple[str, ...] = ()
+    if isinstance(state := machine._state, ComposedState):
+        if head.extension is not None:
+            _restore_machine(machine, written_as, iter((head.extension,)), machine.restore)
+        elif not composed and versions.level < COMPOSES_STATE:
+            missing = state.extension_names
     origin = _origin_after(head.origin, generations.code, head.at.index)
     failed = head.failed_migration or generations.failed_migration(machine, versions.command_version)
     return RestoredState(
@@ -115,6 +124,7 @@ def rebuild(
         failed,
         timers,
         head.groups,
+        missing,
     )
 
 

@@ -5,6 +5,8 @@ Nodes do so before they seal a snapshot, and tests of machines before they trust
 
 import zlib
 from collections.abc import Callable, Iterable
+from itertools import chain
+from typing import Any
 
 import xxhash
 
@@ -12,8 +14,9 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.protocols import SharesFiles
+from raftlog.machine.saving.composed import ComposedState
 from raftlog.machine.saving.shared import SharedFile
-from raftlog.machine.saving.snapshot import WITH_FILES, SnapshotRefused, StreamReader
+from raftlog.machine.saving.snapshot import WITH_FILES, SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.typed import Machine
 from raftlog.machine.wire import MachineRefused
 from raftlog.text import describe_error
@@ -44,9 +47,8 @@ def read_back(
     """
     try:
         machine = rebuild(chunks()).machine
-        parts, shares = _parts(chunks())
-        write = machine.write_shared if shares and isinstance(machine, SharesFiles) else machine.write
-        again = _fingerprint(write(machine.capture()))
+        head, parts = _parts(chunks())
+        again = _fingerprint(_write_again(machine, head))
     except SnapshotRefused as error:
         raise Unreadable(str(error)) from error
     except Exception as error:
@@ -98,13 +100,24 @@ def check_restorable(make: Callable[[], StateMachine]) -> None:
         raise MachineRefused(f"its first state does not come back from a snapshot: {error}") from error
 
 
-def _parts(chunks: Iterable[bytes | SharedFile]) -> tuple[Iterable[bytes | SharedFile], bool]:
-    """The chunks of the user's machine in a stream, which begins with the sessions, and whether it shares files."""
+def _parts(chunks: Iterable[bytes | SharedFile]) -> tuple[SnapshotHead, Iterable[bytes | SharedFile]]:
+    """Return the head of a stream, and the chunks of the user's state machine with their extension."""
     reader = StreamReader(chunks)
     head = reader.head()
     for _ in reader.parts():
         pass
-    return reader.parts_and_files(), head.format == WITH_FILES
+    return head, chain((head.extension or b"",), reader.parts_and_files())
+
+
+def _write_again(machine: StateMachine, head: SnapshotHead) -> Iterable[bytes | SharedFile]:
+    """Serialize a restored state machine in the layout of the snapshot with this head."""
+    view: Any = machine.capture()
+    if head.extension is not None and isinstance(machine._state, ComposedState):
+        chunks, extension = machine._state.split(view)
+        return chain((extension,), chunks)
+    if head.format == WITH_FILES and isinstance(machine, SharesFiles):
+        return machine.write_shared(view)
+    return machine.write(view)
 
 
 def _fingerprint(pieces: Iterable[bytes | SharedFile]) -> tuple[int, int, int]:

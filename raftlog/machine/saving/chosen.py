@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from raftlog.machine import inheritance
-from raftlog.machine.saving.composed import ComposedState, unsaved_attributes
+from raftlog.machine.saving.composed import ComposedState
 from raftlog.machine.saving.state import ClassState
 from raftlog.machine.wire import MachineRefused
 
@@ -31,6 +31,7 @@ def choose_state(cls: Any, root: Any, hints: Callable[[Any], Mapping[str, Any]])
     if not parts:
         cls._attributes = state = ClassState(cls.__name__, hints(cls))
         return state
+    cls._saving_bases = () if parts == [cls] else tuple(parts)
     if parts == [cls]:
         return None
     names = inheritance.attributes_beside(cls, parts, root)
@@ -42,13 +43,12 @@ def choose_state(cls: Any, root: Any, hints: Callable[[Any], Mapping[str, Any]])
             f"{cls.__name__} keeps its state in files, which cannot be saved together with anything else: serve "
             f"{parts[0].__name__} in a cluster of its own"
         )
-    _keep_to_files(cls, parts[0])
     return None
 
 
 def _compose(cls: Any, state: ComposedState) -> ClassState | None:
     def capture(self: object) -> object:
-        return state.view(self, has_more=type(self) is not cls)
+        return state.view(self)
 
     def write(self: object, view: Any) -> Iterator[bytes]:
         return state.pieces(view)
@@ -59,18 +59,3 @@ def _compose(cls: Any, state: ComposedState) -> ClassState | None:
     cls.capture, cls.write, cls.restore = capture, write, restore
     cls._composed = True
     return None if state.is_inherited else state
-
-
-def _keep_to_files(cls: Any, part: Any) -> None:
-    """Have the class save its state as the base class does, which has it in files, and refuse any beside that."""
-
-    def capture(self: object) -> object:
-        if lost := unsaved_attributes(self, [part]):
-            raise MachineRefused(
-                f"{cls.__name__}.{lost[0]} is set beside the files of {part.__name__}, so a snapshot would lose it: "
-                "keep it there, or as a ClassVar where it never changes"
-            )
-        return part.capture(self)
-
-    cls.capture = capture
-    cls._composed = True

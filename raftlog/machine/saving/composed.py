@@ -26,6 +26,7 @@ class ComposedState(ClassState):
     """Has each base class save its part.
 
     With one base and no attributes beside it, the snapshot is that of the base; else it is one map with all parts.
+    Below the feature level `COMPOSES_STATE`, snapshots use the layout of `split` instead.
     """
 
     by_name = False
@@ -41,15 +42,12 @@ class ComposedState(ClassState):
         self.is_inherited = len(parts) == 1 and not hints
 
     def view(self, machine: object, *, has_more: bool = False) -> dict[str, Any]:
-        """See `ClassState.view`."""
+        """See `ClassState.view`. Unannotated attributes are skipped: `unsaved_attributes` finds them."""
         write: dict[str, Callable[[], Iterator[bytes]]] = {
             name: partial(part.write, machine, self._capture_part(part, machine))
             for name, part in self._parts.items()
         }
-        return {_PARTS_KEY: plain.WrittenClasses(write)} | super().view(machine, has_more=has_more)
-
-    def _unsaved(self, machine: object, found: Mapping[str, object]) -> list[str]:
-        return unsaved_attributes(machine, self._parts.values(), self.names)
+        return {_PARTS_KEY: plain.WrittenClasses(write)} | super().view(machine, has_more=True)
 
     def _capture_part(self, part: Any, machine: object) -> object:
         try:
@@ -70,13 +68,25 @@ class ComposedState(ClassState):
         [write] = written.parts.values()
         return write()
 
+    def split(self, view: Mapping[str, Any]) -> tuple[Iterator[bytes], bytes]:
+        """Encode a view as the chunks of the first base class, and an extension with the rest of the state.
+
+        Releases below `COMPOSES_STATE` read only the chunks. Calling `restore` with the chunks and then with the
+        extension restores the whole state.
+        """
+        (_, write_first), *others = view[_PARTS_KEY].parts.items()
+        rest = {**view, _PARTS_KEY: plain.WrittenClasses(dict(others))}
+        return write_first(), b"".join(super().pieces(rest))
+
+    @property
+    def extension_names(self) -> tuple[str, ...]:
+        """The base classes and attributes whose state `split` puts into the extension."""
+        return (*list(self._parts)[1:], *self.names)
+
     def restore(self, machine: object, chunks: Iterable[bytes], version: int = 1) -> None:
-        """See `ClassState.restore`. Also reads a snapshot of the first part alone, as earlier releases made it."""
-        _first_attributes(machine)
-        chunks = iter(chunks)
-        first = next(chunks, b"")
-        chunks = chain((first,), chunks)
-        if not _is_composed(first):
+        """See `ClassState.restore`. Also reads a snapshot of the first part alone."""
+        composed, chunks = detect_composed(chunks)
+        if not composed:
             next(iter(self._parts.values())).restore(machine, chunks, version)
             return
         content = b"".join(chunks)
@@ -95,12 +105,18 @@ class ComposedState(ClassState):
 
 def part_for(name: str, chunks: Iterable[bytes]) -> Iterator[bytes]:
     """What a machine of this name can restore by itself, also of a snapshot in which a later class has added to it."""
-    chunks = iter(chunks)
-    first = next(chunks, b"")
-    if not _is_composed(first):
-        return chain((first,), chunks) if first else chunks
-    content = b"".join((first, *chunks))
+    composed, chunks = detect_composed(chunks)
+    if not composed:
+        return chunks
+    content = b"".join(chunks)
     return iter(msgspec.msgpack.decode(content, type=_Parts).raftlog_parts.get(name, [content]))
+
+
+def detect_composed(chunks: Iterable[bytes]) -> tuple[bool, Iterator[bytes]]:
+    """Return whether the chunks hold a map of parts, and an iterator over all of the chunks."""
+    chunks = iter(chunks)
+    first = next(chunks, None)
+    return (False, chunks) if first is None else (_is_composed(first), chain((first,), chunks))
 
 
 _PARTS_KEY = "raftlog_parts"
@@ -116,27 +132,23 @@ _MAP_BYTES = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))
 """The first bytes of maps in MessagePack."""
 
 
-def unsaved_attributes(machine: object, parts: Iterable[Any], saved: Iterable[str] = ()) -> list[str]:
-    """Attributes that no class saves, and that differ from those of a new machine.
+def unsaved_attributes(machine: Any, initial: Mapping[str, object]) -> list[str]:
+    """Return the attributes that snapshots omit from a subclass of a state machine that saves itself.
 
-    What `__init__` sets and no command changes is no state: so a container, which most often is, counts at once.
+    `initial` has the attributes of a new instance. An immutable attribute that still has its initial value is a
+    setting, not state, and is not listed.
     """
-    known = {_FIRST_ATTRIBUTES, *saved}.union(*(_attributes_of(part, machine) for part in parts))
-    first = _first_attributes(machine)
+    bases = getattr(type(machine), "_saving_bases", ())
+    if not bases:
+        return []
+    saved = set(machine._state.names if machine._state else ())
+    saved.update(*(_attributes_of(base, machine) for base in bases))
     return sorted(
         name
         for name, value in attributes_of(machine).items()
-        if name not in known and (type(value).__hash__ is None or name not in first or first[name] != value)
+        if name not in saved
+        and (type(value).__hash__ is None or name not in initial or initial[name] != value)
     )
-
-
-_FIRST_ATTRIBUTES = "_raftlog_beginning"
-
-
-def _first_attributes(machine: object) -> dict[str, object]:
-    """The attributes with which a machine began: it is asked before the first command."""
-    first: dict[str, object] = vars(machine).setdefault(_FIRST_ATTRIBUTES, attributes_of(machine))
-    return first
 
 
 def _attributes_of(part: Any, machine: object) -> set[str]:

@@ -2,7 +2,7 @@
 
     frame     kind (u8), length (u32 little-endian), payload
     HEAD      MessagePack [magic, format, group, term, index, log_time, digest, [[name, version], ...],
-              [level, vocabulary], [code, lineage], left_out, failed migration, list of groups]
+              [level, vocabulary], [code, lineage], left_out, failed migration, list of groups, extension]
     PART      a chunk of the first machine, in the order of the head's list
     NEXT      empty: the parts of the next machine follow
     END       xxh3-64 (u64 little-endian) of every byte before this frame
@@ -83,6 +83,8 @@ class SnapshotHead(msgspec.Struct, frozen=True, array_like=True):
     """Why an earlier class than that of `versions` made it."""
     groups: GroupList | None = None
     """Of group 0: the further groups of the cluster; None: it has never had any."""
+    extension: bytes | None = None
+    """State that releases below `COMPOSES_STATE` cannot read (`ComposedState.split`). They skip this field."""
 
 
 Chunk = TypeVar("Chunk", bytes, bytes | SharedFile)

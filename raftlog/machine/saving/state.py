@@ -130,13 +130,9 @@ class ClassState:
         except ValueError:  # dicts whose keys are objects need their types
             return name, getattr(self._decode(one), name), getattr(self._decode(other), name)
 
-    def _unsaved(self, machine: object, found: Mapping[str, object]) -> list[str]:
-        """The names of those attributes that are set and would be lost."""
-        return sorted(found.keys() - set(self.names))
-
     def _refuse_lost(self, machine: object, *, has_more: bool) -> None:
         found = attributes_of(machine)
-        if not has_more and (lost := self._unsaved(machine, found)):
+        if not has_more and (lost := sorted(found.keys() - set(self.names))):
             name = lost[0]
             what = _suggest_annotation(found[name])
             raise MachineRefused(

@@ -16,7 +16,7 @@ from raftlog.node.context import GroupContext
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.storage import DiskError
 from raftlog.storage.snapshots import Manifest, SnapshotDamaged
-from raftlog.transport.nodes.events import OnEvent
+from raftlog.transport.nodes.events import WARNING, OnEvent
 
 _PAUSES = (0.2, 0.5, 1.0, 2.0, 5.0)
 """Seconds before a disk that refused is asked again; the last of them from then on."""
@@ -138,6 +138,12 @@ class StateRestorer:
             and attempt == self._attempt
             and self._apply_queue.install_state(at.index, rebuilt)
         ):
+            if rebuilt.missing:
+                self._on_event(
+                    f"the snapshot at {at} does not hold {', '.join(rebuilt.missing)} of {rebuilt.machine.name}, because "
+                    "the release or class that wrote it did not save that state: changes up to that entry are lost",
+                    {"group": self._group, **WARNING},
+                )
             if at.index == self._raft.state.applied:
                 self._raft.applied(at.index, rebuilt.digest, self._context.clock.monotonic())
             self._context.schedule_full_turn()

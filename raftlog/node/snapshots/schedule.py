@@ -36,7 +36,7 @@ from raftlog.replay import MachineSpec, spec_of
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.storage.snapshots import Manifest
 from raftlog.text import describe_error
-from raftlog.transport.nodes.events import OnEvent
+from raftlog.transport.nodes.events import WARNING, OnEvent
 from raftlog.worker import NotImportable
 
 _RETRY: Micros = 10_000_000
@@ -138,6 +138,23 @@ class SnapshotSchedule:
         """Bytes of files that the machine had dropped when each of the last snapshots was taken."""
         self.trouble: str | None = None
         """What people must know of the last attempt, in one sentence."""
+        self._reported_unsaved: set[str] = set()
+        self._warn_of_unsaved(applier)
+
+    def _warn_of_unsaved(self, applier: Applier) -> None:
+        """Log a warning once for each attribute that snapshots omit."""
+        for name in sorted(set(applier.unsaved) - self._reported_unsaved):
+            self._reported_unsaved.add(name)
+            advice = (
+                "store it in the database or topics"
+                if isinstance(applier.machine, KeepsFiles)
+                else "annotate it in the class body"
+            )
+            self._on_event(
+                f"{type(applier.machine).__name__}.{name} is not saved in snapshots, so a restart resets it. That is "
+                f"safe for a cache. If a command's result depends on the attribute, {advice}",
+                {"group": self._group, **WARNING},
+            )
 
     def _importable(self, machine: Callable[[], StateMachine], applier: Applier) -> MachineSpec | None:
         try:
@@ -266,6 +283,7 @@ class SnapshotSchedule:
             self.trouble = f"the machine cannot be captured: {describe_error(error)}"
             self._report_failure(self.trouble, now)
             return None
+        self._warn_of_unsaved(applier)
         pieces = self._count_pieces(applier.share(view), None if replay is None else SMALL_STATE)
         capture = partial(snapshot_by_capture, self._context, self._group, pieces, point, applier.rebuild)
         return capture if replay is None else partial(_capture_or_replay, capture, replay)

@@ -12,6 +12,8 @@ OnEvent: TypeAlias = Callable[[str, Mapping[str, object]], None]
 """Takes a sentence and its fields. Must not block and must not raise."""
 ERROR: Mapping[str, object] = {"level": "error"}
 """A field of events that a person has to see to."""
+WARNING: Mapping[str, object] = {"level": "warning"}
+"""A field of events that a person should know about."""
 
 
 def ignore(text: str, fields: Mapping[str, object]) -> None:
