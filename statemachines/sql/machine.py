@@ -2,7 +2,7 @@
 
 import re
 import sqlite3
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext
 from typing import ClassVar, cast
 
@@ -24,6 +24,7 @@ _OBJECTS = f"""
 """
 _ABOUT_FOREIGN_KEYS = re.compile(r"foreign_keys|\bdrop\b", re.IGNORECASE)
 """Statements without it ask nothing of foreign keys."""
+_DROP = re.compile(r"\bdrop\b", re.IGNORECASE)
 _OBJECTS_BEFORE = """
     select type, name from sqlite_schema where type in ('view', 'table') and name not like 'sqlite~_%' escape '~'
     order by type = 'table'
@@ -36,7 +37,12 @@ _MOST_EXPLAINED = 5
 _TRANSACTIONS = 5
 """The feature level from which on there is `transact`."""
 _IN_ORDER = 4
-"""The feature level from which on scripts run in their order, and no dropped table takes rows of others along."""
+"""The feature level from which on scripts run in their order, and a rebuilt table keeps the rows that refer to it."""
+_DROP_CASCADES = 7
+"""The feature level from which on `drop table` runs foreign key actions, as in SQLite.
+
+From `_IN_ORDER` up to this level, dropping a table that rows refer to fails. Logs may have such commands.
+"""
 
 
 class Statement(msgspec.Struct, array_like=True):
@@ -71,8 +77,9 @@ class Sql(LinkedTables):
     def execute(self, statements: list[Statement]) -> list[Rows]:
         """Run statements in one transaction.
 
-        `pragma foreign_keys = off` among them, or dropping a table that others refer to, puts off the check of foreign
-        keys to the end, and no row is deleted or changed because of another.
+        `pragma foreign_keys = off` among them, or rebuilding a table, puts off the check of foreign keys to the end, and
+        no row is deleted or changed because of another. Dropping a table for good runs foreign key actions such as
+        `on delete cascade`.
         """
         self._apply_foreign_key_wishes(statements)
         return self._run(statements)
@@ -101,11 +108,15 @@ class Sql(LinkedTables):
         Returns what the last statement did.
 
         It runs as in SQLite without foreign keys: they are checked at the end, and nothing is deleted because of them.
+        The exception is a script that drops a referenced table for good and does not turn foreign keys off: it runs
+        with foreign key actions such as `on delete cascade`.
         """
         if self.db.level < _IN_ORDER:
             return self._load_tables_first(script, replace=replace)
         number = 1
         try:
+            if not replace and _DROP.search(script) and self._allow_cascade(self.db.statements(script)):
+                self.db.defer_foreign_keys()
             self.db.suspend_foreign_keys()
             if replace:
                 self._record_removal()
@@ -123,9 +134,10 @@ class Sql(LinkedTables):
 
         So many `parts` of them were sent ahead. Returns the answers of those that have none yet. See `step`.
         """
-        if not transaction.foreign_keys or any(
-            self.db.drops_parent(step.sql) for step in steps if step.digest is None
-        ):
+        if not transaction.foreign_keys:
+            self.db.suspend_foreign_keys()
+        elif any(self.db.drops_parent(step.sql) for step in steps if step.digest is None):
+            self._allow_cascade(step.sql for step in steps)
             self.db.suspend_foreign_keys()
         runner, new = StepRunner(self.db, transaction), list[StepAnswer]()
         if parts:
@@ -245,6 +257,10 @@ class Sql(LinkedTables):
         """See `SqlMachine.constraint_failed`."""
         return SqlError(str(error), -1)
 
+    def _allow_cascade(self, statements: Iterable[str]) -> bool:
+        """See `Database.allow_cascade`; does nothing below the feature level for it."""
+        return self.db.level >= _DROP_CASCADES and self.db.allow_cascade(statements)
+
     def _load_tables_first(self, script: str, *, replace: bool) -> Rows:
         """What `load` did below that level: logs may have such commands."""
         number = 0
@@ -266,8 +282,9 @@ class Sql(LinkedTables):
     def _apply_foreign_key_wishes(self, statements: Sequence[Statement]) -> None:
         """Do what the statements ask of foreign keys, which SQLite would ignore in a transaction."""
         if any(_ABOUT_FOREIGN_KEYS.search(each.sql) for each in statements) and self.db.level >= _IN_ORDER:
-            texts = (text for each in statements for text in self.db.statements(each.sql))
             try:
+                texts = [text for each in statements for text in self.db.statements(each.sql)]
+                self._allow_cascade(texts)
                 self.db.follow_foreign_key_pragmas(texts, keep_rows=True)
             except sqlite3.Error as error:
                 raise SqlError(str(error), 0) from error

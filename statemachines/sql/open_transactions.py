@@ -4,12 +4,13 @@ All of it may be forgotten at any time. Clients keep the statements with digests
 know them is told, runs them again, and refuses to go on if one answers otherwise.
 """
 
+import re
 import sqlite3
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -19,6 +20,9 @@ from statemachines.sql.steps import Step, StepAnswer, StepRunner, Transaction
 from statemachines.sql.turn import WriteTurn
 from statemachines.sql.values import to_sqlite
 
+T = TypeVar("T")
+
+_SCHEMA_CHANGE = re.compile(r"(?:\s|--[^\n]*|/\*.*?\*/)*+(?:drop|create|alter)\b", re.IGNORECASE | re.DOTALL)
 _MAX_OPEN = 1000
 """Transactions that are remembered; the one that was used longest ago is forgotten first."""
 _MAX_READERS = 100
@@ -177,13 +181,20 @@ class OpenTransactions:
 
     def _write(self, open: _Open, step: Step) -> StepAnswer:
         db = self._db
-        if open.transaction.foreign_keys and self._drops_parent(open, step):
-            open.transaction, open.trial = msgspec.structs.replace(open.transaction, foreign_keys=False), None
-        if not db.is_on_trial(open.trial):
-            open.trial = db.begin_trial(db.context, foreign_keys=open.transaction.foreign_keys)
-            open.runner = StepRunner(db, open.transaction)
-            db.run_trial(open.trial, partial(self._repeat, open))
-        answer = db.run_trial(open.trial, partial(self._answer, open, step))
+        # A transaction that rebuilds a referenced table must keep the rows that refer to it. The `drop table` does not
+        # show whether a rebuild follows, so it runs as in SQLite, and the transaction is repeated without foreign keys
+        # once the table is created again. A drop that fails may be part of a rebuild too: the commit decides.
+        drops_parent = False
+        if open.transaction.foreign_keys and _SCHEMA_CHANGE.match(step.sql):
+            before = [each.sql for each in open.steps]
+            drops_parent = self._on_trial(open, partial(db.drops_parent, step.sql))
+            if self._on_trial(open, partial(db.rebuilds_parent, before, step.sql)):
+                _turn_foreign_keys_off(open)
+        answer = self._on_trial(open, partial(self._answer, open, step))
+        if drops_parent and answer.failure is not None and open.transaction.foreign_keys:
+            open.steps.pop()
+            _turn_foreign_keys_off(open)
+            answer = self._on_trial(open, partial(self._answer, open, step))
         answer.changed = True
         answer.without_keys = not open.transaction.foreign_keys
         if not db.is_on_trial(open.trial):
@@ -191,12 +202,14 @@ class OpenTransactions:
             self.end(open.transaction.id)
         return answer
 
-    def _drops_parent(self, open: _Open, step: Step) -> bool:
-        if step.sql.lstrip()[:4].lower() != "drop":
-            return False
-        if self._db.is_on_trial(open.trial):  # the table may have been made there
-            return self._db.run_trial(open.trial, partial(self._db.drops_parent, step.sql))
-        return self._db.drops_parent(step.sql)
+    def _on_trial(self, open: _Open, work: Callable[[], T]) -> T:
+        """Run `work` in the dry run of a transaction, after repeating its statements if the dry run was undone."""
+        db = self._db
+        if not db.is_on_trial(open.trial):
+            open.trial = db.begin_trial(db.context, foreign_keys=open.transaction.foreign_keys)
+            open.runner = StepRunner(db, open.transaction)
+            db.run_trial(open.trial, partial(self._repeat, open))
+        return db.run_trial(open.trial, work)
 
     # -- both
 
@@ -214,6 +227,10 @@ class OpenTransactions:
             if open.runner.run(number, step).digest != step.digest:
                 self.end(open.transaction.id)
                 raise Outdated(number)
+
+
+def _turn_foreign_keys_off(open: _Open) -> None:
+    open.transaction, open.trial = msgspec.structs.replace(open.transaction, foreign_keys=False), None
 
 
 def _refuse_writing(db: Database, step: Step) -> None:

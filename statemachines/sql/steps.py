@@ -95,7 +95,7 @@ class StepAnswer(msgspec.Struct, array_like=True):
     ended: bool = False
     """The statement has undone the whole transaction, as `or rollback` does."""
     without_keys: bool = False
-    """It drops a table that others refer to. So the transaction goes on as after `pragma foreign_keys = off`, or the
+    """It rebuilds a table that others refer to. So the transaction goes on as after `pragma foreign_keys = off`, or the
     rows of those would go, too."""
     types: list[str] = []
     """Of the columns, as they were declared."""

@@ -234,8 +234,37 @@ def test_a_rebuilt_table_keeps_the_rows_that_refer_to_it(run):
         run(machine, texts)
         assert count(machine) == 3
     with pytest.raises(SqlError, match="row 1 of orders refers to"):
-        run(machine, ("drop table customers",))
+        run(machine, (REBUILD[0], *REBUILD[2:]))
+    with pytest.raises(SqlError, match="row 1 of orders refers to"):
+        run(machine, ("pragma foreign_keys = off", "drop table customers"))
     assert (count(machine), count(machine, "customers")) == (3, 2)
+
+
+@pytest.mark.parametrize("action", ["cascade", "set null"])
+@pytest.mark.parametrize("texts", [["drop table customers"], ["drop table customers", SHOP[0]]])
+@pytest.mark.parametrize("method", ["execute", "execute_each", "load"])
+def test_dropping_a_parent_runs_foreign_key_actions_as_sqlite_does(method, texts, action):
+    shop = [each.replace("cascade", action) for each in SHOP]
+    with closing(sqlite3.connect(":memory:")) as original:
+        original.executescript(";".join(["pragma foreign_keys = on", *shop, *texts]))
+        expected = [list(row) for row in original.execute("select * from orders")]
+    machine = database(*shop)
+    getattr(machine, method)(";".join(texts) if method == "load" else [*map(Statement, texts)])
+    assert select(machine, "select * from orders") == expected
+
+
+def test_a_parent_without_a_foreign_key_action_is_dropped_only_with_its_children():
+    machine = database(*(each.replace("on delete cascade", "") for each in SHOP))
+    assert refusal(machine.execute, "drop table customers") == ("FOREIGN KEY constraint failed", 0)
+    machine.execute([Statement("drop table customers"), Statement("drop table orders")])
+    assert count(machine, "sqlite_schema") == 0
+
+
+@pytest.mark.parametrize("level, orders", [(3, 0), (4, 3), (6, 3), (7, 0)])
+def test_dropping_a_parent_replays_as_at_its_feature_level(level, orders):
+    machine = database(*SHOP)
+    machine.apply(encode_call(Sql.execute, [Statement("drop table customers")]), Context(level=level))
+    assert count(machine) == orders
 
 
 def test_deletes_cascade_again_after_a_table_was_dropped():

@@ -5,7 +5,7 @@
 import sqlite3
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
@@ -16,7 +16,7 @@ from raftlog.machine.contract import Context
 from raftlog.machine.sql.errors import NeedsOwnTransaction, NotReplicable, WholeUndone
 from raftlog.machine.sql.references import Broken, broken_references, newly_broken
 from raftlog.machine.sql.rules import STEPS_PER_CHECK
-from raftlog.machine.sql.scripts import foreign_key_pragmas
+from raftlog.machine.sql.scripts import foreign_key_pragmas, words
 from raftlog.machine.sql.trials import Trial, Trials
 
 T = TypeVar("T")
@@ -65,6 +65,8 @@ class Transactions(Trials):
         """Bytes of these commands."""
         self._without_foreign_keys = False
         """The present command runs without foreign keys."""
+        self._may_cascade = self._cascades = False
+        """Whether the present command may fall back to foreign key actions, and whether it has (`allow_cascade`)."""
         self._recounting = False
         """It runs again to have its steps counted exactly."""
         self._broken_before: Broken | None = None
@@ -118,6 +120,8 @@ class Transactions(Trials):
         At its end every row that refers to another must have it, or the command is undone with an
         `sqlite3.IntegrityError`. References that were broken before may stay so.
         """
+        if self._cascades:
+            return
         ready, self._without_foreign_keys = self._without_foreign_keys, self._in_command
         self._require_own_transaction(ready)
 
@@ -135,7 +139,8 @@ class Transactions(Trials):
             raise NotReplicable(
                 "foreign_keys = off holds for one command: send it with the statements that need it"
             )
-        if asked.off or (keep_rows and asked.dropped and asked.dropped & self._parents()):
+        suspends = asked.off or (keep_rows and asked.dropped and asked.dropped & self._parents())
+        if suspends and not self._cascades:
             self.suspend_foreign_keys()
         elif asked.deferred:
             self.defer_foreign_keys()
@@ -145,6 +150,24 @@ class Transactions(Trials):
         """Whether it drops a table that others refer to, which would delete the rows of those."""
         dropped = foreign_key_pragmas([statement]).dropped
         return bool(dropped) and not dropped.isdisjoint(self._parents())
+
+    def allow_cascade(self, statements: Iterable[str]) -> bool:
+        """Let this command fall back to foreign key actions if its statements drop a referenced table.
+
+        The command first runs with foreign keys suspended, because it may refill the table or drop the referring tables
+        too. If that leaves a broken reference, the command runs again with foreign keys on, as in SQLite. There is no
+        fallback after `pragma foreign_keys = off`, or for a rebuild by renaming: a row lost in the copy is an error.
+
+        Returns whether this is the second run.
+        """
+        asked = foreign_key_pragmas(each for each in statements if words(each)[:2] != ["create", "table"])
+        self._may_cascade = bool(asked.dropped) and not asked.off and bool(asked.dropped & self._parents())
+        return self._cascades
+
+    def rebuilds_parent(self, before: Sequence[str], statement: str) -> bool:
+        """Whether `statement` completes the rebuild of a referenced table that the statements `before` it began."""
+        asked = foreign_key_pragmas([*before, statement])
+        return asked.off and (not asked.dropped.isdisjoint(self._parents()) or self.drops_parent(statement))
 
     def _require_own_transaction(self, has_one: bool) -> None:
         if not self._in_command:
@@ -173,6 +196,7 @@ class Transactions(Trials):
             self._refuse_dates_in_indexes()
         self._in_command = True
         self._without_foreign_keys, self._broken_before = False, None
+        self._may_cascade = False
         alone = self._has_deferred_keys
         self._recounting = False
         self._rules.begin(context, min(self.max_steps // 2, _UNCOUNTED_STEPS))
@@ -191,7 +215,7 @@ class Transactions(Trials):
             context.begin_again()  # its events go with its changes
             raise
         finally:
-            self._in_command = False
+            self._in_command = self._cascades = False
 
     def _run_shared(self, work: Callable[[Context], T], fails: Callable[[T], bool], size: int) -> T:
         self._begin_command()
@@ -256,6 +280,7 @@ class Transactions(Trials):
             self._in_own_transaction = False
             if self._without_foreign_keys:
                 self._execute_anew("pragma foreign_keys = on")
+                self._without_foreign_keys = not self._cascades
             self._reload_schema()
             self._check_schema()
 
@@ -299,7 +324,7 @@ class Transactions(Trials):
 
         Raises:
             NeedsOwnTransaction: those that are broken may have been so before. That is known now, and the command
-                was undone.
+                was undone. Also raised to repeat the command with foreign keys on (`allow_cascade`).
         """
         try:
             after = broken_references(self._execute_anew, unchanged)
@@ -311,6 +336,9 @@ class Transactions(Trials):
         except sqlite3.Error as error:
             raise self.explained(error) from error
         if reason := newly_broken(self._broken_before or {}, after):
+            if self._may_cascade:
+                self._cascades = True
+                raise NeedsOwnTransaction
             raise sqlite3.IntegrityError(f"FOREIGN KEY constraint failed: {reason}")
 
     def _commit_own_transaction(self) -> None:

@@ -215,9 +215,7 @@ def test_a_table_is_rebuilt_and_the_rows_that_refer_to_it_stay(
 
 def test_a_table_that_others_need_is_not_dropped(client: LocalClient) -> None:
     one = connect(client)
-    one.executescript(
-        "create table child (t integer references t on delete cascade); insert into child values (1)"
-    )
+    one.executescript("create table child (t integer references t); insert into child values (1)")
     with pytest.raises(sqlite3.IntegrityError, match="FOREIGN KEY"):
         one.execute("drop table t")
     one.begin()
@@ -352,3 +350,32 @@ def test_clusters_of_earlier_levels_do_not_know_the_commit() -> None:
     body = encode_call(Sql.transact, Transaction(1, 0), [Step("create table t (x)")])
     assert machine.apply(body, Context(level=4)) == machine.apply(b"no call", Context(level=4))
     assert machine.apply(body, Context(level=5)).kind is Kind.OK
+
+
+REBUILD = [
+    "create table u (id integer primary key)",
+    "insert into u select id from t",
+    "drop table t",
+    "alter table u rename to t",
+]
+
+
+@pytest.mark.parametrize(
+    "action, statements, children",
+    [
+        ("on delete cascade", ["drop table t"], 0),
+        ("on delete cascade", ["begin", "drop table t"], 0),
+        ("on delete cascade", ["begin", *REBUILD], 1),
+        ("", ["begin", *REBUILD], 1),
+    ],
+)
+def test_dropping_a_parent_cascades_unless_the_transaction_rebuilds_it(
+    client: LocalClient, action: str, statements: list[str], children: int
+) -> None:
+    connection = connect(client)
+    connection.executescript(f"create table child (id references t {action}); insert into child values (1)")
+    for statement in statements:
+        connection.execute(statement)
+    assert connection.execute("select count(*) from child").fetchone() == (children,)
+    connection.commit()
+    assert connect(client).execute("select count(*) from child").fetchone() == (children,)
