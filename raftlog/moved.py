@@ -1,11 +1,12 @@
-"""Keeps import paths of earlier releases working: an old path gives the same module as the new one."""
+"""Keeps the import paths, names and keyword arguments of earlier releases working."""
 
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import wraps
 from importlib import import_module
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, ParamSpec, TypeVar, cast
 
 if TYPE_CHECKING:
     from importlib.abc import Loader
@@ -41,10 +42,15 @@ MOVED: Mapping[str, str] = {
         for room, names in _GROUPED.items()
         for name in names.split()
     },
+    "raftlog.backup": "raftlog.operations.backup",
+    "raftlog.backup.asking": "raftlog.operations.snapshot",
+    "raftlog.bootstrap": "raftlog.operations.bootstrap",
     "raftlog.client.renewal": "raftlog.client.engine.session",
     "raftlog.client.engine.renewal": "raftlog.client.engine.session",
     "raftlog.cluster.file": "raftlog.client.cluster_file",
     "raftlog.members": "raftlog.operations.members",
+    "raftlog.operations.backup.asking": "raftlog.operations.snapshot",
+    "raftlog.service": "raftlog.server.services",
     "raftlog.transport.fields": "raftlog.transport.clients.client_frames",
     "raftlog.transport.clients.fields": "raftlog.transport.clients.client_frames",
     "raftlog.transport.grpc_bulk": "raftlog.transport.grpc.bulk",
@@ -78,6 +84,8 @@ MOVED: Mapping[str, str] = {
     "jepsen_like.cluster.system": "jepsen_like.real.system",
     "jepsen_like.cluster.trial": "jepsen_like.real.trial",
     "jepsen_like.report.pages.written": "jepsen_like.report.pages.files",
+    "jepsen_like.sim.invariants.violation": "jepsen_like.sim.verdict",
+    "jepsen_like.sim.judge": "jepsen_like.sim.campaign.judge",
     "jepsen_like.user.campaign": "jepsen_like.user.simulate",
     "statemachines.sql_cli": "statemachines.sql.cli",
     "statemachines.sql_dump": "statemachines.sql.dump",
@@ -85,6 +93,107 @@ MOVED: Mapping[str, str] = {
     "statemachines.sql_script": "statemachines.sql.script",
 }
 """The new path by the old one; modules below a package move along."""
+
+RENAMED: Mapping[str, str] = {
+    "raftlog.admin": " ".join(
+        f"{name}=raftlog.pb.admin_pb2:{name}"
+        for name in ("Can", "InviteReply", "Member", "SnapshotReply", "TransferReply")
+    ),
+    "raftlog.client.limits": "Limits=ClientLimits",
+    "raftlog.demo": "Report=DemoReport",
+    "raftlog.machine.result": "Unfamiliar=UnknownCallRefusal",
+    "raftlog.node.collecting": "YOUNG=YOUNG_THRESHOLDS",
+    "raftlog.operations.backup.checking": "check=check_backup",
+    "raftlog.operations.backup.taking": """Nodes=BackupSource Step=BackupProgress Taken=BackedUpGroup
+        Wishes=BackupOptions""",
+    "raftlog.operations.bootstrap": "Plan=BootstrapPlan carry_out=write_record plan=plan_bootstrap",
+    "raftlog.operations.members": "View=MembersView Invitation=raftlog.admin:Invitation",
+    "raftlog.operations.members.view": "View=MembersView",
+    "raftlog.operations.snapshot": "take=take_snapshot",
+    "raftlog.operations.status": "look=ask_cluster",
+    "raftlog.replay": """Job=SnapshotJob NotReadBack=StateNotRestorable Outcome=JobOutcome
+        Processes=ReplaySnapshotBuilder ReplayFailed=SnapshotBuildFailed Replays=SnapshotBuilder""",
+    "raftlog.server.access": "Role=AccessRole",
+    "raftlog.server.services": """Limits=ServiceLimits Joining=raftlog.admin:Joining
+        Administration=raftlog.server.operators:Administration NodeStatus=raftlog.server.status:NodeStatus
+        AlreadyInitialised=raftlog.server.operators:AlreadyInitialised""",
+    "raftlog.storage": "Compacted=CompactedLog Identity=DirectoryIdentity keep_machine=check_machine_name",
+    "raftlog.storage.damage": "Compacted=CompactedLog",
+    "raftlog.storage.directory.identity": "Identity=DirectoryIdentity keep_machine=check_machine_name",
+    "raftlog.storage.events": "Portion=EventPortion Ring=EventRing",
+    "raftlog.storage.recovery": "Examined=FoundLog Reader=BatchReader settle=make_end_durable",
+    "raftlog.storage.snapshots": "HELD=HOLD_TIME Part=SnapshotPart Receiver=SnapshotReceiver Writer=SnapshotWriter",
+    "raftlog.testing.network": "Connection=SimConnection",
+    "raftlog.testing.offload": "Inline=InlineOffload",
+    "raftlog.transport.grpc_link": "CallFailed=UnaryCallFailed",
+    "raftlog.worker": "Caller=ParentProcess importing=importing_machine load=load_machine_factory",
+    "jepsen_like.check.formats": "read_edn_at=jepsen_like.check.formats.edn:read_edn_at",
+    "jepsen_like.check.history": "paired=pair_events",
+    "jepsen_like.check.models.model": "exactly=with_exact_values",
+    "jepsen_like.real.nodes.raftlog_cluster": "Observed=RaftlogCluster",
+    "jepsen_like.real.runs.clients": "Callers=Clients",
+    "jepsen_like.real.runs.run": "LEAST=LEAST_SHARE_OF_SUCCESSES",
+    "jepsen_like.real.system": """RAFTLOG=jepsen_like.real.nodes.system:RAFTLOG
+        Raftlog=jepsen_like.real.nodes.system:Raftlog""",
+    "jepsen_like.real.trial": "Struck=InjectedFault",
+    "jepsen_like.sim.campaign.judge": "Exit=jepsen_like.exits:Exit",
+    "jepsen_like.sim.faults": "LATER=NEXT_RELEASE Weather=raftlog.testing.network:Weather",
+    "jepsen_like.sim.node": "Story=ClientWorkload",
+    "jepsen_like.workloads.workload": "PATIENCE=TIMEOUT",
+    "statemachines.kv_watch": "MOST=PAGE_KEYS",
+    "statemachines.topics.codecs": "compressed=compress decompressed=decompress",
+}
+"""The former names in each module, as `old=new` or `old=module:new`. `RENAMED` uses the present module paths."""
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+def former_keywords(**renamed: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
+    """Let a function accept keyword arguments by their former names: `@former_keywords(say="progress")`."""
+
+    def decorate(function: Callable[P, R]) -> Callable[P, R]:
+        @wraps(function)
+        def call(*args: P.args, **kwargs: P.kwargs) -> R:
+            for old in sorted(renamed.keys() & kwargs.keys()):
+                if renamed[old] in kwargs:
+                    raise TypeError(f"'{old}' is the former name of '{renamed[old]}': pass only one of them")
+                kwargs[renamed[old]] = kwargs.pop(old)
+            return function(*args, **kwargs)
+
+        return call
+
+    return decorate
+
+
+def _add_former_names(module: ModuleType) -> None:
+    """Give a module a `__getattr__` that resolves its names in `RENAMED`, and defers to its own for the others."""
+    names = dict(each.split("=") for each in RENAMED[module.__name__].split())
+    own = vars(module).get("__getattr__")
+
+    def resolve(name: str) -> object:
+        if name in names:
+            home, _, new = names[name].rpartition(":")
+            return getattr(import_module(home) if home else module, new)
+        if own is None:
+            raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+        return own(name)
+
+    vars(module)["__getattr__"] = resolve
+
+
+class _RenamingLoader:
+    """Loads a module with its real loader, and then adds its former names."""
+
+    def __init__(self, loader: "Loader") -> None:
+        self._loader = loader
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        self._loader.exec_module(module)
+        _add_former_names(module)
 
 
 class _Loader:
@@ -107,6 +216,11 @@ class _Finder:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
+        if fullname in RENAMED:
+            spec = PathFinder.find_spec(fullname, path, target)
+            if spec is not None and spec.loader is not None:
+                spec.loader = cast("Loader", _RenamingLoader(spec.loader))
+            return spec
         old = fullname
         while old:
             if old in MOVED:
@@ -116,5 +230,7 @@ class _Finder:
 
 
 def keep_old_paths() -> None:
-    """Have imports by the old paths work from now on."""
+    """Have imports by the old paths and names work from now on."""
     sys.meta_path.insert(0, _Finder())
+    for name in RENAMED.keys() & sys.modules.keys():
+        _add_former_names(sys.modules[name])

@@ -1,6 +1,9 @@
 """`ClientLimits`, an argument of clients: how many calls and bytes are under way, and timeouts."""
 
 from dataclasses import dataclass
+from operator import attrgetter
+
+from raftlog.moved import former_keywords
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,3 +48,13 @@ class ClientLimits:
             )
         if not 0 < self.spread <= 6_000 or self.window_calls <= 0:
             raise ValueError("spread must be 1 to 6,000, and window_calls positive")
+
+
+_FORMER_FIELDS = {
+    "patience": "silence_timeout",
+    "dial_patience": "dial_timeout",
+    "fruitless": "refusal_timeout",
+}
+ClientLimits.__init__ = former_keywords(**_FORMER_FIELDS)(ClientLimits.__init__)  # type: ignore[method-assign]
+for _old, _new in _FORMER_FIELDS.items():
+    setattr(ClientLimits, _old, property(attrgetter(_new)))

@@ -87,17 +87,19 @@ class Subscription(Generic[E]):
         prefix: str,
         group: GroupId | str,
         cluster_id: ClusterId,
-        follow: bool,
-        abandon: Callable[[Link], None],
-        find_end: Callable[[Sequence[str]], Awaitable[tuple[ClusterId, GroupId, Position]]],
-        until: Awaitable[object] | None,
-        tasks: asyncio.TaskGroup,
+        follow: bool = False,
+        abandon: Callable[[Link], None] = lambda link: None,
+        find_end: Callable[[Sequence[str]], Awaitable[tuple[ClusterId, GroupId, Position]]] | None = None,
+        until: Awaitable[object] | None = None,
+        tasks: asyncio.TaskGroup | None = None,
     ) -> None:
         """Made by `Client.subscribe`. `group` may be the name of a machine or, if empty, mean the one that emits these
         kinds. `abandon` closes a link soon, from any thread. `find_end` says where the stream of some kinds ends
         now. `until` is awaited among `tasks`."""
         if not kinds:
             raise TypeError("name the kinds of events to subscribe to, such as client.subscribe(Sold)")
+        if (start is NOW and find_end is None) or (until is not None and tasks is None):
+            raise TypeError("start=NOW needs find_end, and until needs tasks: use client.subscribe()")
         self._opened_at = fork_count()
         self._dialer = dialer
         self._nodes = frozenset(addresses)
@@ -122,7 +124,7 @@ class Subscription(Generic[E]):
         """Nodes that failed since the last useful frame: the first position that each still keeps, or None if it
         failed for another reason."""
         self.closed = False
-        self._until = None if until is None else Until(until, tasks, self._end)
+        self._until = None if until is None or tasks is None else Until(until, tasks, self._end)
 
     @property
     def position(self) -> Position:

@@ -21,6 +21,7 @@ from raftlog.core.settings import Settings
 from raftlog.core.versions import LEVEL
 from raftlog.failpoints import INERT, FailpointError, Failpoints
 from raftlog.machine.contract import StateMachine
+from raftlog.moved import former_keywords
 from raftlog.node.answer import future_of_callback
 from raftlog.node.applying.apply_queue import APPLY_SLICE
 from raftlog.node.applying.runner import INTERRUPT_SECONDS
@@ -83,6 +84,7 @@ class Node(NodeEntrance):
     nothing while another one works.
     """
 
+    @former_keywords(replays="snapshot_builder", moved="new_addresses")
     def __init__(
         self,
         *,

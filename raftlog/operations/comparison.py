@@ -124,7 +124,11 @@ async def _check_releases(members: Members, view: MembersView) -> dict[NodeId, s
             f"too old to compare states: {', '.join(old)}. Upgrade every node first (`raftlog docs upgrading`)"
         )
     leader = release_of(nodes[view.leader]) if view.leader in nodes else None
-    return {node: release_of(each) for node, each in nodes.items() if leader not in (None, release_of(each))}
+    return {
+        NodeId(node): release_of(each)
+        for node, each in nodes.items()
+        if leader not in (None, release_of(each))
+    }
 
 
 async def _findings(members: Members, of_group: GroupId) -> list[Finding]:

@@ -77,8 +77,8 @@ class Sql(LinkedTables):
     def execute(self, statements: list[Statement]) -> list[Rows]:
         """Run statements in one transaction.
 
-        `pragma foreign_keys = off` among them, or rebuilding a table, puts off the check of foreign keys to the end, and
-        no row is deleted or changed because of another. Dropping a table for good runs foreign key actions such as
+        `pragma foreign_keys = off` among them, or rebuilding a table, puts off the check of foreign keys to the end,
+        and no row is deleted or changed because of another. Dropping a table for good runs foreign key actions such as
         `on delete cascade`.
         """
         self._apply_foreign_key_wishes(statements)

@@ -35,11 +35,13 @@ from jepsen_like.sim.campaign import build
 from jepsen_like.sim.faults import AnyFault, OneWay, Partition, Ring
 from jepsen_like.workloads.workload import CheckerVerdict, Workload
 from raftlog.core.ids import Index
+from raftlog.moved import former_keywords
 
 LEAST_SHARE_OF_SUCCESSES = 0.2
 """The share of the requested operations that must succeed, or the run shows nothing."""
 
 
+@former_keywords(say="progress")
 async def run(
     trial: Trial,
     workload: Workload,

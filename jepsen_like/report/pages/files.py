@@ -8,6 +8,7 @@ from jepsen_like.check.formats.jsonl import read_jsonl
 from jepsen_like.real.trial import Report
 from jepsen_like.report.pages.index_page import index_page
 from jepsen_like.report.pages.run_page import run_page
+from raftlog.moved import former_keywords
 
 PAGE = "index.html"
 REPORT = "report.json"
@@ -18,6 +19,7 @@ class NoRun(ValueError):
     """A directory does not hold the files of a finished run."""
 
 
+@former_keywords(folder="directory")
 def report_of(directory: Path) -> Report:
     """The report of the run in this directory.
 
@@ -32,6 +34,7 @@ def report_of(directory: Path) -> Report:
         raise NoRun(f"{directory / REPORT} cannot be read: {error}") from error
 
 
+@former_keywords(folder="directory")
 def write_run(directory: Path) -> Path:
     """Write the page of the run in this directory, and return its path.
 

@@ -28,6 +28,7 @@ from jepsen_like.sim.trace import Watch
 from jepsen_like.sim.verdict import Outcome, Run, Violation
 from raftlog.machine.calls import encode_call
 from raftlog.machine.session_table.sessions import Sessions
+from raftlog.moved import former_keywords
 from raftlog.storage import LogDamaged, StorageRefused
 from raftlog.testing.loop import SimDeadlock, SimLeak, SimLoop
 from raftlog.testing.loop import run as run_loop
@@ -41,6 +42,7 @@ _MEMORY = Path("/dev/shm")
 Only Linux has it; elsewhere the temporary directory serves."""
 
 
+@former_keywords(story="workload")
 def run(plan: Plan, *, watch: Watch | None = None, workload: ClientWorkload | None = None) -> Run:
     """Carry out a plan. Equal plans on equal builds give equal runs, watched or not.
 
@@ -53,6 +55,7 @@ def run(plan: Plan, *, watch: Watch | None = None, workload: ClientWorkload | No
 class Simulation:
     """One run. Its `world` can be examined afterwards."""
 
+    @former_keywords(story="workload")
     def __init__(
         self, plan: Plan, *, watch: Watch | None = None, workload: ClientWorkload | None = None
     ) -> None:

@@ -140,8 +140,8 @@ class StateRestorer:
         ):
             if rebuilt.missing:
                 self._on_event(
-                    f"the snapshot at {at} does not hold {', '.join(rebuilt.missing)} of {rebuilt.machine.name}, because "
-                    "the release or class that wrote it did not save that state: changes up to that entry are lost",
+                    f"the snapshot at {at} does not hold {', '.join(rebuilt.missing)} of {rebuilt.machine.name}: "
+                    "the release or class that wrote it did not save that state, so changes up to that entry are lost",
                     {"group": self._group, **WARNING},
                 )
             if at.index == self._raft.state.applied:

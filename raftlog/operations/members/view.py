@@ -7,6 +7,7 @@ from raftlog.admin import GroupStatus, StatusReply
 from raftlog.admin.messages import read_member, read_versions
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, NodeId, Term
 from raftlog.core.membership import Member, Membership
+from raftlog.moved import former_keywords
 from raftlog.portable import Portable
 
 
@@ -100,6 +101,12 @@ class MembersView:
         """Whether no change is under way."""
         return self.committed == self.index and not self.membership.joint
 
+    @property
+    def decided(self) -> Index:
+        """The name of `committed` in earlier releases."""
+        return self.committed
+
+    @former_keywords(called="key")
     def member(self, key: str) -> Member:
         """See `find_member`."""
         return find_member(self.membership, key)
