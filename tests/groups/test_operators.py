@@ -9,7 +9,7 @@ from raftlog.core.change import Remove
 from raftlog.core.membership import Member
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.node.following import MembershipFollower
-from raftlog.operations.comparison import compare
+from raftlog.operations.comparison import ComparisonResult, compare
 from raftlog.operations.members import CannotJoin, ChangeUnknown, Members, commands
 from raftlog.operations.members import join as ask_to_join
 from raftlog.operations.status import machine_values, remarks, verdict
@@ -158,3 +158,18 @@ async def test_compare_names_the_nodes_that_are_too_old(world: World) -> None:
     await asyncio.sleep(1)
     with pytest.raises(Refused, match=r"too old to compare states: h1 \(raftlog .*, h2 .*, h3 "):
         await compare(members_of(world), timeout=30)
+
+
+def test_a_missing_digest_is_explained_by_the_release() -> None:
+    result = ComparisonResult(
+        index=9,
+        names={1: "n1", 2: "n2"},
+        same=(1,),
+        differences=(),
+        missing=(2,),
+        fenced=(),
+        other_releases={2: "raftlog 0.2.0, build ab"},
+    )
+    assert result.sentences()[-1].startswith(
+        "n2 runs another release than the leader (raftlog 0.2.0, build ab)"
+    )
