@@ -33,6 +33,7 @@ OPAQUE = "has no type of its own: name the exact type, or take bytes and decode 
 RECURSIVE = (
     "contains itself, so decoding could overflow the stack on one replica only: take bytes, or flatten it"
 )
+RECURSIVE_ALIAS = f"uses a type alias that {RECURSIVE}"
 WIDE_LIMIT = "has a limit that no signed integer of 64 bits holds: write at most le=2**63 - 1, and at least ge=-(2**63)"
 BORROWED = "would point into the log's own bytes: use bytes"
 _ACCEPTED = (
@@ -51,8 +52,12 @@ def objection(annotation: Any) -> str | None:
     """Why values of this type may not cross the log, or None."""
     try:
         root = shapes.type_info(annotation)
+    except RecursionError:  # an alias made by the `type` statement
+        return RECURSIVE_ALIAS
     except (TypeError, NameError) as error:
-        return f"cannot be encoded: {error}"
+        # `typing` resolves every forward reference, except one that it meets again while resolving it.
+        is_recursive = isinstance(error, TypeError) and "Type 'ForwardRef(" in str(error)
+        return RECURSIVE_ALIAS if is_recursive else f"cannot be encoded: {error}"
     except ValueError as error:
         return WIDE_LIMIT if "int64" in str(error) else f"cannot be encoded: {error}"
     return _find_objection(root, ())
