@@ -27,7 +27,7 @@ from raftlog import BlockingClient, StateMachine
 from raftlog.clock import SystemClock
 from raftlog.cluster import LOCALHOST, free_ports
 from raftlog.core.ids import META_GROUP
-from raftlog.machine.naming import MachineFlag, default_name, name_objection
+from raftlog.machine.naming import MachineFlag, default_name, name_objection, why_not_importable
 from raftlog.server import BadMachine, load_machine
 
 T = TypeVar("T")
@@ -309,6 +309,8 @@ def _by_name(machines: Sequence[Given]) -> dict[str, str]:
     specs: dict[str, str] = {}
     for each in machines:
         flag = MachineFlag.parse(each if isinstance(each, str) else f"{each.__module__}:{each.__qualname__}")
+        if reason := why_not_importable(flag.spec):
+            raise BadMachine(reason)
         name = flag.name or default_name(load_machine(flag.spec).name)
         if name in specs:
             raise BadMachine(

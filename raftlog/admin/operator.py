@@ -39,6 +39,7 @@ from raftlog.admin.values import (
 from raftlog.core.change import Change
 from raftlog.core.ids import ClusterId, GroupId, Index, NodeId
 from raftlog.core.membership import Membership
+from raftlog.event_loop import require_asyncio
 from raftlog.pb import admin_pb2 as pb
 from raftlog.portable import Portable
 from raftlog.transport.grpc.errors import DENIED, GRPC_FAILURES, connection_lost, end_reason
@@ -82,6 +83,7 @@ class Operator:
         self._channels: dict[str, grpc.aio.Channel] = {}
 
     async def __aenter__(self) -> Self:
+        require_asyncio("Operator", "run the `raftlog` command")
         return self
 
     async def __aexit__(

@@ -21,6 +21,7 @@ from raftlog.client.router import Router
 from raftlog.client.subscription import E, Subscription
 from raftlog.clock import SystemClock
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
+from raftlog.event_loop import USE_BLOCKING_CLIENT, require_asyncio
 from raftlog.machine.calls import call_error
 from raftlog.machine.event import BEGINNING, Event, Now, Position
 from raftlog.machine.result import Result
@@ -147,6 +148,7 @@ class Client(Calls):
     async def _open(self) -> None:
         if self._is_entered:
             raise RuntimeError(ENTERED_TWICE)
+        require_asyncio("Client", USE_BLOCKING_CLIENT)
         refuse_if_importing()
         self._addresses = checked_addresses(self._target)
         self._check()

@@ -19,7 +19,8 @@ from raftlog.clock import SystemClock
 from raftlog.cluster.foreign import refuse_foreign_nodes
 from raftlog.cluster.process import NodeProcess
 from raftlog.core.ids import ClusterId, NodeId
-from raftlog.machine.naming import SHORT_NAMES, MachineFlag
+from raftlog.event_loop import require_asyncio
+from raftlog.machine.naming import SHORT_NAMES, MachineFlag, spec_of_class, why_not_importable
 from raftlog.node.membership.removal import EXIT_CODE
 from raftlog.operations.bootstrap import ask_all, plan_bootstrap, write_record
 from raftlog.operations.groups import group_views, select_groups
@@ -103,8 +104,10 @@ class LocalCluster:
         """
         machines = [machine] if isinstance(machine, str) or callable(machine) else list(machine or ())
         if (given := next(filter(callable, machines), None)) is not None:
+            reason = why_not_importable(spec_of_class(given)) if isinstance(given, type) else None
             raise TypeError(
-                f"nodes import the class by its name: instead of {given!r} write 'module:Class' as a text"
+                reason
+                or f"nodes import the class by its name: instead of {given!r} write 'module:Class' as a text"
             )
         self.directory = Path(directory)
         self._nodes = nodes
@@ -125,7 +128,11 @@ class LocalCluster:
     # -- life
 
     async def __aenter__(self) -> Self:
+        require_asyncio("LocalCluster", "start the nodes with `raftlog cluster`")
         refuse_if_importing()
+        for flag in filter(None, (self._machine, *self._further_machines)):
+            if reason := why_not_importable(MachineFlag.parse(flag).spec):
+                raise ClusterFailed(reason)
         described = self._describe()
         self._machine = described.machine
         self._processes = [NodeProcess(self.directory, entry) for entry in described.nodes]

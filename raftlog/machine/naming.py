@@ -56,6 +56,22 @@ def spec_of_class(machine: type) -> str:
     return next((each for each in short if module.startswith(each.partition(":")[0])), f"{module}:{name}")
 
 
+def why_not_importable(spec: str) -> str | None:
+    """Explain why a node in another process can never import `module:Class`. Return None if the import may succeed."""
+    module, _, path = spec.partition(":")
+    if "<locals>" in path:
+        where = "inside a function"
+    elif module in ("__main__", "__mp_main__"):  # the second is the script's name under multiprocessing
+        where = "in the started script, at the prompt or in a notebook"
+    else:
+        return None
+    name = path.rpartition("<locals>.")[2]
+    return (
+        f"machine {spec!r} is defined {where}, and nodes are separate processes that cannot import it from there: "
+        f"define the class at the top level of a file such as app.py, import it from that file, and name it app:{name}"
+    )
+
+
 def machine_names(listed: GroupList, first: str) -> dict[GroupId, str]:
     """The names of all machines by group, for tools that read files; `first` is the name of group 0's class."""
     return {

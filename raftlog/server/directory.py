@@ -9,6 +9,7 @@ from raftlog.admin.values import Invitation
 from raftlog.clock import Clock
 from raftlog.core.ids import META_GROUP, ClusterId, NodeId
 from raftlog.core.membership import Membership
+from raftlog.event_loop import require_asyncio
 from raftlog.replay import ReplaySnapshotBuilder, SnapshotBuilder
 from raftlog.server.archives import Archives
 from raftlog.server.errors import CannotServe
@@ -152,6 +153,7 @@ class DataDirectory:
 @asynccontextmanager
 async def open_directory(options: ServeOptions, clock: Clock) -> AsyncIterator[DataDirectory]:
     """Open and lock the data directory, and read it; raises as `DataDirectory.read` does."""
+    require_asyncio("Server", "run the node as a separate process with `raftlog serve`")
     refuse_foreign(options.data_dir)
     directory = DataDirectory(options, options.disk_factory(options.data_dir), clock)
     try:

@@ -10,7 +10,7 @@ from raftlog.core.group_list import ListedGroup
 from raftlog.machine.applying.isolation import importing_apart
 from raftlog.machine.applying.readback import check_restorable
 from raftlog.machine.contract import StateMachine
-from raftlog.machine.naming import SHORT_NAMES
+from raftlog.machine.naming import SHORT_NAMES, why_not_importable
 from raftlog.machine.typed import Machine
 from raftlog.machine.wire import MachineRefused
 from raftlog.text import describe_error
@@ -82,7 +82,8 @@ def _module(spec: str, name: str) -> object:
     except ModuleNotFoundError as error:
         if error.name is not None and (name == error.name or name.startswith(error.name + ".")):
             raise BadMachine(
-                f"machine {spec!r}: there is no module {error.name!r};"
+                why_not_importable(spec)
+                or f"machine {spec!r}: there is no module {error.name!r};"
                 " run from the directory that holds it, or install it"
             ) from error
         raise BadMachine(
@@ -96,7 +97,10 @@ def _member(spec: str, module: object, path: str) -> object:
     found = module
     for name in path.split("."):
         if not hasattr(found, name):
-            raise BadMachine(f"machine {spec!r}: the module has no {path!r}; it has: {_machines_in(module)}")
+            raise BadMachine(
+                why_not_importable(spec)
+                or f"machine {spec!r}: the module has no {path!r}; it has: {_machines_in(module)}"
+            )
         found = getattr(found, name)
     return found
 

@@ -10,7 +10,7 @@ from raftlog.transport.clients.client_frames import MISROUTED
 MAY_HAVE_HAPPENED = "it may have happened, or may yet: read before you call it again"
 OTHER_LOOP = (
     "this client belongs to the event loop that it was entered in, which is not this one: enter one in each, or use a"
-    " BlockingClient, from any thread"
+    " BlockingClient, from any thread. Client needs asyncio, and does not work under trio"
 )
 EXPIRED = Result(Kind.SESSION_EXPIRED)
 CANCELLED = refusal(Kind.UNKNOWN, "its caller was cancelled")
