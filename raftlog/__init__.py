@@ -77,6 +77,7 @@ if TYPE_CHECKING:
     from raftlog.cluster.local import LocalCluster
     from raftlog.machine.applying.faults import LocalFailure
     from raftlog.machine.checking.check import CheckFailed, check_machine
+    from raftlog.machine.checking.endless import IncompleteCheckWarning
     from raftlog.machine.sql.database import Database
     from raftlog.machine.sql.errors import NeedsThread, NotReplicable
     from raftlog.machine.sql.machine import SqlMachine
@@ -97,6 +98,7 @@ else:  # what a machine's class needs is there at once; importing all the rest t
             "BlockingClient": "raftlog.client",
             "CheckFailed": "raftlog.machine.checking.check",
             "Client": "raftlog.client",
+            "IncompleteCheckWarning": "raftlog.machine.checking.endless",
             "Compacted": "raftlog.client",
             "ConsolePage": "raftlog.server.http.console.page",
             "Database": "raftlog.machine.sql.database",
@@ -157,6 +159,7 @@ __all__ = [
     "ExplainsCommands",
     "FollowsVersion",
     "FrontEndNode",
+    "IncompleteCheckWarning",
     "Invocation",
     "KeepsFiles",
     "KeepsTimes",

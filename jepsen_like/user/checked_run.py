@@ -49,8 +49,8 @@ class CheckedRun:
         """The failure is an exception of the test or of a node, and no check has found its reason."""
         self.timeline = ""
         """The path of the run's picture, if one was drawn."""
-        self.reached = Reached()
-        """What came of drawn calls."""
+        self.reached = Reached(stopped_early=list(workload.stopped_early))
+        """What came of drawn calls, and the time limits that were reached."""
 
 
 def run_and_check(
@@ -62,6 +62,7 @@ def run_and_check(
     problem = simulation.world.problem
     run = msgspec.structs.replace(run, acknowledged=workload.acknowledged)
     if run.oracle == "slow" and workload.code.draws_calls:  # no client may ever send such a number
+        workload.stopped_early.append(f"seed {run.seed} ended at a generated call: {run.problem}")
         return CheckedRun(msgspec.structs.replace(run, outcome="passed", oracle="", problem=""), workload)
     found = problem if run.oracle == "slow" else None  # a replay would not end, either
     found = found or _replay(simulation, workload, other_process, slow, outside, run)
@@ -122,7 +123,7 @@ def _replay(
     if found is None and other_process is not None:
         found = other_process.compare(log, audit, slow=slow if run.outcome == "passed" else None)
     if found is None and not code.draws_calls and isinstance(code.machine, type):
-        found = find_rounding(code.machine, commands_of(log))
+        found = find_rounding(code.machine, commands_of(log), workload.stopped_early.append)
     if found is not None:
         workload.failed_after = [found.after] if found.after else []
         return Violation(found.kind, found.problem)

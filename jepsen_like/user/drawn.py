@@ -57,9 +57,12 @@ class DrawnCalls:
         logs: list[DrawnLog] = []
         found = check_drawn(self._replicas, [f"{seed}/{number}" for number in range(LOGS)], logs=logs)
         self._commands = [body for drawn in logs for body in drawn.commands]
+        # Nothing carries over to the next seed, which may run alone or in another worker.
+        self._long_loops = {name for drawn in logs for name in drawn.long_loops}
         for drawn in logs:
             reached.add(drawn.reached)
-            self._long_loops.update(drawn.long_loops)
+        reached.add(Reached(stopped_early=self._replicas.stopped_early))
+        self._replicas.stopped_early.clear()
         if found is None:
             return None
         defect, log = found

@@ -12,6 +12,7 @@ from jepsen_like.user.script import Actions, ScriptResult, run_script
 from jepsen_like.user.user_code import UserCode
 from raftlog.machine.checking.exceptions import location_of
 from raftlog.machine.checking.last_calls import last_calls
+from raftlog.machine.checking.reproduction import PARTLY_SHRUNK
 from raftlog.worker.fork import run_in_fork
 
 _SECONDS: Final = 10.0
@@ -29,6 +30,7 @@ class Fewest(msgspec.Struct):
 
     actions: list[tuple[int, int]] = []
     calls: list[str] = []
+    is_partly_shrunk: bool = False
 
 
 def fewest_actions(code: UserCode, found: Violation, clients: int) -> str:
@@ -47,7 +49,7 @@ def fewest_actions(code: UserCode, found: Violation, clients: int) -> str:
         if not _fails(again, wanted):
             return ""
         did = last_calls(code.machine, again.log, again.failed_after, sessions=again.sessions)
-        return did + _as_source(code, fewest)
+        return did + (PARTLY_SHRUNK if fewest.is_partly_shrunk else "") + _as_source(code, fewest)
 
     return run_in_fork(describe, str, 4 * _SECONDS) or ""
 
@@ -82,6 +84,7 @@ class _Search:
                 break
             if time.monotonic() > self._until:
                 break
+        self._best.is_partly_shrunk = time.monotonic() > self._until
         return self._best
 
     def _drawn(self) -> Iterator[list[tuple[int, int]]]:

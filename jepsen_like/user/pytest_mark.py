@@ -17,6 +17,7 @@ from jepsen_like.user.seeds import chosen_seeds
 from jepsen_like.user.user_code import UserCode
 from jepsen_like.user.user_workload import UserWorkload
 from raftlog.machine.applying.readback import check_restorable
+from raftlog.machine.checking.endless import warn_stopped_early
 from raftlog.machine.checking.other_process import OtherProcess
 from raftlog.machine.wire import MachineRefused
 
@@ -91,6 +92,7 @@ def run_marked(
             raise
         done.update(checked.run.faults)
         _raise_failure(checked, replay_line(seed))
+        warn_stopped_early(checked.reached.stopped_early)
     if not only_some_seeds() and (missing := [kind for kind in planned.kinds or () if not done[kind]]):
         pytest.fail(
             f"no {missing[0]} was carried out under {len(seeds)} seeds: this shows nothing", pytrace=False

@@ -1,5 +1,6 @@
 """Runs a user's machine under several seeds, in this process or in forks of it, so that it may be defined anywhere."""
 
+from collections import deque
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -73,7 +74,7 @@ class Runner:
         checked = run_and_check(
             Simulation(plan, workload=workload), workload, self._other_process, self._slow
         )
-        checked.reached = reached
+        checked.reached.add(reached)
         if checked.run.outcome == "failed" and self._folder is not None:
             checked.timeline = self._draw(checked.run, self._folder)
         return checked
@@ -90,7 +91,7 @@ class Runner:
 
 
 def run_in_forks(runner: Runner, seeds: Iterable[int], workers: int) -> Generator[SentRun, None, None]:
-    """The runs of these seeds, in the order in which they end.
+    """The runs of these seeds, in the order of the seeds, so that the outcome does not depend on timing.
 
     Raises:
         ForkFailed: a fork has ended before its run.
@@ -102,7 +103,17 @@ def run_in_forks(runner: Runner, seeds: Iterable[int], workers: int) -> Generato
         return (SentRun(each.run, each.judged, each.timeline, each.reached) for each in runner.run(seeds))
 
     with ProcessPool(workers, lambda _: Fork(answers, int), SentRun) as pool:
-        for seed, answer in pool.run(seeds):
+        started: deque[int] = deque()
+        finished: dict[int, list[SentRun]] = {}
+
+        def start() -> Iterator[int]:
+            for seed in seeds:
+                started.append(seed)
+                yield seed
+
+        for seed, answer in pool.run(start()):
             if isinstance(answer, Unanswered):
                 raise ForkFailed(f"the process of seed {seed} {answer.ended}")
-            yield answer
+            finished.setdefault(seed, []).append(answer)  # a list of seeds may repeat one
+            while started and finished.get(started[0]):
+                yield finished[started.popleft()].pop()

@@ -1,4 +1,4 @@
-"""The seeds that `simulate` runs, and the time that it has for them."""
+"""The seeds that `simulate` runs, and the budget that limits them."""
 
 import signal
 import sys
@@ -7,17 +7,16 @@ import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from itertools import count
-from math import inf
 from types import FrameType
 from typing import Final
 
 from jepsen_like.user.outcome import most_seeds, only_seed
 
 USUAL_SEEDS: Final = 200
-USUAL_SECONDS: Final = 40.0
-"""With the start and the last run, a test without options is done within a minute."""
-LATEST_END: Final = 50.0
-"""The same on a busy machine, where a run takes long."""
+USUAL_EVENTS: Final = 200_000
+"""The default budget, in events of the simulator. No further seed begins once the runs have used it up."""
+DRAWN_EVENTS: Final = 25_000
+"""What the check of generated logs before a run counts against that budget."""
 
 
 def chosen_seeds(seeds: int | Iterable[int]) -> list[int]:
@@ -31,7 +30,7 @@ def chosen_seeds(seeds: int | Iterable[int]) -> list[int]:
 
 
 class SeedBudget:
-    """Gives one seed after the other until the time is over; at least one."""
+    """Yields seeds until the budget is used up; at least one. Only `minutes` makes the budget depend on time."""
 
     def __init__(self, seeds: int | Iterable[int] | None, minutes: float | None) -> None:
         """The arguments of `simulate`."""
@@ -44,14 +43,11 @@ class SeedBudget:
         if seeds is None and minutes is not None and only_seed() is None and most_seeds() is None:
             self._seeds = count()
         else:
-            if seeds is None and minutes is None:
-                self.seconds = USUAL_SECONDS
             self._seeds = chosen = chosen_seeds(USUAL_SEEDS if seeds is None else seeds)
             self.total = len(chosen)
-        self._end = LATEST_END if seeds is None and minutes is None else inf
-        """No seed is begun that would probably end later."""
+        self._events_left = USUAL_EVENTS if seeds is None and minutes is None else None
         self.is_over = False
-        """Whether the time ended before the seeds did."""
+        """Whether the budget ended before the seeds did."""
         self.is_interrupted = False
         """Whether Ctrl-C was pressed."""
         self._began = time.monotonic()
@@ -81,21 +77,26 @@ class SeedBudget:
             signal.signal(signal.SIGINT, before)
 
     def __iter__(self) -> Iterator[int]:
-        longest = 0.0
         for number, seed in enumerate(self._seeds):
-            began = self.spent
-            if self.is_interrupted:
-                self.is_over = True
-                return
-            if number and self.seconds is not None and (began > self.seconds or began + longest > self._end):
+            if self.is_interrupted or (number and self.seconds is not None and self.spent > self.seconds):
                 self.is_over = True
                 return
             yield seed
-            longest = max(longest, self.spent - began)
+
+    def charge(self, events: int) -> None:
+        """Count a run against the default budget. Charge runs in the order of their seeds."""
+        if self._events_left is not None:
+            self._events_left -= events
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether the default budget is used up. The caller must then ignore the runs of later seeds."""
+        return self._events_left is not None and self._events_left <= 0
 
     def remark(self, done: int) -> list[str]:
-        """A sentence if there was no time for all seeds."""
-        if not self.is_over or self.total is None:
+        """Say that the simulation stopped early, if some seeds were not run."""
+        if self.total is None or done == self.total or not (self.is_over or self.is_exhausted):
             return []
-        text = f"{done} of {self.total} seeds were run in {self.spent:.0f} s"
+        limit = f"in {self.spent:.0f} s" if self.is_over else "within the default budget"
+        text = f"{done} of {self.total} seeds were run {limit}"
         return [f"{text}: seeds={self.total} runs all, minutes=5 goes on for that long"]

@@ -27,11 +27,12 @@ from jepsen_like.user.plans import Faults, PlanOptions, plan_options
 from jepsen_like.user.probe import BODIES
 from jepsen_like.user.runner import Runner, SentRun, run_in_forks
 from jepsen_like.user.script import Actions, run_script
-from jepsen_like.user.seeds import SeedBudget
+from jepsen_like.user.seeds import DRAWN_EVENTS, SeedBudget
 from jepsen_like.user.user_code import Afterwards, Check, Invariant, UserCode, Workload
 from raftlog.machine.applying.readback import check_restorable
 from raftlog.machine.checking.drawn.calls import CallGenerator
 from raftlog.machine.checking.drawn.log import Reached
+from raftlog.machine.checking.endless import warn_stopped_early
 from raftlog.machine.checking.other_process import OtherProcess
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.method import Method
@@ -73,8 +74,8 @@ def simulate(
       exception is a failure. None: calls are drawn from the annotations of the machine's methods, and what they did
       not reach is in the report's `remarks`.
     - `seeds`: a list, or their number, counted from 0. `minutes`: after this time no further seed is begun. With
-      neither of them, 200 seeds, or as many as begin within 40 seconds; with `minutes` alone, as many as there is time
-      for.
+      neither of them, up to 200 seeds within a budget of 200,000 simulator events, so the same seeds run on every
+      computer; with `minutes` alone, as many as there is time for.
     - `nodes`, `clients`: their numbers. `deadline`: of a call, in virtual seconds.
     - `faults`: None for all faults, names such as `("crash", "partition")`, or values of `jepsen_like.faults` with
       times. Delay and loss of the network are drawn in any case.
@@ -87,7 +88,8 @@ def simulate(
     - `afterwards(client)`: is called after the faults and the recovery, once through each healed node.
     - `machine_faults`: allow commands to raise undeclared exceptions.
     - `slow`: the processor time above which a command is too slow; None: any time. It is measured, not simulated. With
-      drawn calls, whose arguments may be larger than those of clients, it is ten times that.
+      drawn calls, whose arguments may be larger than those of clients, it is ten times that. On a very slow computer
+      the measured times are scaled down.
     - `another_process`: replay every log in a process with another hash seed.
     - `workers`: the number of processes; they are forks of this one.
     - `keep_going`: run all seeds and report the failures, instead of raising the first.
@@ -172,13 +174,18 @@ def _gather(
         runs.append(checked.run)
         unjudged += not checked.judged
         reached.add(checked.reached)
+        budget.charge(checked.run.events + (DRAWN_EVENTS if drawn else 0))
         show(len(runs))
-        if checked.run.outcome != "failed":
-            continue
-        failures.append(Failure(checked.run, replay_line(checked.run.seed), checked.timeline))
-        if not keep_going:
-            raise SimulationFailed(failures[0]) from checked.cause
+        if checked.run.outcome == "failed":
+            failures.append(Failure(checked.run, replay_line(checked.run.seed), checked.timeline))
+            if not keep_going:
+                raise SimulationFailed(failures[0]) from checked.cause
+        if budget.is_exhausted:
+            break
     remarks = [*budget.remark(len(runs)), *(drawn.remarks(reached) if drawn and runs else ())]
+    remarks += [f"stopped early: {reason}" for reason in reached.stopped_early]
+    if not failures:
+        warn_stopped_early(reached.stopped_early, stacklevel=4)
     if unjudged:
         remarks.append(
             f"{unjudged} histories could not be judged: too long for the model, or the check cannot tell"
@@ -190,7 +197,8 @@ def _gather(
         wanted=options.kinds or (),
         faults=sum((Counter(run.faults) for run in runs), Counter()),
     )
-    if report.shortcomings and not failures and not (only_some_seeds() or budget.is_over):
+    is_partial = only_some_seeds() or budget.is_over or len(runs) < (budget.total or 0)
+    if report.shortcomings and not failures and not is_partial:
         raise SimulationInvalid(report)
     return report
 
@@ -219,7 +227,11 @@ def _progress(wanted: bool | None, budget: SeedBudget) -> Callable[[int], None]:
     def show(done: int) -> None:
         of = f" of {budget.total}" if budget.total else ""
         left = f", {max(0, budget.seconds - budget.spent):.0f} s left" if budget.seconds else ""
-        is_last = done == budget.total or (budget.seconds is not None and budget.spent > budget.seconds)
+        is_last = (
+            done == budget.total
+            or budget.is_exhausted
+            or (budget.seconds is not None and budget.spent > budget.seconds)
+        )
         end = "\n" if is_last else ""
         sys.stderr.write(f"\r{done}{of} seeds{left} {end}")
         sys.stderr.flush()

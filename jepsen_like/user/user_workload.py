@@ -48,6 +48,8 @@ class UserWorkload:
         self.recording = Recording(code.records)
         self.shared: dict[str, Any] = {}
         self.clients: list[SimulatedClient] = []
+        self.stopped_early: list[str] = []
+        """A description of each time limit that cut the run or its checks short."""
         self.judged = True
         """False if the search for a linearization was given up, or if the verdict of the check is unknown."""
         self.has_faulted = False

@@ -4,8 +4,10 @@
 run them in forks, so that none sees what another one left behind, and none hangs the test.
 """
 
+import gc
 import os
 import select
+import signal
 import socket
 import traceback
 import warnings
@@ -20,14 +22,27 @@ from raftlog.worker.process import WorkerEnded
 
 T = TypeVar("T")
 
+_WALL_CLOCK_FACTOR = 10
+
 _running: "set[Fork]" = set()
 
 
 def run_in_fork(work: Callable[[], T], answer: type[T], seconds: float) -> T | None:
-    """What a function returns in a fork; None if that takes longer, or ends the fork."""
-    with Fork(lambda _: (work() for _ in range(1)), type(None)) as fork, suppress(WorkerEnded):
+    """Return the result of calling `work` in a fork, or None if the fork dies or exceeds its time limit.
+
+    The limit is `seconds` of processor time, so other busy processes do not use it up. A fork that blocks is killed
+    after `_WALL_CLOCK_FACTOR` times as long.
+    """
+
+    def answers(_: object) -> Iterator[T]:
+        gc.freeze()  # a full collection would copy the parent's whole heap, at the expense of some command
+        signal.signal(signal.SIGVTALRM, signal.SIG_DFL)  # kills the fork, even in C code
+        signal.setitimer(signal.ITIMER_VIRTUAL, seconds)
+        yield work()
+
+    with Fork(answers, type(None)) as fork, suppress(WorkerEnded):
         fork.receive(bool)
-        if select.select([fork], [], [], seconds)[0]:
+        if select.select([fork], [], [], seconds * _WALL_CLOCK_FACTOR)[0]:
             return fork.receive(answer)
         fork.kill()
     return None

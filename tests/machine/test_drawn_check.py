@@ -24,8 +24,7 @@ def fewest(machine: type[Machine], **options: Any) -> tuple[str, list[str]]:
     No time limit ends the search early: a busy machine finds the same calls.
     """
     with pytest.MonkeyPatch.context() as patch:
-        for module in (drawn_check, search):
-            patch.setattr(module, "time", SimpleNamespace(monotonic=lambda: 0.0))
+        patch.setattr(search, "time", SimpleNamespace(monotonic=lambda: 0.0))
         with pytest.raises(CheckFailed) as failed:
             check_machine(machine, **options)
     message = str(failed.value)

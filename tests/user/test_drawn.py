@@ -1,14 +1,18 @@
-"""`simulate` without a workload draws calls, shrinks what it finds, and keeps to its time."""
+"""`simulate` without a workload draws calls, shrinks what it finds, and keeps to its budget."""
 
 import re
+import time
+from itertools import count
 from random import Random
 
 import pytest
 
 from jepsen_like import SimulationFailed, SimulationInvalid, simulate
+from jepsen_like.user import seeds
 from jepsen_like.user.client import SimulatedClient
 from jepsen_like.user.seeds import USUAL_SEEDS, SeedBudget
-from raftlog import Machine, command
+from raftlog import IncompleteCheckWarning, Machine, command
+from raftlog.machine.checking import rounding
 from tests.machine import drawn as m
 from tests.machine.edges import Shares
 
@@ -76,3 +80,28 @@ def test_seeds_end_with_the_time_but_the_first_is_always_run() -> None:
     budget = SeedBudget(5, None)
     assert (list(budget), budget.is_over) == (list(range(5)), False)
     assert SeedBudget(None, None).total == USUAL_SEEDS
+
+
+async def put_one(client: SimulatedClient, random: Random) -> None:
+    await client.call(m.Till.put, 1)
+
+
+def test_the_default_seeds_do_not_depend_on_the_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "monotonic", count(step=1000).__next__)
+    assert list(SeedBudget(None, None)) == list(range(USUAL_SEEDS))
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_the_default_budget_counts_events(workers: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    first = simulate(m.Till, put_one, seeds=2, span="1s", faults=(), another_process=False)
+    monkeypatch.setattr(seeds, "USUAL_EVENTS", first.runs[0].events + 1)
+    report = simulate(m.Till, put_one, span="1s", faults=(), another_process=False, workers=workers)
+    assert [run.trace for run in report.runs] == [run.trace for run in first.runs]
+    assert report.remarks[0].startswith("2 of 200 seeds were run within the default budget")
+
+
+def test_a_time_guard_in_a_worker_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rounding, "run_in_fork", lambda *_: None)
+    with pytest.warns(IncompleteCheckWarning, match="lost digits"):
+        report = simulate(Shares, share_much, seeds=1, span="1s", faults=(), another_process=False, workers=2)
+    assert report.remarks[0].startswith("stopped early: the search for lost digits")

@@ -9,6 +9,7 @@ from raftlog.machine.applying.readback import check_restorable
 from raftlog.machine.checking.audit import Defect
 from raftlog.machine.checking.command_log import CommandLog
 from raftlog.machine.checking.drawn_check import check_drawn
+from raftlog.machine.checking.endless import warn_stopped_early
 from raftlog.machine.checking.growth import find_growing_sort
 from raftlog.machine.checking.other_process import CannotImport
 from raftlog.machine.checking.replicas import Invariant, Replicas
@@ -23,7 +24,8 @@ FEW: Final = 4
 """Commands that a person can follow: for longer lists that fail the message shows the fewest that do."""
 DRAWN: Final = tuple("abcdef")
 """Seeds of the logs, of a hundred commands each, where a test gives none."""
-DRAWN_SECONDS: Final = 8.0
+DRAWN_STEPS: Final = 5_000_000
+"""The cost (`DrawnLog.steps`) after which the remaining logs are skipped. Each log is replayed about ten times."""
 
 
 class CheckFailed(AssertionError):
@@ -70,6 +72,9 @@ def check_machine(
 
     Drawn calls that raise an undeclared exception are left out if their arguments may be the reason.
 
+    The same class gets the same calls on every computer. If a time guard against endless commands skips some of them,
+    an `IncompleteCheckWarning` says so.
+
     Raises:
         CheckFailed: the sentence names the command and what differs; the fewest calls that show it follow as code.
         ValueError: the arguments of a command cannot be drawn, or there are not as many times as commands.
@@ -99,10 +104,14 @@ def check_machine(
         warnings.warn(text, SlowCommandWarning, stacklevel=2)
     if found is not None:
         raise CheckFailed(found.problem + fewest) from found.cause
-    if commands is None and issubclass(machine, Machine) and (growing := find_growing_sort(machine)):
+    growing = ""
+    if commands is None and issubclass(machine, Machine):
+        growing = find_growing_sort(machine, on_stop=replicas.stopped_early.append)
+    if growing:
         if slow is not None:
             raise CheckFailed(growing)
         warnings.warn(growing, SlowCommandWarning, stacklevel=2)
+    warn_stopped_early(replicas.stopped_early)
 
 
 def _check(
@@ -110,7 +119,7 @@ def _check(
 ) -> tuple[Defect | None, str]:
     """The first defect, and the fewest calls that show it as the end of a message."""
     if commands is None:
-        drawn = check_drawn(replicas, DRAWN, seconds=DRAWN_SECONDS)
+        drawn = check_drawn(replicas, DRAWN, max_steps=DRAWN_STEPS)
         return (drawn[0], replicas.source(drawn[1], drawn[0])) if drawn else (None, "")
     if (useless := _never_runs(replicas.machine, commands)) is not None:
         return useless, ""

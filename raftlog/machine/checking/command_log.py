@@ -23,6 +23,8 @@ class CommandLog(msgspec.Struct, frozen=True):
     times: Sequence[Micros] = ()
     """When each is applied, in microseconds since `START`. Those of one time share an entry. None: entries of one, two
     and three commands, a millisecond apart."""
+    is_partly_shrunk: bool = False
+    """Shrinking reached its time limit, so a shorter log may show the same failure."""
 
     def entries(self, version: int = 1) -> Iterator[Entry]:
         """The log; the calls are those of clients with this version of the class."""

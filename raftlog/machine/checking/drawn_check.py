@@ -1,6 +1,5 @@
 """Checks a machine with calls that are drawn from its annotations."""
 
-import time
 from collections.abc import Sequence
 from math import inf
 from random import Random
@@ -8,29 +7,31 @@ from random import Random
 from raftlog.machine.checking.audit import Defect
 from raftlog.machine.checking.command_log import CommandLog
 from raftlog.machine.checking.drawn.calls import CallGenerator
-from raftlog.machine.checking.drawn.log import LENGTH, DrawnLog, draw_log
+from raftlog.machine.checking.drawn.log import LENGTH, MAX_STEPS, DrawnLog, draw_log
 from raftlog.machine.checking.drawn.values import CannotDraw
+from raftlog.machine.checking.endless import LONGEST
 from raftlog.machine.checking.replicas import Replicas
 from raftlog.machine.typed import Machine
 
 
 def check_drawn(
-    replicas: Replicas, seeds: Sequence[str], *, seconds: float = inf, logs: list[DrawnLog] | None = None
+    replicas: Replicas, seeds: Sequence[str], *, max_steps: float = inf, logs: list[DrawnLog] | None = None
 ) -> tuple[Defect, CommandLog] | None:
     """Check the logs of these seeds; the second one repeats each command. Returns the first defect, with the fewest
-    calls that show it. The drawn logs are added to `logs`. After the `seconds` no third log is drawn, or later one.
-    A short log with many ties follows in any case.
+    calls that show it. The drawn logs are added to `logs`. Logs after the second are skipped once the earlier logs have
+    cost `max_steps` steps. A short log with many ties follows in any case.
 
     Raises:
         CannotDraw: the arguments of a command cannot be drawn.
     """
-    machine, until = replicas.machine, time.monotonic() + seconds
+    machine, steps = replicas.machine, 0
     CallGenerator(machine, Random(0))  # says what cannot be drawn
     assert issubclass(machine, Machine), "or it could not be drawn"
     for n, seed in enumerate(seeds):
-        if n > 1 and time.monotonic() > until:
+        if n > 1 and steps > max_steps:
             break
         drawn = draw_log(machine, seed, repeats=n == 1)
+        steps += drawn.steps
         if logs is not None:
             logs.append(drawn)
         if found := _check_log(replicas, drawn):
@@ -40,6 +41,7 @@ def check_drawn(
 
 
 def _check_log(replicas: Replicas, drawn: DrawnLog) -> tuple[Defect, CommandLog] | None:
+    replicas.stopped_early += drawn.reached.stopped_early
     if drawn.endless:
         return _endless(drawn), drawn.log
     if (defect := replicas.check(drawn.log, drawn.queries)) is None:
@@ -63,5 +65,6 @@ def _check_wide_numbers(replicas: Replicas, seed: str) -> tuple[Defect, CommandL
 
 def _endless(drawn: DrawnLog) -> Defect:
     return Defect(
-        "slow", f"{drawn.endless}() computed for a second, and was given up: it holds up every other caller"
+        "slow",
+        f"{drawn.endless}() did not end within {MAX_STEPS:,} lines or {LONGEST:g} s: it holds up every other caller",
     )

@@ -31,7 +31,7 @@ def fewest_commands(
     search.simplify_arguments(machine())
     search.remove_commands()
     search.renumber(machine())
-    return search.best
+    return msgspec.structs.replace(search.best, is_partly_shrunk=search.timed_out)
 
 
 class _Search:
@@ -39,13 +39,17 @@ class _Search:
 
     def __init__(self, log: CommandLog, fails: Callable[[CommandLog], bool], until: float) -> None:
         self.best = log
+        self.timed_out = False
         self._fails = fails
         self._until = until
         self._tried: set[tuple[object, ...]] = set()
 
     def _try(self, log: CommandLog) -> bool:
         key = (*log.commands, *log.times)
-        if key in self._tried or time.monotonic() > self._until:
+        if key in self._tried:
+            return False
+        if time.monotonic() > self._until:
+            self.timed_out = True
             return False
         self._tried.add(key)
         if not self._fails(log):

@@ -6,7 +6,7 @@ Tests have too few calls to feel that. Here each command is called often, with n
 import builtins
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from itertools import pairwise
 from random import Random
 from types import FrameType
@@ -18,7 +18,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.checking.command_log import START, entry_of
 from raftlog.machine.checking.drawn.calls import CallGenerator
 from raftlog.machine.checking.effects import is_users
-from raftlog.machine.checking.endless import run_limited
+from raftlog.machine.checking.endless import Endless, StepCounter
 from raftlog.machine.checking.first_unlike import Place
 from raftlog.machine.typed import Machine
 from raftlog.machine.wire import split_call
@@ -28,27 +28,37 @@ _CALLS: Final = (10, 30, 1_200, 1_500)
 """The calls in which items are counted. A list that is cut to its best thousand does not grow between the last two."""
 _ARGUMENTS: Final = 3
 """Drawn calls of each command that are varied: the first may be one that the command refuses."""
-_LONGEST_CALL: Final = 0.1
-"""Seconds of processor time after which a command is given up."""
-_LONGEST: Final = 30.0
+_MAX_STEPS: Final = 200_000
+"""Lines after which a command is skipped."""
+_CALL_SECONDS: Final = 1.0
+_TOTAL_SECONDS: Final = 60.0
 
 
-def find_growing_sort(machine: type[Machine]) -> str:
-    """A sentence about the first such command; empty: there is none."""
+def find_growing_sort(machine: type[Machine], on_stop: Callable[[str], None] = lambda reason: None) -> str:
+    """Describe the first such command, or return an empty string. `on_stop` is called for each time limit reached."""
 
-    def find() -> str:
-        calls = CallGenerator(machine, Random(0))
+    def find() -> tuple[str, list[str]]:
+        calls, stops = CallGenerator(machine, Random(0)), list[str]()
         for method in calls.commands:
             for body in dict.fromkeys(calls.draw_call(method) for _ in range(_ARGUMENTS)):
-                with suppress(Exception):  # such arguments may be none that a client sends
-                    if found := _growing_sort(machine, body):
-                        return (
-                            f"{method.call.where} takes longer with each call: {found[0]} sorts {found[1]:,} items in"
-                            f" call {_CALLS[-1]:,}; keep them in order with bisect.insort or heapq, or sort in a query"
-                        )
-        return ""
+                try:
+                    found = _growing_sort(machine, body)
+                except Exception as error:  # noqa: BLE001 - no client may ever send such arguments
+                    if type(error) is Endless:
+                        stops.append(f"{method.call.where} {error}")
+                    continue
+                if found:
+                    return (
+                        f"{method.call.where} takes longer with each call: {found[0]} sorts {found[1]:,} items in"
+                        f" call {_CALLS[-1]:,}; keep them in order with bisect.insort or heapq, or sort in a query"
+                    ), stops
+        return "", stops
 
-    return run_in_fork(find, str, _LONGEST) or ""
+    timed_out = "", [f"the search for growing sorts crashed or ran for over {_TOTAL_SECONDS:g} s"]
+    problem, reasons = run_in_fork(find, tuple[str, list[str]], _TOTAL_SECONDS) or timed_out
+    for reason in reasons:
+        on_stop(reason)
+    return problem
 
 
 def _growing_sort(machine: type[Machine], body: bytes) -> tuple[Place, int] | None:
@@ -59,7 +69,7 @@ def _growing_sort(machine: type[Machine], body: bytes) -> tuple[Place, int] | No
         varied = _varied(body, number)
         command = varied if replica.machine.check(varied) is None else body
         entry = entry_of([command], number, START + number, machine.version)
-        run_limited(lambda: replica.apply(entry), _LONGEST_CALL)
+        StepCounter().run(lambda: replica.apply(entry), _MAX_STEPS, _CALL_SECONDS)
 
     for done, counted in pairwise((0, *_CALLS)):
         for number in range(done + 1, counted):

@@ -55,6 +55,8 @@ class Replicas:
             self.queries += [each.encode() for each in calls if each.is_query and not each.required]
         self.longest: tuple[Micros, str] = 0, ""
         """The longest time of a command, and its name."""
+        self.stopped_early: list[str] = []
+        """A description of each time limit that cut a check short."""
         self._more_queries: list[bytes] = []
         self._hash_seeds = hash_seeds
         self._faults = faults
@@ -106,7 +108,7 @@ class Replicas:
 
     def check_rounding(self, log: CommandLog) -> Defect | None:
         """See `find_rounding`. Not for logs that pass any answer on as an argument: a token may become an amount."""
-        self._found_by = partial(find_rounding, self.machine)
+        self._found_by = partial(find_rounding, self.machine, on_stop=self.stopped_early.append)
         return self._found_by(log)
 
     def shrink(self, log: CommandLog, defect: Defect) -> CommandLog:

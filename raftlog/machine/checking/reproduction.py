@@ -10,6 +10,7 @@ from raftlog.machine.checking.source_text import check_source
 from raftlog.machine.typed import Machine
 from raftlog.worker.fork import run_in_fork
 
+PARTLY_SHRUNK = "\n  shrinking stopped early, at its time limit: fewer calls may show the same failure"
 _LONGEST = 20.0
 """Seconds for one replay."""
 
@@ -29,7 +30,8 @@ def shrink(machine: type[Machine], log: CommandLog, defect: Defect, find: Find) 
         hangs = found is None
         return found == _signature(defect)
 
-    return fewest_commands(machine, log, fails)
+    fewest = fewest_commands(machine, log, fails)
+    return CommandLog(fewest.commands, fewest.times, is_partly_shrunk=fewest.is_partly_shrunk or hangs)
 
 
 def differs_between(others: Sequence[OtherProcess], version: int) -> Find:
@@ -57,7 +59,7 @@ def _signature(defect: Defect | None) -> str:
 
 def as_source(machine: type[Machine], log: CommandLog, options: str = "") -> str:
     """The end of a message: the calls as a test that can be pasted."""
-    return as_test(check_source(machine, log, options))
+    return (PARTLY_SHRUNK if log.is_partly_shrunk else "") + as_test(check_source(machine, log, options))
 
 
 def as_test(source: str) -> str:

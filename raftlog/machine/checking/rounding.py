@@ -17,11 +17,10 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.checking.audit import Defect
 from raftlog.machine.checking.command_log import CommandLog
 from raftlog.machine.checking.effects import EffectDetector, is_users
-from raftlog.machine.checking.endless import Endless, run_limited
+from raftlog.machine.checking.endless import Endless, StepCounter, TooManySteps
 from raftlog.machine.checking.first_unlike import Place
 from raftlog.machine.checking.steps import stepped_factory
 from raftlog.machine.checking.text import call_text
-from raftlog.machine.checking.tracing import traced
 from raftlog.machine.contract import Context, StateMachine
 from raftlog.machine.result import Result
 from raftlog.machine.typed import Machine
@@ -30,9 +29,10 @@ from raftlog.worker.fork import run_in_fork
 
 EXACT: Final = 2**53
 """Up to here a float can hold every integer."""
-_LONGEST: Final = 0.5
-"""Seconds of processor time after which a command and its log are given up: it may loop as often as an argument."""
-_LONGEST_LOG: Final = 10.0
+_MAX_STEPS: Final = 1_000_000
+"""Lines after which a command and the rest of its log are skipped: a huge argument may be a loop count."""
+_CALL_SECONDS: Final = 2.0
+_LOG_SECONDS: Final = 20.0
 
 
 class _Conversion(msgspec.Struct, frozen=True, array_like=True):
@@ -45,14 +45,19 @@ class _Conversion(msgspec.Struct, frozen=True, array_like=True):
     value: float
 
 
-def find_rounding(machine: type[StateMachine], log: CommandLog) -> Defect | None:
-    """The first command that makes an integer of a float which is that large because of an argument."""
+def find_rounding(
+    machine: type[StateMachine], log: CommandLog, on_stop: Callable[[str], None] = lambda reason: None
+) -> Defect | None:
+    """The first command that makes an integer of a float which is that large because of an argument.
+
+    `on_stop` is called for each time limit that is reached.
+    """
     if not issubclass(machine, Machine):
         return None
     lowered = [_lowered_call(body) if machine.method_in(body) else body for body in log.commands]
-    if lowered == list(log.commands) or not (found := _conversions(machine, log)):
+    if lowered == list(log.commands) or not (found := _conversions(machine, log, on_stop)):
         return None
-    others = _conversions(machine, CommandLog(lowered, log.times))
+    others = _conversions(machine, CommandLog(lowered, log.times), on_stop)
     for one, other in zip(found, others, strict=False):
         if (one.index, one.ordinal, one.place) != (other.index, other.ordinal, other.place):
             return None
@@ -83,8 +88,14 @@ def _lowered_call(body: bytes) -> bytes:
     return body
 
 
-def _conversions(machine: type[Machine], log: CommandLog) -> Sequence[_Conversion]:
-    return run_in_fork(lambda: _Replay().run(machine, log), list[_Conversion], _LONGEST_LOG) or ()
+def _conversions(
+    machine: type[Machine], log: CommandLog, on_stop: Callable[[str], None]
+) -> Sequence[_Conversion]:
+    replayed = run_in_fork(lambda: _Replay().run(machine, log), tuple[list[_Conversion], str], _LOG_SECONDS)
+    found, stop = replayed or ([], f"the search for lost digits crashed or ran for over {_LOG_SECONDS:g} s")
+    if stop:
+        on_stop(stop)
+    return found
 
 
 class _Replay:
@@ -94,11 +105,12 @@ class _Replay:
         self._found: list[_Conversion] = []
         self._command = 0, 0, b""
         self._is_given_up = False
+        self._stop = ""
         self._in_math = {name: self._noting(getattr(math, name)) for name in ("floor", "ceil", "trunc")}
         self._in_builtins = {"int": self._noting_int(), "round": self._noting(builtins.round)}
 
-    def run(self, machine: type[Machine], log: CommandLog) -> list[_Conversion]:
-        """What is converted. Exceptions are not the question: with such numbers much may overflow."""
+    def run(self, machine: type[Machine], log: CommandLog) -> tuple[list[_Conversion], str]:
+        """Return the conversions, and the time limit reached, if any. Exceptions are ignored: much may overflow."""
         vars(math).update(self._in_math)
         with suppress(Exception):
             replica = Applier(stepped_factory(machine, self._run_command))
@@ -106,27 +118,29 @@ class _Replay:
                 replica.apply(entry)
                 if self._is_given_up:
                     break
-        return self._found
+        return self._found, self._stop
 
     def _run_command(
         self, machine: StateMachine, body: bytes, context: Context, run: Callable[[], Result]
     ) -> Result:
         self._command = context.index, context.ordinal, body
         try:
-            with traced(self._on_call):
-                return run_limited(lambda: EffectDetector().run(run), _LONGEST)
-        except Endless:
+            return StepCounter(self._on_call).run(
+                lambda: EffectDetector().run(run), _MAX_STEPS, _CALL_SECONDS
+            )
+        except Endless as error:
+            if not isinstance(error, TooManySteps):
+                self._stop = f"{machine.method_of(body)} {error}"
             self._is_given_up = True
             raise
 
-    def _on_call(self, frame: FrameType, event: str, about: Any) -> None:
-        if is_users(frame):
-            names = frame.f_globals
-            for name, function in self._in_builtins.items():
-                names.setdefault(name, function)
-            for name, function in self._in_math.items():  # `from math import floor`
-                if getattr(names.get(name), "__module__", "") == "math":
-                    names[name] = function
+    def _on_call(self, frame: FrameType) -> None:
+        names = frame.f_globals
+        for name, function in self._in_builtins.items():
+            names.setdefault(name, function)
+        for name, function in self._in_math.items():  # `from math import floor`
+            if getattr(names.get(name), "__module__", "") == "math":
+                names[name] = function
 
     def _noting(self, convert: Callable[..., Any]) -> Callable[..., Any]:
         def noting(*arguments: Any, **named: Any) -> Any:

@@ -23,6 +23,9 @@ HASHED_BYTES = 64 << 20
 """Bytes of state that are encoded for one log. The larger a state, the less often it is hashed."""
 PROBE_RESULT = Result(Kind.OK, encode_result(None))
 """The answer to commands that are not for the machine."""
+_REFERENCE_LOOP = 10_000
+_REFERENCE_NANOS = 1_000_000
+"""The processor time in which the reference computer runs an empty loop of `_REFERENCE_LOOP` iterations."""
 _LONGEST_RESULT = 1_000
 """The size of a result, in bytes, above which a step keeps only its hash."""
 
@@ -149,20 +152,22 @@ def apply_in_steps(
 ) -> StepTrace:
     """Apply a log, or what of it comes after a snapshot, and measure the processor time of each command.
 
+    On a slow computer the times are scaled down to those of the reference computer; see `_slowdown`.
+
     `wanted` is the number of the step of which the lines and the whole state after it are returned. Then no states are
     hashed.
     """
     found: list[Step] = []
     digests: list[int] = []
     state, lines = b"", list[RecordedLine]()
-    hashes = StateHashes()
+    hashes, slowdown = StateHashes(), _slowdown()
 
     def around(machine: StateMachine, body: bytes, context: Context, run: Callable[[], Result]) -> Result:
         nonlocal state
         began = time.process_time_ns()
         with recording(lines) if len(found) == wanted else nullcontext():
             result, failed = outcome_of(run)
-        took = (time.process_time_ns() - began) // 1_000
+        took = int((time.process_time_ns() - began) / 1_000 / slowdown)
         hashed = hashes.hash(machine) if wanted < 0 and hashes.due() else None
         if len(found) == wanted:
             state = encoded_state(machine)
@@ -178,3 +183,14 @@ def apply_in_steps(
         applier.apply(entry)
         digests.append(applier.digest)
     return StepTrace(found, digests, state, lines)
+
+
+def _slowdown() -> float:
+    """Return how many times slower than the reference this computer runs Python; 1 if it is not slower."""
+    times = []
+    for _ in range(3):
+        began = time.process_time_ns()
+        for _ in range(_REFERENCE_LOOP):
+            pass
+        times.append(time.process_time_ns() - began)
+    return max(1.0, min(times) / _REFERENCE_NANOS)

@@ -2,11 +2,15 @@
 
 from collections.abc import Callable
 from types import FrameType
-from typing import Any
+from typing import Any, Final
 
 from raftlog.core.ids import Micros
 from raftlog.machine.checking.effects import is_users
+from raftlog.machine.checking.endless import StepLimitReached
 from raftlog.machine.checking.tracing import traced
+
+_MAX_INSTRUCTIONS: Final = 30_000
+"""The limit for one replay. A command that catches up with each second of a year is not worth a binary search."""
 
 
 def find_expiry(behaviour_at: Callable[[Micros], object], now: Micros, latest: Micros) -> Micros | None:
@@ -21,7 +25,10 @@ def find_expiry(behaviour_at: Callable[[Micros], object], now: Micros, latest: M
 
 
 def behaviour_of(run: Callable[[], object]) -> object:
-    """The branches that the user's code takes, and the outline of what `run` returns."""
+    """The branches that the user's code takes, and the outline of what `run` returns.
+
+    `run` must call the user's code through `run_limited`, which handles the step limit.
+    """
     path: list[int] = []
 
     def trace(frame: FrameType, event: str, about: Any) -> Any:
@@ -29,6 +36,8 @@ def behaviour_of(run: Callable[[], object]) -> object:
             return None
         frame.f_trace_opcodes = True  # one line may have several branches
         path.append(frame.f_lasti)
+        if len(path) > _MAX_INSTRUCTIONS:
+            raise StepLimitReached
         return trace
 
     with traced(trace):

@@ -18,7 +18,7 @@ from raftlog.machine.checking.drawn.expiry import behaviour_of
 from raftlog.machine.checking.drawn.known import LARGEST, leaves_of
 from raftlog.machine.checking.drawn.times import TimeGenerator
 from raftlog.machine.checking.effects import EffectDetector
-from raftlog.machine.checking.endless import Endless, run_limited
+from raftlog.machine.checking.endless import Endless, StepCounter, TooManySteps, run_limited
 from raftlog.machine.checking.exceptions import describe, is_broken_sql, location_of, was_raised
 from raftlog.machine.checking.steps import encoded_state, outcome_of, stepped_factory, users_machine
 from raftlog.machine.checking.text import call_text
@@ -32,12 +32,18 @@ LENGTH: Final = 100
 """Commands in a log."""
 REPEATED: Final = 64
 """How often one command follows itself in a log of repeats: what doubles each time leaves 64 bits."""
-_LONGEST: Final = 1.0
-"""Seconds of processor time after which a command is given up: it may be an endless loop."""
-_LONGEST_LOOP: Final = 0.03
-"""The same for a command with a large number."""
-_LONGEST_LOG: Final = 20.0
-"""Seconds after which a log is given up."""
+MAX_STEPS: Final = 10_000_000
+"""Lines after which a command is interrupted as an endless loop."""
+_MAX_LOOP_STEPS: Final = 20_000
+"""The same for a call with a large number, and for unusual arguments to a method that has already reached a limit."""
+_MAX_LOG_STEPS: Final = 30_000_000
+"""Lines after which a log ends, even if it is shorter than planned."""
+_LOOP_SECONDS: Final = 0.15
+"""The time guard for a call with a large number, which may loop in C."""
+_REPLAY_SECONDS: Final = 1.0
+"""The time guard for one replay in the search for an expiry."""
+_LOG_SECONDS: Final = 40.0
+"""The time guard for a whole log."""
 _OTHERS: Final = 6
 """Other arguments that are tried where a command fails because something is empty."""
 _EXPIRIES: Final = 8
@@ -53,11 +59,14 @@ class Reached(msgspec.Struct):
     """How often each declared error was raised."""
     left_out: dict[str, str] = {}
     """By method, a call that raised an undeclared exception, which may be due to its arguments, and the exception."""
+    stopped_early: list[str] = []
+    """A description of each time limit that was reached."""
 
     def add(self, other: "Reached") -> None:
         """Add what came of more calls."""
         self.answered = dict(Counter(self.answered) + Counter(other.answered))
         self.raised = dict(Counter(self.raised) + Counter(other.raised))
+        self.stopped_early = list(dict.fromkeys([*self.stopped_early, *other.stopped_early]))
         self.left_out = other.left_out | self.left_out
 
     def remarks(self, machine: type[Machine]) -> list[str]:
@@ -88,6 +97,8 @@ class DrawnLog(msgspec.Struct):
     """A command without arguments that did not end."""
     long_loops: list[str] = []
     """Methods that compute long for a large number, and may loop that often. No client would send such a one."""
+    steps: int = 0
+    """The cost of the log: executed lines of the user's code, plus the bytes of the state before each entry."""
 
     @property
     def log(self) -> CommandLog:
@@ -104,9 +115,15 @@ def draw_log(machine: type[Machine], seed: str, *, repeats: bool = False, ties: 
     """
     length = LENGTH // 4 if repeats or ties else LENGTH
     drawn = run_in_fork(
-        lambda: _Rehearsal(machine, seed, ties).draw(length, repeats=repeats), DrawnLog, _LONGEST_LOG
+        lambda: _Rehearsal(machine, seed, ties).draw(length, repeats=repeats), DrawnLog, _LOG_SECONDS
     )
-    return drawn or DrawnLog()
+    return drawn or DrawnLog(
+        reached=Reached(
+            stopped_early=[
+                f"a generated log was skipped, because it crashed or ran for over {_LOG_SECONDS:g} s"
+            ]
+        )
+    )
 
 
 class _Rehearsal:
@@ -125,6 +142,9 @@ class _Rehearsal:
         """The calls that have succeeded at some time."""
         self._timed = [each for each in self._calls.commands if each.call.takes_context]
         self._expiries = 0
+        self._counter = StepCounter()
+        self._looping: set[str] = set()
+        """The methods that have reached a limit."""
 
     def draw(self, length: int, *, repeats: bool) -> DrawnLog:
         """Draw entries until there are enough commands, and then, if asked for, each command many times."""
@@ -139,10 +159,11 @@ class _Rehearsal:
                 again = self._calls.draw_call(method)
                 for _ in range(REPEATED):
                     self._add_entry([again], self._times.next(jumps=False))
-        except _IsWrong:
+        except _EndOfLog:
             pass
         asked = (method for method in self._calls.queries if method.call.required)
         self._drawn.queries = [self._calls.draw_call(method) for method in asked]
+        self._drawn.steps += self._counter.steps
         return self._drawn
 
     def _add_entry_at_expiry(self) -> None:
@@ -177,6 +198,7 @@ class _Rehearsal:
     def _add_entry(self, commands: list[bytes], time: Micros) -> None:
         """Apply an entry; if calls in it have to be left out, go back and apply it without them."""
         drawn, before, results = self._drawn, self._snapshot(), list[Result]()
+        drawn.steps += len(before or b"")
         while commands:
             self._failed.clear()
             index = self._applier.applied.index + 1
@@ -217,8 +239,8 @@ class _Rehearsal:
                     self._calls.add_result(body, result)
                 elif result.kind is Kind.ERROR:
                     _count(self._drawn.reached.raised, type(method.call.decode_error(result.body)).__name__)
-        if self._failed:
-            raise _IsWrong
+        if self._failed or self._counter.steps > _MAX_LOG_STEPS:
+            raise _EndOfLog
         self._times.add_state(vars(self._machine), START + time)
 
     def _snapshot(self) -> bytes | None:
@@ -242,8 +264,19 @@ class _Rehearsal:
         *,
         is_brief: bool = False,
     ) -> Result:
-        longest = _LONGEST_LOOP if is_brief or has_large_number(split_call(body)) else _LONGEST
-        result, failed = outcome_of(lambda: run_limited(lambda: EffectDetector().run(run), longest))
+        name, work = machine.method_of(body), partial(EffectDetector().run, run)
+        if is_brief:  # `behaviour_of` limits the steps
+            limited = partial(run_limited, work, _REPLAY_SECONDS)
+        elif has_large_number(split_call(body)):
+            limited = partial(self._counter.run, work, _MAX_LOOP_STEPS, _LOOP_SECONDS)
+        else:
+            is_suspect = name in self._looping and may_loop(decode_call(type(self._machine), body)[1])
+            limited = partial(self._counter.run, work, _MAX_LOOP_STEPS if is_suspect else MAX_STEPS)
+        result, failed = outcome_of(limited)
+        if isinstance(failed, Endless) and not is_brief:
+            self._looping.add(name)
+        if isinstance(failed, Endless) and not isinstance(failed, TooManySteps):
+            self._drawn.reached.stopped_early.append(f"{name} {failed}")
         if failed is not None:
             self._failed[context.ordinal] = failed
             raise failed
@@ -307,8 +340,8 @@ class _Again(NamedTuple):
         return encoded_state(replica.machine)
 
 
-class _IsWrong(Exception):
-    """The log shows a mistake of the class by now."""
+class _EndOfLog(Exception):
+    """The log already shows a bug in the class, or has used up its steps."""
 
 
 def has_large_number(arguments: object) -> bool:
