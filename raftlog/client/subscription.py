@@ -16,7 +16,9 @@ import msgspec
 from raftlog.client.addresses import Addresses
 from raftlog.client.until import Until
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
+from raftlog.event_loop import USE_BLOCKING_CLIENT, require_asyncio
 from raftlog.machine.calls import CallError
+from raftlog.machine.defaults import lenient_decoder
 from raftlog.machine.directory import event_name
 from raftlog.machine.event import BEGINNING, NOW, Emitted, Event, Now, Position
 from raftlog.portable import Portable
@@ -104,8 +106,8 @@ class Subscription(Generic[E]):
         self._dialer = dialer
         self._nodes = frozenset(addresses)
         self._addresses = Addresses(addresses, random)
-        self._decoders: Mapping[str, msgspec.msgpack.Decoder[E]] = {
-            kind.__name__: msgspec.msgpack.Decoder(kind) for kind in kinds
+        self._decoders: Mapping[str, Callable[[bytes], E]] = {
+            kind.__name__: lenient_decoder(kind) for kind in kinds
         }
         self._prefix = prefix
         self._group = group
@@ -157,6 +159,7 @@ class Subscription(Generic[E]):
         Raises:
             CallFailed: no majority has said within the client's deadline where the stream ends.
         """
+        require_asyncio("A subscription of Client", USE_BLOCKING_CLIENT)
         try:
             await self._begin()
         except BaseException:
@@ -185,7 +188,7 @@ class Subscription(Generic[E]):
         while not self._received:
             await self._receive()
         row = self._received.popleft()
-        event = self._decoders[row.kind].decode(row.body)
+        event = self._decoders[row.kind](row.body)
         self._at, self._position = row.position, row.next if self._received else self._next
         return event
 
@@ -198,7 +201,7 @@ class Subscription(Generic[E]):
         """
         if not self._received:
             await self._receive()
-        events = tuple(self._decoders[row.kind].decode(row.body) for row in self._received)
+        events = tuple(self._decoders[row.kind](row.body) for row in self._received)
         places = tuple(row.position for row in self._received)
         self._received.clear()
         self._position = self._next
@@ -237,6 +240,7 @@ class Subscription(Generic[E]):
     async def _receive(self) -> None:
         """Wait for a useful frame, from any node."""
         check_same_process(self._opened_at)
+        require_asyncio("A subscription of Client", USE_BLOCKING_CLIENT)
         if self._until is not None and not self.closed:
             self._until.begin()
         await self._begin()

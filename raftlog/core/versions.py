@@ -40,6 +40,8 @@ HAS_TIMERS = 6
 
 SEEDS_BY_TIME = 4
 """The level from which on random numbers of commands depend on log time, too."""
+FILLS_DEFAULTS = 7
+"""The level from which on a command may contain a default that its annotation forbids, as in `x: int = None`."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

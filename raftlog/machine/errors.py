@@ -11,6 +11,7 @@ from typing import Any, ClassVar, Self, dataclass_transform, get_type_hints
 import msgspec
 
 from raftlog.core.versions import SENDS_WHOLE
+from raftlog.machine.defaults import lenient_decoder
 from raftlog.machine.objects import PLAIN
 from raftlog.machine.wire import MachineRefused, encode_result, encode_whole, objection, split_call
 from raftlog.portable import Portable
@@ -186,7 +187,7 @@ class _ErrorEncoding:
             shape = msgspec.defstruct(
                 error.__name__, fields, array_like=True, tag=error.__name__, frozen=True
             )
-            self._decode = msgspec.msgpack.Decoder(shape).decode
+            self._decode = lenient_decoder(shape)
 
     def read(self, body: bytes) -> MachineError:
         """The error in the body of a result. Raises ValueError for one that this class cannot have."""
@@ -239,6 +240,8 @@ def _default(given: dataclasses.Field[Any] | Parameter) -> Any:
     """That of a later class is what an earlier one meant. None: there is none."""
     if isinstance(given, dataclasses.Field) and given.default_factory is not dataclasses.MISSING:
         return msgspec.field(default_factory=given.default_factory)
+    if type(given.default) in PLAIN:  # visible to `lenient_decoder`, unlike the result of a factory
+        return msgspec.field(default=given.default)
     return None if given.default in _ABSENT else msgspec.field(default_factory=lambda: given.default)
 
 

@@ -6,7 +6,7 @@ The decorators `@command` and `@query` make them.
 import inspect
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from types import MethodType, SimpleNamespace
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, get_type_hints, overload
 
@@ -14,6 +14,7 @@ import msgspec
 
 from raftlog.machine.arguments import ArgumentEncoder
 from raftlog.machine.contract import Context, StateMachine
+from raftlog.machine.defaults import ForbiddenDefaults, lenient_decoder
 from raftlog.machine.errors import MachineError, error_decoder, type_of_any
 from raftlog.machine.wire import (
     MachineRefused,
@@ -243,7 +244,13 @@ class Call:
         """Decodes a call by its present name."""
         self.skips_unknown = any(skips_unknown(hints[name]) for name in self.names)
         self._objects = ArgumentEncoder(self.shapes[0]) if self.skips_unknown else None
-        self._encode = msgspec.msgpack.encode if self._objects is None else self._objects.encode
+        self._encode: Callable[[Any], bytes] = (
+            msgspec.msgpack.encode if self._objects is None else self._objects.encode
+        )
+        self._encode_with_defaults = self._encode
+        self.forbidden_defaults = ForbiddenDefaults(self.shapes[0])
+        if self.forbidden_defaults:
+            self._encode = partial(self.forbidden_defaults.encode, encode_call=self._encode)
         self.run = _positional(function, parameters)
         self.errors = method.errors
         self.has_hidden_fields = hides = has_private_fields(self.result_type)
@@ -252,7 +259,7 @@ class Call:
         """Encodes most results, and raises TypeError for others."""
         self.encode_other: Callable[[Any, int], bytes] = encode_whole if hides else encode_sorted
         """Encodes the others, at a feature level."""
-        self.decode_result = msgspec.msgpack.Decoder(self.result_type).decode
+        self.decode_result = lenient_decoder(self.result_type)
         self.decode_error = error_decoder(method.errors, self.where)
         self.decode_json = msgspec.json.Decoder(type_of_any(self.shapes)).decode
 
@@ -287,10 +294,18 @@ class Call:
         try:
             return self._encode(self.shapes[0](*args, **kwargs))
         except (TypeError, OverflowError, UnicodeEncodeError) as error:  # the last: half a character
-            hint = (
-                ": convert it to the type that is annotated" if str(error).endswith("is unsupported") else ""
-            )
-            raise TypeError(f"{self.where}: {error}{hint}") from None
+            raise self._cannot_encode(error) from None
+
+    def encode_for_timer(self, *args: Any) -> bytes:
+        """Like `encode`, but without omitting defaults: the result is replicated state, so no release may change it."""
+        try:
+            return self._encode_with_defaults(self.shapes[0](*args))
+        except (TypeError, OverflowError, UnicodeEncodeError) as error:
+            raise self._cannot_encode(error) from None
+
+    def _cannot_encode(self, error: Exception) -> TypeError:
+        hint = ": convert it to the type that is annotated" if str(error).endswith("is unsupported") else ""
+        return TypeError(f"{self.where}: {error}{hint}")
 
 
 def _refuse_private_fields(result: object) -> bytes:

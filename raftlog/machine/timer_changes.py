@@ -89,7 +89,7 @@ def encode_timer_call(method: object, args: Sequence[object]) -> bytes:
     if call is None or call.is_query:
         name = getattr(method, "__qualname__", None) or f"a {type(method).__name__}"
         raise TypeError(f"a timer runs a command, and {name} is none: write @command above the method")
-    body: bytes = call.encode(*args)
+    body: bytes = call.encode_for_timer(*args)
     try:
         call.decode(body)
     except ValueError as error:  # now, while the command that is to blame is running

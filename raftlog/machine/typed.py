@@ -8,7 +8,7 @@ from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints
 import msgspec
 
 from raftlog.core.entry import Command
-from raftlog.core.versions import LEVEL
+from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
 from raftlog.machine import inheritance
 from raftlog.machine.contract import Context, StateMachine
 from raftlog.machine.errors import MachineError, encode_error, is_declared, type_of_any
@@ -29,6 +29,7 @@ _OK = Kind.OK
 _RETURNED_NONE = Result(_OK, encode_result(None))
 _MIN_DEEP_BYTES = 256
 """Bodies below this many bytes cannot nest deep enough to overflow a stack."""
+_MAX_LENIENT_DEPTH = 50
 _EXTRA_FRAMES = 150
 """Python frames by which applying may lie deeper in the stack than the check did."""
 _MAX_DEPTH: int | None = 500 if sys.version_info >= (3, 12) else None
@@ -44,6 +45,18 @@ class _Table:
         self.decode = msgspec.msgpack.Decoder(type_of_any(shapes) if shapes else _NoCall).decode
         self.calls = {wire_id: call for call in self.rows.values() for wire_id in call.ids}
         self.skips_unknown = any(call.skips_unknown for call in self.rows.values())
+        self.has_forbidden_defaults = any(call.forbidden_defaults for call in self.rows.values())
+
+    def decode_with_defaults(self, body: bytes) -> Any:
+        """Decode a call that `decode` rejects only because of forbidden defaults. Return None for any other call."""
+        call = self.calls.get(_wire_id(body) or "") if self.has_forbidden_defaults else None
+        # The limit is fixed and far below any stack's, so all replicas accept the same calls.
+        if call is None or not call.forbidden_defaults or is_deeper(body, _MAX_LENIENT_DEPTH):
+            return None
+        try:
+            return call.forbidden_defaults.decode(body)
+        except ValueError:
+            return None
 
 
 class _NoCall(msgspec.Struct, array_like=True, tag="", forbid_unknown_fields=True):
@@ -114,7 +127,8 @@ class Machine(StateMachine):
         try:
             call = table.decode(command)
         except ValueError:
-            return NOT_FITTING
+            if context.level < FILLS_DEFAULTS or (call := table.decode_with_defaults(command)) is None:
+                return NOT_FITTING
         row = table.rows[type(call)]
         try:
             if row.takes_context:
@@ -142,8 +156,13 @@ class Machine(StateMachine):
             try:
                 call = decode(commands[ordinal].body)
             except ValueError:
-                append(NOT_FITTING)
-                continue
+                body = commands[ordinal].body
+                if (
+                    context.level < FILLS_DEFAULTS
+                    or (call := self._commands.decode_with_defaults(body)) is None
+                ):
+                    append(NOT_FITTING)
+                    continue
             row = rows[type(call)]
             try:
                 if row.takes_context:
@@ -173,7 +192,8 @@ class Machine(StateMachine):
         try:
             call = table.decode(query)
         except ValueError:
-            return NOT_FITTING
+            if (call := table.decode_with_defaults(query)) is None:
+                return NOT_FITTING
         row = table.rows[type(call)]
         try:
             value = row.run(self, *msgspec.structs.astuple(call))
@@ -195,7 +215,8 @@ class Machine(StateMachine):
         except RecursionError:
             return f"{self.name}: the arguments are nested too deep"
         except ValueError as error:
-            return _explain(self.name, "query" if query else "command", table, body, error)
+            if table.decode_with_defaults(body) is None:
+                return _explain(self.name, "query" if query else "command", table, body, error)
         return None
 
     def method_of(self, body: bytes) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import Micros
+from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
 from raftlog.machine.applying.generations import Generations
 from raftlog.machine.contract import MACHINE, StateMachine
 from raftlog.machine.known_calls import known_parameters, unknown_part
@@ -46,19 +47,25 @@ class CommandChecks:
         ]
         return {at: refused for at in suspects if (refused := self.why_refused(commands[at])) is not None}
 
-    def misfits(self, commands: Sequence[Command]) -> list[int]:
-        """Which of these commands, that `refusals` let through, fit no method of the machine's class, by position."""
+    def misfits(self, commands: Sequence[Command], level: int = LEVEL) -> list[int]:
+        """Which of these commands, that `refusals` let through, fit no method of the machine's class, by position.
+
+        `level` is the feature level at which the commands will be applied.
+        """
         machine, found = self._machine(MACHINE), list[int]()
         if not isinstance(machine, Machine):
             return found  # it has no types to decode by
-        decode = machine._commands.decode
+        table, decode = machine._commands, machine._commands.decode
         decoded_from = machine.checked_from if type(machine).check is Machine.check else sys.maxsize
+        if level < FILLS_DEFAULTS and table.has_forbidden_defaults:
+            decoded_from = sys.maxsize  # `check` accepts calls that this level rejects
         for at, command in enumerate(commands):
             if command.machine == MACHINE and len(command.body) < decoded_from:
                 try:
                     decode(command.body)
                 except (ValueError, RecursionError):
-                    found.append(at)
+                    if level < FILLS_DEFAULTS or table.decode_with_defaults(command.body) is None:
+                        found.append(at)
         return found
 
     def why_refused(self, command: Command, *, is_query: bool = False) -> Result | None:

@@ -97,7 +97,16 @@ def check_restorable(make: Callable[[], StateMachine]) -> None:
     try:
         read_back(applier.rebuild, lambda: written, applier.machine)
     except Unreadable as error:
-        raise MachineRefused(f"its first state does not come back from a snapshot: {error}") from error
+        # No earlier class wrote this snapshot, so the advice to migrate does not apply.
+        reason, mismatch, _ = str(error).partition("; if an annotation has changed")
+        advice = (
+            ": the attribute's annotation does not allow its initial value, so correct one of them"
+            if mismatch
+            else ""
+        )
+        raise MachineRefused(
+            f"its first state does not come back from a snapshot: {reason}{advice}"
+        ) from error
 
 
 def _parts(chunks: Iterable[bytes | SharedFile]) -> tuple[SnapshotHead, Iterable[bytes | SharedFile]]:

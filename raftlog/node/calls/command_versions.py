@@ -79,7 +79,7 @@ class CommandVersions:
         All members know these commands, and they mean the same in that version. A command that fits no method of the
         class is marked, since a later class that replays the log might run it.
         """
-        if misfits := self._applier.checks.misfits(commands):
+        if misfits := self._applier.checks.misfits(commands, self._raft.state.membership.versions.level):
             marked = list(commands)
             for at in misfits:
                 marked[at] = msgspec.structs.replace(commands[at], machine_version=MISFIT)

@@ -125,5 +125,7 @@ def decode_call(machine: type[Machine], body: bytes) -> tuple[Method[..., ..., A
     """The method and the arguments of a call that fits the machine."""
     method = machine.method_in(body)
     assert method is not None, f"{machine.__name__} has no method for {body!r}"
+    if method.call.forbidden_defaults:
+        return method, msgspec.structs.astuple(method.call.forbidden_defaults.decode(body))
     shape = next(each for each in method.call.shapes if each.__struct_config__.tag == name_in(body))
     return method, msgspec.structs.astuple(msgspec.msgpack.decode(body, type=shape))
