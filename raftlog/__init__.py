@@ -212,5 +212,5 @@ __all__ = [
     "read_lines",
 ]
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 """The release, stated here only: the build reads it, and CHANGELOG.md begins with it."""

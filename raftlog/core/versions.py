@@ -13,7 +13,7 @@ declared errors and private fields of results are sent whole (`SENDS_WHOLE`), ma
 clients are told that they lost something with a session (`KEEPS_TIME`). SQL scripts run in their order. Level 5: `Sql`
 has transactions that clients keep open (`TRANSACTIONS`). Level 6: a cluster may have many groups (`MANY_GROUPS`),
 and machines have timers (`HAS_TIMERS`). Level 7: in `Sql`, dropping a table runs the foreign key actions of the tables
-that refer to it.
+that refer to it, and commands may hold defaults that their annotations forbid (`FILLS_DEFAULTS`).
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a higher
 level. Code that uses it first checks `Membership.versions`.

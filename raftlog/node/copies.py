@@ -7,6 +7,7 @@ import asyncio
 import gc
 import os
 import signal
+import sys
 import warnings
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -29,6 +30,11 @@ class CopyFailed(Exception):
 class ProcessCopies(Protocol):
     """Runs work that only reads this process's memory, on the state of the very moment at which it is begun."""
 
+    @property
+    def is_available(self) -> bool:
+        """Whether this process can be copied safely while no command or query runs."""
+        ...
+
     def begin(self, work: Callable[[], bytes]) -> Awaitable[bytes]:
         """The work sees nothing that changes after this call. Awaiting raises CopyFailed if it came to nothing."""
         ...
@@ -45,9 +51,16 @@ class ForkedCopies:
     Linux ends it first if memory runs out. Each group has one at a time.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, owns_process: bool = False) -> None:
+        """`owns_process`: no threads run in this process except the node's."""
+        self._owns_process = owns_process
         self._waiting = one_thread_executor("copy")
         self._children: set[int] = set()
+
+    @property
+    def is_available(self) -> bool:
+        """NumPy's OpenBLAS deadlocks if the process forks while another thread of the program computes."""
+        return self._owns_process or "numpy" not in sys.modules
 
     def begin(self, work: Callable[[], bytes]) -> Awaitable[bytes]:
         """See `ProcessCopies.begin`."""

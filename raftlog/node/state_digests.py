@@ -15,7 +15,7 @@ from raftlog.machine.applying.state_digests import state_digest
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.node.context import GroupContext
-from raftlog.node.copies import CopyFailed
+from raftlog.node.copies import CopyFailed, ProcessCopies
 from raftlog.text import describe_error
 from raftlog.transport.nodes.events import OnEvent
 
@@ -71,9 +71,14 @@ class StateDigests:
             self._due = now + COMPARISON_INTERVAL
             self._raft.compare_states(now)
 
+    @property
+    def _copies(self) -> ProcessCopies | None:
+        copies = self._context.copies
+        return copies if copies is not None and copies.is_available else None
+
     def _needs_fork(self, applier: Applier) -> bool:
         """Whether capturing the state would block the event loop for too long."""
-        if self._context.copies is None or isinstance(applier.machine, KeepsFiles):
+        if self._copies is None or isinstance(applier.machine, KeepsFiles):
             return False
         newest = self._context.wal.snapshots.newest(self._group)
         return newest is not None and newest.size > _MAX_CAPTURED_BYTES
@@ -88,7 +93,7 @@ class StateDigests:
 
     def _begin(self, applier: Applier, *, in_parts: bool) -> None:
         """Hold fast to the state as it is now, and digest it aside."""
-        copies = None if self._context.runs_state_machine_code else self._context.copies
+        copies = None if self._context.runs_state_machine_code else self._copies
         try:
             if copies is None or isinstance(applier.machine, KeepsFiles):
                 digesting = self._in_thread(state_digest(applier, in_parts=in_parts))

@@ -95,7 +95,7 @@ def build_snapshot(job: SnapshotJob, stretches: Iterator[Stretch]) -> Manifest:
     if (applier.applied, applier.log_time) != (job.meta.last, job.meta.log_time):
         raise UnusableFile(f"the entries end with {applier.applied} where {job.meta.last} was to come")
     made = asyncio.run(_write(job, applier, directory))
-    read_back(applier.rebuild, lambda: read_snapshot(directory, made), applier.machine)
+    applier.run_isolated(read_back, applier.rebuild, lambda: read_snapshot(directory, made), applier.machine)
     return made
 
 

@@ -31,6 +31,8 @@ class ServerContext:
     on_event: OnEvent
     runner: Callable[[], Runner]
     """Makes what runs a state machine."""
+    owns_process: bool = False
+    """See `Server`."""
     front_end_connections: int | None = None
     """Connections of the machine's front end; None: it has none."""
     front_end_remarks: dict[str, str] = field(default_factory=dict)

@@ -96,7 +96,7 @@ class NodeRunner:
             transport=self._port.transport,
             bulk=self._port.bulk,
             snapshot_builder=directory.snapshot_builder(),
-            copies=ForkedCopies(),
+            copies=ForkedCopies(owns_process=self._context.owns_process),
             offload=ThreadOffload(self._context.runner),
             scratch=directory.scratch(),
             clock=self._context.clock,

@@ -82,7 +82,7 @@ async def _serve(options: ServeOptions, parent_fd: int | None) -> None:
     if parent_fd is not None:
         _follow_parent(parent_fd, stop, options.drain_seconds + _ORPHAN_SECONDS)
     async with AsyncExitStack() as stack:
-        server = Server(options, on_event=log_event)
+        server = Server(options, on_event=log_event, owns_process=True)
         try:
             async with asyncio.timeout(None) as stop.start:
                 await stack.enter_async_context(server)

@@ -3,23 +3,12 @@
 import logging
 import sys
 from collections.abc import Mapping
-from typing import TextIO
 
 from raftlog.on_demand import hidden
 from raftlog.text import printable
 
 with hidden("rich"):  # for colours that this log does not have; it would be a sixth of a node's start
     import structlog
-
-
-class _UnlockedHandler(logging.StreamHandler[TextIO]):
-    """A query that is interrupted between taking the lock and its `try` would keep it. A line is one write anyway."""
-
-    def acquire(self) -> None:
-        """From Python 3.13 on the lock is taken by `with`, which is safe."""
-
-    def release(self) -> None:
-        """See `acquire`."""
 
 
 def start_log(*, as_json: bool, **always: object) -> None:
@@ -47,7 +36,7 @@ def start_log(*, as_json: bool, **always: object) -> None:
             *rendered,
         ],
     )
-    lines = _UnlockedHandler(sys.stderr)
+    lines = logging.StreamHandler(sys.stderr)
     lines.setFormatter(formatter)
     logging.basicConfig(handlers=[lines], level=logging.INFO, force=True)
     structlog.configure(
@@ -68,10 +57,11 @@ def _as_text(_: object, __: str, event: structlog.typing.EventDict) -> structlog
 
 def log_event(text: str, fields: Mapping[str, object]) -> None:
     """An `OnEvent` that writes to the log of the process."""
-    if fields.get("level") == "error":
-        _log.error(text, **{name: value for name, value in fields.items() if name != "level"})
-    else:
-        _log.info(text, **fields)
+    match fields.get("level"):
+        case "error" | "warning" as level:
+            getattr(_log, level)(text, **{name: value for name, value in fields.items() if name != "level"})
+        case _:
+            _log.info(text, **fields)
 
 
 def log_warning(text: str, **fields: object) -> None:

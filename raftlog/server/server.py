@@ -59,6 +59,7 @@ class Server:
         clock: Clock | None = None,
         on_event: OnEvent = ignore,
         runner: Callable[[], Runner] = ThreadRunner,
+        owns_process: bool = False,
     ) -> None:
         """Check that the server can run; files and ports are opened by `async with`.
 
@@ -67,6 +68,7 @@ class Server:
             clock: time and entropy.
             on_event: called with each event for the program's log; must not block.
             runner: makes what runs the state machine.
+            owns_process: the program runs no threads of its own, so the node may fork although NumPy is loaded.
 
         Raises:
             CannotServe: Python was started with -O.
@@ -76,6 +78,7 @@ class Server:
         self._clock = clock or SystemClock()
         self._on_event = on_event
         self._machine_runner = runner
+        self._owns_process = owns_process
         self._boot = Boot(self._clock.entropy())
         self._stack = AsyncExitStack()
         self._context: ServerContext
@@ -146,6 +149,7 @@ class Server:
                 boot=self._boot,
                 on_event=self._on_event,
                 runner=self._machine_runner,
+                owns_process=self._owns_process,
             )
             self._port = GrpcPort(self._context, self)
             stack.push_async_callback(self._port.close)

@@ -3,6 +3,7 @@
 from abc import abstractmethod
 from collections.abc import Iterable, Iterator
 from functools import partial
+from random import Random
 from typing import Any
 
 import msgspec
@@ -12,6 +13,7 @@ from raftlog import Context, Machine, MachineRefused, check_machine, command, en
 from raftlog.core.versions import COMPOSES_STATE, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.readback import check_restorable, read_back
+from raftlog.machine.saving.composed import unsaved_attributes
 from raftlog.machine.saving.snapshot import StreamReader, write_stream
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
@@ -352,3 +354,24 @@ def test_a_class_that_would_lose_state_is_refused(
 ) -> None:
     with pytest.raises(MachineRefused, match=why):
         check_restorable(type("Shop", bases, members))
+
+
+class Tagged(KeyValue):
+    tags: set[str]
+    note: str
+    helper: Random
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.tags, self.helper = set(), Random(1)
+
+
+@pytest.mark.parametrize("level", [COMPOSES_STATE - 1, COMPOSES_STATE])
+def test_a_subclass_runs_with_a_set_an_unset_attribute_and_one_without_an_encoding(level: int) -> None:
+    check_restorable(Tagged)
+    lived = Applier(Tagged, versions=Versions(level, Tagged.version))
+    lived.machine.tags |= {f"tag {number}" for number in range(100)}
+    written = list(lived.write(lived.capture()))
+    read_back(lived.rebuild, lambda: written, lived.machine)
+    assert lived.rebuild(written).machine.tags == lived.machine.tags
+    assert unsaved_attributes(lived.machine, vars(Tagged())) == ["helper"]

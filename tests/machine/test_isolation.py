@@ -11,13 +11,13 @@ import pytest
 
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.state_digests import state_digest
 from raftlog.machine.calls import encode_call
 from raftlog.machine.contract import SESSIONS, AnswerBeside, Context
 from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.session_table.sessions import Sessions
 from raftlog.machine.typed import Machine
-from raftlog.node.applying.runner import ThreadRunner
 from tests.machine.logs import Log, opening, sessionless, value_of
 
 RATE = ContextVar("RATE", default=0)
@@ -103,7 +103,7 @@ def apply_in_other_thread(applier: Applier, entry) -> list:
         applier.begin(entry)
         results.extend(applier.advance())
 
-    assert ThreadRunner().run(work, lambda: None)
+    run_in_thread(work)
     return results
 
 
@@ -135,6 +135,7 @@ def test_interpreter_settings_are_the_same_in_every_thread_and_call() -> None:
             applier.query(encode_call(Before.ask_beside))
         run_in_thread(beside.value.work)
         run_in_thread(lambda: applier.install(applier.rebuild(list(applier.write(applier.capture())))))
+        run_in_thread(state_digest(applier, in_parts=False))
         apply_in_other_thread(applier, log.rise(version=2))
         assert type(applier.machine) is Watching
         assert {("0.333333333", 7, 7)} == SETTINGS_SEEN

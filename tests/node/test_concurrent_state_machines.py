@@ -6,6 +6,7 @@ import sqlite3
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass
 from importlib import import_module
 from typing import ClassVar
@@ -16,6 +17,7 @@ import pytest
 from raftlog import Client, LocalCluster, Machine, command, encode_call, query
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.isolation import importing_apart
+from raftlog.node.copies import ForkedCopies
 from tests.cli.running import process
 from tests.machine.logs import Log, sessionless
 
@@ -167,6 +169,12 @@ async def test_a_node_compares_states_without_forking_while_a_command_runs(tmp_p
                 assert await south.call(Forking.meet) == 0
             assert (await asyncio.to_thread(process, *compare)).code == 0
             assert await south.call(Forking.forks) == 1
+
+
+def test_an_embedded_node_does_not_fork_once_numpy_is_loaded(monkeypatch):
+    monkeypatch.setitem(sys.modules, "numpy", sys)
+    with closing(ForkedCopies()) as embedded, closing(ForkedCopies(owns_process=True)) as served:
+        assert (embedded.is_available, served.is_available) == (False, True)
 
 
 def test_other_calls_do_not_change_a_commands_room_for_recursion():

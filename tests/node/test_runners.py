@@ -1,8 +1,10 @@
 """`ThreadRunner` runs each piece of work once, and never blocks the event loop for long."""
 
 import asyncio
+import sys
 import threading
 from functools import partial
+from importlib import import_module
 from random import Random
 
 from raftlog.machine.applying.interruption import CallInterrupted
@@ -14,6 +16,12 @@ async def run_to_end(runner, work):
     late = asyncio.Event()
     if not runner.run(work, late.set):
         await late.wait()
+
+
+def wait_until_at_line(function, offset):
+    place = function.__code__, function.__code__.co_firstlineno + offset
+    while all((frame.f_code, frame.f_lineno) != place for frame in sys._current_frames().values()):
+        pass
 
 
 async def test_runner_runs_each_work_once(runner: Runner) -> None:
@@ -61,23 +69,28 @@ async def test_interrupted_work_ends_and_its_thread_is_reused(runner: Runner) ->
 
 
 async def test_work_that_waits_in_c_is_abandoned_and_gets_the_exception_later(runner: Runner) -> None:
-    log, began, lock, ended = [], threading.Event(), threading.Lock(), asyncio.Event()
+    log, lock, ended = [], threading.Lock(), asyncio.Event()
     threads = []
 
     def work():
         threads.append(threading.current_thread())
         try:
-            began.set()
-            lock.acquire()
-            log.append("continued")
+            with lock:
+                pass
         except CallInterrupted:
             log.append("interrupted")
 
     lock.acquire()
     assert not runner.run(work, ended.set)
-    began.wait()
+    wait_until_at_line(work, 3)
     assert not runner.interrupt()
-    await run_to_end(runner, lambda: log.append("next"))
+    sys.setprofile(
+        lambda *_: None
+    )  # on 3.11, traced calls hang while the interpreter is flagged for an exception
+    try:
+        await run_to_end(runner, lambda: log.append("next"))
+    finally:
+        sys.setprofile(None)
     lock.release()
     await ended.wait()
     threads[0].join()
@@ -100,6 +113,44 @@ async def test_an_interruption_never_reaches_the_next_work(runner: Runner, monke
                 await ended.wait()
         await run_to_end(runner, lambda number=number: (count_to(100), done.append(number)))
     assert done == list(range(300))
+
+
+async def test_an_interruption_leaks_no_lock_that_is_acquired_before_a_try(runner: Runner) -> None:
+    lock, ended = threading.Lock(), asyncio.Event()
+
+    def work():
+        lock.acquire()
+        try:
+            while True:
+                pass
+        finally:
+            lock.release()
+
+    with lock:
+        assert not runner.run(work, ended.set)
+        wait_until_at_line(work, 1)
+        runner.interrupt()
+    await ended.wait()
+    assert not lock.locked()
+
+
+async def test_an_interruption_waits_for_an_import(runner: Runner, tmp_path, monkeypatch) -> None:
+    (tmp_path / "slow_import.py").write_text("MAY_END = []\nwhile not MAY_END:\n    pass\nIS_WHOLE = True")
+    monkeypatch.syspath_prepend(tmp_path)
+    ended = asyncio.Event()
+
+    def work():
+        import_module("slow_import")
+        while True:
+            pass
+
+    assert not runner.run(work, ended.set)
+    while not hasattr(module := sys.modules.get("slow_import"), "MAY_END"):
+        pass
+    runner.interrupt()
+    module.MAY_END.append(True)
+    await ended.wait()
+    assert sys.modules.pop("slow_import").IS_WHOLE
 
 
 async def test_work_waits_while_the_host_refuses_threads(runner: Runner, monkeypatch) -> None:

@@ -480,6 +480,10 @@ class Applier:
             if self._running_query is body:  # otherwise this query was abandoned, and another may be running
                 self._running_query = None
 
+    def run_isolated(self, work: Callable[..., R], *args: object) -> R:
+        """Run work that calls the state machine's code under its interpreter settings, on any thread."""
+        return self._isolation.run_alone(work, *args)
+
     def capture(self) -> StateView:
         """The whole state after `applied`, to be handed to `write`. The cost is that of the machine's own capture."""
         assert self._runner.stopped is None, (

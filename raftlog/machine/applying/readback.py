@@ -95,7 +95,7 @@ def check_restorable(make: Callable[[], StateMachine]) -> None:
         return
     written = list(applier.write(applier.capture()))
     try:
-        read_back(applier.rebuild, lambda: written, applier.machine)
+        applier.run_isolated(read_back, applier.rebuild, lambda: written, applier.machine)
     except Unreadable as error:
         # No earlier class wrote this snapshot, so the advice to migrate does not apply.
         reason, mismatch, _ = str(error).partition("; if an annotation has changed")

@@ -26,7 +26,7 @@ def state_digest(applier: Applier, *, in_parts: bool) -> Callable[[], StateDiges
     """What digests the present state; it may be called in another thread, beside further commands."""
     index, machine, sessions = applier.applied.index, applier.machine, applier.sessions
     timers, has_timers = applier.timers, len(applier.timers) > 0
-    views = sessions.capture(), machine.capture(), timers.capture()
+    views = sessions.capture(), applier.run_isolated(machine.capture), timers.capture()
 
     def compute() -> StateDigest:
         parts = {_CLIENTS: _digest(sessions, sessions.write(views[0]))}
@@ -37,7 +37,7 @@ def state_digest(applier: Applier, *, in_parts: bool) -> Callable[[], StateDiges
             parts[name] = _digest(machine, pieces, parts.get(name, 0))
         return _combine(index, parts, in_parts=in_parts)
 
-    return compute
+    return lambda: applier.run_isolated(compute)
 
 
 def _combine(index: Index, parts: dict[str, int], *, in_parts: bool) -> StateDigest:

@@ -7,12 +7,13 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from inspect import get_annotations
 from itertools import chain
-from typing import Any
+from types import GenericAlias
+from typing import Any, get_args, get_origin
 
 import msgspec
 
 from raftlog.machine.saving import plain
-from raftlog.machine.saving.state import ClassState, attributes_of
+from raftlog.machine.saving.state import ClassState, attributes_of, can_save
 from raftlog.machine.wire import MachineRefused
 
 
@@ -32,7 +33,18 @@ class ComposedState(ClassState):
     by_name = False
 
     def __init__(self, owner: str, hints: Mapping[str, Any], parts: Sequence[type]) -> None:
-        """`parts` are the base classes with a `capture`, `write` and `restore` of their own."""
+        """`parts` are the base classes with a `capture`, `write` and `restore` of their own.
+
+        0.1.0 ran subclasses with any attributes, so no annotation is rejected: a set is saved as a sorted list, and
+        other attributes without an encoding are skipped.
+        """
+        self._sets = {
+            name: kind
+            for name, hint in hints.items()
+            if (kind := get_origin(hint)) in (set, frozenset) and can_save(GenericAlias(list, get_args(hint)))
+        }
+        hints = {**hints, **{name: GenericAlias(list, get_args(hints[name])) for name in self._sets}}
+        hints = {name: hint for name, hint in hints.items() if can_save(hint)}
         super().__init__(owner, hints)
         self._parts: Mapping[str, Any] = {getattr(part, "name", part.__name__): part for part in parts}
         if len(self._parts) < len(parts):
@@ -42,12 +54,25 @@ class ComposedState(ClassState):
         self.is_inherited = len(parts) == 1 and not hints
 
     def view(self, machine: object, *, has_more: bool = False) -> dict[str, Any]:
-        """See `ClassState.view`. Unannotated attributes are skipped: `unsaved_attributes` finds them."""
+        """See `ClassState.view`. Attributes that are not saved are skipped: `unsaved_attributes` finds them."""
         write: dict[str, Callable[[], Iterator[bytes]]] = {
             name: partial(part.write, machine, self._capture_part(part, machine))
             for name, part in self._parts.items()
         }
-        return {_PARTS_KEY: plain.WrittenClasses(write)} | super().view(machine, has_more=True)
+        values = {name: getattr(machine, name) for name in self.names if hasattr(machine, name)}
+        return {_PARTS_KEY: plain.WrittenClasses(write)} | self._view_of(values)
+
+    def _view_of(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        sets = {name: each for name, each in values.items() if name in self._sets}
+        lists = {
+            name: sorted(each, key=msgspec.msgpack.encode) for name, each in sets.items() if each is not None
+        }
+        return super()._view_of({**values, **lists})
+
+    def _restore_sets(self, machine: object) -> None:
+        for name, kind in self._sets.items():
+            if isinstance(value := getattr(machine, name, None), list):
+                setattr(machine, name, kind(value))
 
     def _capture_part(self, part: Any, machine: object) -> object:
         try:
@@ -94,6 +119,7 @@ class ComposedState(ClassState):
             if name in self._parts:
                 self._parts[name].restore(machine, iter(saved), version)
         super().restore(machine, (content,))
+        self._restore_sets(machine)
 
     def copy_from(self, machine: object, before: ClassState, old: Any) -> None:
         """See `ClassState.copy_from`."""
@@ -101,6 +127,7 @@ class ComposedState(ClassState):
             if isinstance(old, part):
                 part.restore(machine, part.write(old, part.capture(old)), type(old).version)
         super().copy_from(machine, before, old)
+        self._restore_sets(machine)
 
 
 def part_for(name: str, chunks: Iterable[bytes]) -> Iterator[bytes]:

@@ -63,8 +63,11 @@ class ClassState:
             MachineRefused: an attribute is set that a snapshot would lose, is not set, or cannot be encoded.
         """
         self._refuse_lost(machine, has_more=has_more)
-        values = {name: _as_plain_container(getattr(machine, name)) for name in self.names}
-        return plain.view(values, self._shallow, self._encoders)
+        return self._view_of({name: getattr(machine, name) for name in self.names})
+
+    def _view_of(self, values: Mapping[str, object]) -> dict[str, Any]:
+        containers = {name: _as_plain_container(value) for name, value in values.items()}
+        return plain.view(containers, self._shallow, self._encoders)
 
     def pieces(self, view: Mapping[str, Any]) -> Iterator[bytes]:
         """The view encoded. Raises MachineRefused for what has no encoding."""
@@ -106,7 +109,7 @@ class ClassState:
     def difference(self, was: object, now: object) -> str | None:
         """Describes the first attribute that did not come back as it was, though both machines write the same bytes."""
         comparison = RoundTripComparison()
-        for name in self.names:
+        for name in (name for name in self.names if hasattr(was, name)):
             pair = getattr(was, name), getattr(now, name)
             if pair == ((), []):
                 continue  # the default of a class, which holds nothing that could be lost
@@ -149,6 +152,11 @@ class ClassState:
                 f"{self._owner}.{unset[0]} is annotated but never set: set it in __init__, or call "
                 "super().__init__() there"
             )
+
+
+def can_save(hint: Any) -> bool:
+    """Whether a snapshot can hold an attribute with this annotation."""
+    return objection(_saved_type(hint)) is None
 
 
 def attributes_of(machine: object) -> dict[str, object]:

@@ -6,7 +6,9 @@ event loop continues concurrently with the work.
 
 import asyncio
 import ctypes
+import dis
 import os
+import re
 import select
 import sys
 import threading
@@ -15,6 +17,7 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from types import FrameType
 from typing import Final, Protocol
 
 from raftlog.machine.applying.interruption import CallInterrupted
@@ -25,6 +28,9 @@ LOOP_WAIT_SECONDS: Final = 0.008
 INTERRUPT_SECONDS: Final = 1.0
 """How long interrupted work gets to end before its owner continues without it."""
 _START_RETRY_SECONDS: Final = 0.5
+_FIRST_RETRY_SECONDS, _LAST_RETRY_SECONDS = 0.001, 0.1
+"""The backoff between attempts to interrupt a thread that is importing or handling a lock."""
+_LOCK_FUNCTIONS = re.compile(r"_?(acquire|release)(Lock|_restore|_save)?|__enter__|__exit__")
 
 
 class StuckError(Exception):
@@ -50,8 +56,8 @@ class Runner(Protocol):
     def interrupt(self) -> bool:
         """Raise `CallInterrupted` in the current work, once, and return whether the work has ended. Never blocks.
 
-        C code gets the exception only when it returns to Python. If the work has not ended, `on_late` is called when
-        it does. Otherwise `on_late` may or may not be called.
+        The exception waits for C code to return, and for an import or a lock operation to finish. If the work has not
+        ended, `on_late` is called when it does. Otherwise `on_late` may or may not be called.
         """
         ...
 
@@ -128,6 +134,8 @@ class _Worker:
         self._is_interrupted = False
         self._is_stopping = False
         self._processor_time_when_late = 0.0
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._interrupt_retry: asyncio.TimerHandle | None = None
         self._thread = threading.Thread(target=self._serve, name="state machine", daemon=True)
         self._thread.start()
 
@@ -142,6 +150,9 @@ class _Worker:
 
     def run(self, work: Callable[[], object], on_late: Callable[[], object]) -> bool:
         assert not self._is_stopping, "a stopped worker was given work"
+        if self._interrupt_retry is not None:
+            self._interrupt_retry.cancel()
+            self._interrupt_retry = None
         self._work, self._on_late = work, None
         self._is_interruptible = self._is_interrupted = False
         self._started.set()
@@ -149,17 +160,19 @@ class _Worker:
             return True
         with self._lock:
             if self.is_busy:
-                self._on_late = partial(asyncio.get_running_loop().call_soon_threadsafe, on_late)
+                self._loop = asyncio.get_running_loop()
+                self._on_late = partial(self._loop.call_soon_threadsafe, on_late)
                 self._processor_time_when_late = self._processor_time()
                 return False
         return self._done.wait()  # the work ended just after the timeout
 
     def interrupt(self) -> bool:
         with self._lock:
-            if self._is_interruptible and not self._is_interrupted:
-                interrupt(self._thread)
-            self._is_interrupted = True
-            return not self.is_busy
+            is_first, self._is_interrupted = not self._is_interrupted, True
+            has_ended = not self.is_busy
+        if is_first and not has_ended:
+            self._raise_at_safe_point(_FIRST_RETRY_SECONDS)
+        return has_ended
 
     def stop(self) -> None:
         """Let the thread exit once its work, which must have been interrupted, has ended."""
@@ -167,6 +180,17 @@ class _Worker:
             assert self._is_interrupted, "work is abandoned that was never interrupted"
             self._is_stopping = True
         self._started.set()
+
+    def _raise_at_safe_point(self, retry_seconds: float) -> None:
+        with self._lock:
+            if not self._is_interruptible:
+                return
+            if _is_at_safe_point(self._thread):
+                interrupt(self._thread)
+                return
+        if self._loop is not None and not self._loop.is_closed():
+            backoff = min(1.1 * retry_seconds, _LAST_RETRY_SECONDS)
+            self._interrupt_retry = self._loop.call_later(retry_seconds, self._raise_at_safe_point, backoff)
 
     def _serve(self) -> None:
         while self._started.wait() and self.is_busy:
@@ -193,13 +217,8 @@ class _Worker:
         try:
             self._work()
         finally:
-            with self._lock:
+            with self._lock:  # an exception that is still pending arrives at the end of this block
                 self._is_interruptible = False
-                self._clear_interruption()
-
-    def _clear_interruption(self) -> None:
-        if self._is_interrupted:
-            _raise_in_thread(self._thread, None)
 
     def _processor_time(self) -> float:
         """The thread's processor time in seconds; always 0 except on Linux."""
@@ -241,9 +260,39 @@ class _Wakeup:
 def interrupt(thread: threading.Thread) -> None:
     """Raise `CallInterrupted` in a thread as soon as the thread runs Python code."""
     _raise_in_thread(thread, CallInterrupted)
+    if sys.version_info < (3, 13):
+        # One flag tells all threads that an exception is pending, and only a delivery clears the flag. While the target
+        # waits in C code, the flag would slow down every thread, and on 3.11 hang any thread that is being traced. So
+        # deliver an exception here. The target sets the flag again when it acquires the GIL.
+        with suppress(CallInterrupted):
+            _raise_in_thread(threading.current_thread(), CallInterrupted)
 
 
-def _raise_in_thread(thread: threading.Thread, error: type[BaseException] | None) -> None:
-    """Set the thread's pending exception, or clear it with None."""
-    exception = None if error is None else ctypes.py_object(error)
-    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), exception)
+def _is_at_safe_point(thread: threading.Thread) -> bool:
+    """Whether an exception in the thread would now leave no module half imported and no lock held.
+
+    `with lock:` is safe, but `logging` and others call `acquire()` just before a `try`. Other state machines would wait
+    for such a lock forever.
+    """
+    top = sys._current_frames().get(thread.ident or 0)
+    if top is None:
+        return True
+    position, line = top.f_lasti, top.f_lineno
+    if _LOCK_FUNCTIONS.fullmatch(top.f_code.co_name):
+        return False
+    if "acquire" in top.f_code.co_names and any(
+        each.argval == "acquire" and each.positions and each.positions.lineno == line
+        for each in dis.get_instructions(top.f_code)
+    ):
+        return False
+    frame: FrameType | None = top
+    while frame is not None:
+        if frame.f_code.co_filename == "<frozen importlib._bootstrap>":
+            return False
+        frame = frame.f_back
+    # The thread may have had the GIL meanwhile.
+    return sys._current_frames().get(thread.ident or 0) is top and top.f_lasti == position
+
+
+def _raise_in_thread(thread: threading.Thread, error: type[BaseException]) -> None:
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), ctypes.py_object(error))

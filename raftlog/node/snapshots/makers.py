@@ -1,7 +1,7 @@
 """The two ways to take a snapshot: another process replays the log, or this one captures and writes its state."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Coroutine, Iterator
 from functools import partial
 from typing import Any
 
@@ -9,8 +9,8 @@ import msgspec
 
 from raftlog.core.durable import SnapshotMeta
 from raftlog.core.ids import GroupId
+from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import LocalFailure
-from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.readback import Unreadable, read_back
 from raftlog.machine.saving.shared import SharedFile
 from raftlog.node.context import GroupContext
@@ -150,7 +150,7 @@ async def snapshot_by_capture(
     group: GroupId,
     pieces: Iterator[bytes | SharedFile],
     point: StatePoint,
-    rebuild: Callable[[Iterable[bytes | SharedFile]], RestoredState],
+    applier: Applier,
 ) -> Manifest:
     """Write the captured state at `point`, piece by piece, off the event loop.
 
@@ -173,7 +173,9 @@ async def snapshot_by_capture(
             else:
                 written.clear()
         if size <= READ_BACK:
-            await context.offload.run(lambda: read_back(rebuild, lambda: written))
+            await context.offload.run(
+                partial(applier.run_isolated, read_back, applier.rebuild, lambda: written)
+            )
         return await writer.commit(point.digest)
     except NotTaken:
         await _remove_attempt(snapshots, id)

@@ -285,7 +285,7 @@ class SnapshotSchedule:
             return None
         self._warn_of_unsaved(applier)
         pieces = self._count_pieces(applier.share(view), None if replay is None else SMALL_STATE)
-        capture = partial(snapshot_by_capture, self._context, self._group, pieces, point, applier.rebuild)
+        capture = partial(snapshot_by_capture, self._context, self._group, pieces, point, applier)
         return capture if replay is None else partial(_capture_or_replay, capture, replay)
 
     def _replay_maker(self, point: StatePoint) -> SnapshotMaker | None:
