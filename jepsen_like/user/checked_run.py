@@ -50,7 +50,7 @@ class CheckedRun:
         self.timeline = ""
         """The path of the run's picture, if one was drawn."""
         self.reached = Reached(stopped_early=list(workload.stopped_early))
-        """What came of drawn calls, and the time limits that were reached."""
+        """The outcomes of the generated calls, and the time limits that the run reached."""
 
 
 def run_and_check(

@@ -16,7 +16,7 @@ USUAL_SEEDS: Final = 200
 USUAL_EVENTS: Final = 200_000
 """The default budget, in events of the simulator. No further seed begins once the runs have used it up."""
 DRAWN_EVENTS: Final = 25_000
-"""What the check of generated logs before a run counts against that budget."""
+"""The events charged to `USUAL_EVENTS` for checking a seed's generated logs before its run."""
 
 
 def chosen_seeds(seeds: int | Iterable[int]) -> list[int]:

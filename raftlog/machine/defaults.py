@@ -35,7 +35,7 @@ class ForbiddenDefaults:
             for at, field in enumerate(self._fields)
             if not field.required and not _allows(field.type, field.default)
         }
-        """What is sent for each forbidden default that cannot be omitted, by position."""
+        """By parameter position, the encoded value sent for a forbidden default that the call cannot omit."""
         self._nested = {
             at: node
             for at, field in enumerate(self._fields)

@@ -95,8 +95,8 @@ class StepAnswer(msgspec.Struct, array_like=True):
     ended: bool = False
     """The statement has undone the whole transaction, as `or rollback` does."""
     without_keys: bool = False
-    """It rebuilds a table that others refer to. So the transaction goes on as after `pragma foreign_keys = off`, or the
-    rows of those would go, too."""
+    """The statement rebuilds a referenced table. The transaction continues as after `pragma foreign_keys = off`, so
+    that the referring rows are kept."""
     types: list[str] = []
     """Of the columns, as they were declared."""
 

@@ -61,7 +61,7 @@ class Arithmetic(msgspec.Struct, frozen=True):
 
 _after_import: dict[str, Arithmetic] = {}
 _imported_locals: dict[int, tuple[threading.local, dict[str, object]]] = {}
-"""By id, each thread local that `importing_apart` saw created, with its attributes in the importing thread."""
+"""Maps the id of each thread local created under `importing_apart` to the object and its attributes at import."""
 
 
 @contextmanager
@@ -122,7 +122,7 @@ class Isolation:
         return self._shared.copy().run(self._with_settings, work, *args)
 
     def each(self, pieces: Iterable[T]) -> Iterator[T]:
-        """The same pieces, each made by `run_alone`."""
+        """Yield the items of `pieces`, advancing the iterator through `run_alone` for each item."""
         left = iter(pieces)
         while (piece := self.run_alone(next, left, None)) is not None:
             yield piece

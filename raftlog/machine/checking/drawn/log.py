@@ -35,7 +35,7 @@ REPEATED: Final = 64
 MAX_STEPS: Final = 10_000_000
 """Lines after which a command is interrupted as an endless loop."""
 _MAX_LOOP_STEPS: Final = 20_000
-"""The same for a call with a large number, and for unusual arguments to a method that has already reached a limit."""
+"""The lower step limit for a call with a large number, or with unusual arguments after its method reached a limit."""
 _MAX_LOG_STEPS: Final = 30_000_000
 """Lines after which a log ends, even if it is shorter than planned."""
 _LOOP_SECONDS: Final = 0.15
