@@ -26,7 +26,7 @@ from raftlog.archive.reading.search import Search
 from raftlog.archive.stored.files import ArchiveFiles
 from raftlog.archive.stored.format import SnapshotInfo
 from raftlog.archive.stored.keys import Keys
-from raftlog.archive.stored.store import open_store
+from raftlog.archive.stored.store import Store, open_store
 from raftlog.core.entry import CommandId
 from raftlog.machine.applying.code import fingerprint
 from raftlog.machine.contract import StateMachine
@@ -66,7 +66,7 @@ class Archive:
 
     def __init__(
         self,
-        place: str | os.PathLike[str],
+        place: str | os.PathLike[str] | Store,
         *,
         key: str | os.PathLike[str] | None = None,
         classes: Iterable[type[StateMachine]] = (),
@@ -79,7 +79,7 @@ class Archive:
         """Open it.
 
         Args:
-            place: a directory, or a URL such as `s3://bucket/shop`.
+            place: a directory, a URL such as `s3://bucket/shop`, or a `Store`.
             key: the file with the secret key, if it is encrypted.
             classes: run the machines whose classes had the same names; others are imported as the nodes did.
             archived_code: import those others from the sources in the archive.

@@ -42,8 +42,10 @@ class Store(Protocol):
         ...
 
 
-def open_store(place: str | os.PathLike[str]) -> Store:
-    """A directory, or a URL such as `s3://bucket/shop`. Nothing is touched yet. Raises ArchiveError."""
+def open_store(place: str | os.PathLike[str] | Store) -> Store:
+    """Return the store of a directory or of a URL such as `s3://bucket/shop`, without any I/O. Raises ArchiveError."""
+    if not isinstance(place, str | os.PathLike):
+        return place
     text = os.fspath(place)
     if text.lower().startswith("file://"):
         return DirectoryStore(Path(unquote(urlsplit(text).path)))
@@ -116,7 +118,8 @@ class DirectoryStore:
             for name in names:
                 (self._directory / name).unlink(missing_ok=True)
             for folder in {(self._directory / name).parent for name in names}:
-                sync_directory(folder)
+                with suppress(FileNotFoundError):
+                    sync_directory(folder)
 
     @contextmanager
     def _failing(self, what: str) -> Iterator[None]:
