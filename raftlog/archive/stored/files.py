@@ -1,6 +1,7 @@
 """`ArchiveFiles`: writes and reads the files of one archive, compressed, encrypted and checked. Its methods block."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Self, TypeVar
 
 import msgspec
@@ -37,6 +38,7 @@ _LEVEL = 1
 _FED = 1 << 16
 """Bytes that a decompressor gets at a time: it copies all that follows the end of its frame."""
 _TRIES = 3
+_AGE_HEADER = b"age-encryption.org/"
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 
 
@@ -125,15 +127,21 @@ class ArchiveFiles:
     # -- writing
 
     def write(self, name: str, frames: bytes) -> None:
-        """Write what was compressed, and read it back."""
+        """Write compressed frames, and read them back. An existing file of that name stays unless it is damaged."""
         content = self.keys.encrypt(frames) if name.endswith(".age") else frames
-        try:
-            is_wrong = self.store.create(name, content) and self.store.read(name) != content
-        except FileMissing:
-            is_wrong = True
-        if is_wrong:
-            self.store.remove([name])
-            raise StoreFailed(f"{self.store.place}/{name} did not read back as it was written")
+        is_new = self.store.create(name, content)
+        if not is_new:
+            with suppress(FileMissing):
+                if self.is_intact(name, self.store.read(name)):
+                    return  # from another archiver, or from a write whose response was lost
+                self.store.remove([name])
+            is_new = self.store.create(name, content)
+        with suppress(FileMissing):
+            if self.store.read(name) == content:
+                return
+            if is_new:
+                self.store.remove([name])
+        raise StoreFailed(f"{self.store.place}/{name} did not read back as it was written")
 
     def write_json(self, name: str, value: msgspec.Struct) -> None:
         """Write one of the files that are never encrypted."""
@@ -174,6 +182,17 @@ class ArchiveFiles:
             yield batch
         if index != file.last + 1:
             raise self.damaged(name, f"it ends with entry {index - 1}")
+
+    def is_intact(self, name: str, content: bytes) -> bool:
+        """Check the stored content of a file as far as that is possible without a secret key."""
+        if name.endswith(".age"):
+            return content.startswith(_AGE_HEADER)
+        try:
+            for _ in _decompress(content):
+                pass
+        except (ValueError, zstandard.ZstdError):
+            return False
+        return True
 
     def newest_mark(self) -> tuple[int, Mark]:
         """With its number; 0: there is none."""

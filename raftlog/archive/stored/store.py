@@ -16,6 +16,7 @@ from raftlog.syncs import sync_file
 
 _UNFINISHED = ".unfinished-"
 _ABANDONED_SECONDS = 3600
+_CONFLICT_TRIES = 3
 _URL = re.compile(r"[a-z][a-z0-9+]*://", re.IGNORECASE)
 
 
@@ -175,11 +176,15 @@ class ObjectStore:
     def create(self, name: str, content: bytes) -> bool:
         """See `Store.create`."""
         with self._failing("written"):
-            try:
-                self._store.put(name, content, mode="create", use_multipart=False)
-            except self._errors.AlreadyExistsError:
-                return False
-        return True
+            for _ in range(_CONFLICT_TRIES):
+                with suppress(self._errors.AlreadyExistsError):
+                    self._store.put(name, content, mode="create", use_multipart=False)
+                    return True
+                # obstore raises the same error for 412 (the object exists) and 409 (nothing was stored: retry).
+                with suppress(FileNotFoundError):
+                    self._store.head(name)
+                    return False
+        raise StoreFailed(f"{self.place}/{name} cannot be written: the store keeps reporting a conflict")
 
     def read(self, name: str) -> bytes:
         """See `Store.read`."""

@@ -1,0 +1,60 @@
+"""What object stores do and directories do not: conflicts, folder markers and slow transfers."""
+
+from datetime import timedelta
+
+import obstore.store
+import pytest
+from obstore.exceptions import AlreadyExistsError
+
+from raftlog.archive import StoreFailed
+from raftlog.archive.stored.files import ArchiveFiles, compress
+from raftlog.archive.stored.keys import Keys
+from raftlog.archive.stored.store import open_store
+from raftlog.testing.memory_store import MemoryStore
+
+
+class Bucket:
+    """Stands in for obstore's clients. The next `conflicts` writes get S3's 409, which stores nothing."""
+
+    def __init__(self) -> None:
+        self.objects = obstore.store.MemoryStore()
+        self.conflicts = 0
+        self.timeouts: list[timedelta] = []
+
+    def connect(self, url, *, client_options=None, **options):
+        self.timeouts.append((client_options or {}).get("timeout", timedelta(seconds=30)))
+        return self
+
+    def put(self, *arguments, **options):
+        if self.conflicts:
+            self.conflicts -= 1
+            raise AlreadyExistsError("409 Conflict")
+        return self.objects.put(*arguments, **options)
+
+    def __getattr__(self, name):
+        return getattr(self.objects, name)
+
+
+@pytest.fixture
+def bucket(monkeypatch) -> Bucket:
+    monkeypatch.setattr(obstore.store, "from_url", (bucket := Bucket()).connect)
+    return bucket
+
+
+def test_a_conflict_is_not_taken_for_an_existing_file(bucket: Bucket) -> None:
+    store, bucket.conflicts = open_store("memory:///"), 1
+    assert store.create("a", b"x")
+    bucket.conflicts = 100
+    assert not store.create("a", b"y")
+    with pytest.raises(StoreFailed, match="conflict"):
+        store.create("b", b"x")
+
+
+def test_a_file_that_is_said_to_exist_is_read_back(monkeypatch) -> None:
+    files = ArchiveFiles.open_to_write(store := MemoryStore(), Keys(), 1, 2)
+    store.files["a.zst"] = compress(b"whole")[:-1]
+    files.write("a.zst", compress(b"whole"))
+    assert files.read("a.zst") == b"whole"
+    monkeypatch.setattr(store, "create", lambda name, content: False)
+    with pytest.raises(StoreFailed, match="did not read back"):
+        files.write("b.zst", compress(b"x"))
