@@ -58,3 +58,14 @@ def test_a_file_that_is_said_to_exist_is_read_back(monkeypatch) -> None:
     monkeypatch.setattr(store, "create", lambda name, content: False)
     with pytest.raises(StoreFailed, match="did not read back"):
         files.write("b.zst", compress(b"x"))
+
+
+def test_folder_markers_are_no_files(bucket: Bucket, monkeypatch) -> None:
+    listed = [{"path": path, "size": 0} for path in ("", "groups", "groups/0", "groups/0/empty")]
+    monkeypatch.setattr(bucket, "list", lambda folder, chunk_size: [listed])
+    assert open_store("memory:///").names("") == ["groups/0/empty"]
+
+
+def test_a_place_with_only_a_placeholder_is_empty() -> None:
+    (store := MemoryStore()).create(".keep", b"")
+    assert ArchiveFiles.open_to_write(store, Keys(), 1, 2).identity.cluster_id == 1

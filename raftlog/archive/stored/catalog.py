@@ -34,7 +34,7 @@ class GroupFiles:
         """`names` are those in the group's folder. They were listed after the mark was read."""
         found: dict[str, list[tuple[int, ...]]] = {"entries": [], "snapshots": [], "gaps": []}
         for name in names:
-            found.get(name.split("/")[2], []).append(numbers_in(name))
+            found.get(name.removeprefix(folder(group)).partition("/")[0], []).append(numbers_in(name))
         self.group = group
         self.mark = mark
         self.parts = {name for name in names if name.startswith(folder(group, "parts"))}

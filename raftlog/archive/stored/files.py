@@ -38,6 +38,8 @@ _LEVEL = 1
 _FED = 1 << 16
 """Bytes that a decompressor gets at a time: it copies all that follows the end of its frame."""
 _TRIES = 3
+_PLACEHOLDERS = (".DS_Store", ".bzEmpty", ".emptyFolderPlaceholder", ".gitkeep", ".keep", "desktop.ini")
+"""Files that consoles and file managers put into an empty folder."""
 _AGE_HEADER = b"age-encryption.org/"
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 
@@ -83,7 +85,8 @@ class ArchiveFiles:
         try:
             store.read(IDENTITY)
         except FileMissing:
-            if (others := store.names("")) and IDENTITY not in others:
+            others = [each for each in store.names("") if each not in _PLACEHOLDERS]
+            if others and IDENTITY not in others:
                 raise ArchiveError(
                     f"{store.place} has other files ({others[0]}): name a place that is empty"
                 ) from None

@@ -197,9 +197,11 @@ class ObjectStore:
     def names(self, folder: str) -> list[str]:
         """See `Store.names`."""
         with self._failing("read"):
-            return sorted(
-                each["path"] for page in self._store.list(folder or None, chunk_size=1000) for each in page
-            )
+            pages = self._store.list(folder or None, chunk_size=1000)
+            sizes = {each["path"]: each["size"] for page in pages for each in page}
+        # Consoles and gateways write an empty object "folder/", which obstore lists without the slash.
+        folders = {"", folder.rstrip("/"), *(name.rpartition("/")[0] for name in sizes)}
+        return sorted(name for name, size in sizes.items() if size or name not in folders)
 
     def remove(self, names: Sequence[str]) -> None:
         """See `Store.remove`."""
