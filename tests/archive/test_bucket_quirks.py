@@ -1,7 +1,5 @@
 """What object stores do and directories do not: conflicts, folder markers and slow transfers."""
 
-from datetime import timedelta
-
 import obstore.store
 import pytest
 from obstore.exceptions import AlreadyExistsError
@@ -19,10 +17,10 @@ class Bucket:
     def __init__(self) -> None:
         self.objects = obstore.store.MemoryStore()
         self.conflicts = 0
-        self.timeouts: list[timedelta] = []
+        self.timeouts: list[int] = []
 
     def connect(self, url, *, client_options=None, **options):
-        self.timeouts.append((client_options or {}).get("timeout", timedelta(seconds=30)))
+        self.timeouts.append(int(client_options["timeout"].removesuffix("s")) if client_options else 30)
         return self
 
     def put(self, *arguments, **options):
@@ -69,3 +67,11 @@ def test_folder_markers_are_no_files(bucket: Bucket, monkeypatch) -> None:
 def test_a_place_with_only_a_placeholder_is_empty() -> None:
     (store := MemoryStore()).create(".keep", b"")
     assert ArchiveFiles.open_to_write(store, Keys(), 1, 2).identity.cluster_id == 1
+
+
+def test_large_transfers_get_the_time_that_a_slow_link_needs(bucket: Bucket) -> None:
+    content, seconds_at_128_kbit = bytes(8 << 20), 524
+    open_store("memory:///").create("a", content)
+    assert bucket.timeouts[-1] > seconds_at_128_kbit
+    assert open_store("memory:///").read("a") == content
+    assert bucket.timeouts[-1] > seconds_at_128_kbit

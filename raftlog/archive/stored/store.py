@@ -6,8 +6,9 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 from urllib.parse import unquote, urlsplit
 
 from raftlog.archive.errors import ArchiveError, FileMissing, StoreFailed
@@ -17,6 +18,19 @@ from raftlog.syncs import sync_file
 _UNFINISHED = ".unfinished-"
 _ABANDONED_SECONDS = 3600
 _CONFLICT_TRIES = 3
+_CLIENT_OPTIONS = (
+    "allow_http",
+    "allow_invalid_certificates",
+    "connect_timeout",
+    "http1_only",
+    "http2_only",
+    "proxy_ca_certificate",
+    "proxy_excludes",
+    "proxy_url",
+    "user_agent",
+)
+_QUICK_BYTES = 128 << 10
+_MIN_BYTES_PER_SECOND = 8 << 10
 _URL = re.compile(r"[a-z][a-z0-9+]*://", re.IGNORECASE)
 
 
@@ -167,18 +181,22 @@ class ObjectStore:
             )
         self.place = url.rstrip("/")
         self._errors = obstore.exceptions
+        self._connect = partial(
+            obstore.store.from_url,
+            self.place,
+            retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=5)},
+        )
         with self._failing("used"):
-            self._store = obstore.store.from_url(
-                self.place,
-                retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=5)},
-            )
+            self._store = self._connect()
+        self._patient: dict[int, Any] = {}
+        """Clients with longer timeouts, by seconds."""
 
     def create(self, name: str, content: bytes) -> bool:
         """See `Store.create`."""
         with self._failing("written"):
             for _ in range(_CONFLICT_TRIES):
                 with suppress(self._errors.AlreadyExistsError):
-                    self._store.put(name, content, mode="create", use_multipart=False)
+                    self._client_for(len(content)).put(name, content, mode="create", use_multipart=False)
                     return True
                 # obstore raises the same error for 412 (the object exists) and 409 (nothing was stored: retry).
                 with suppress(FileNotFoundError):
@@ -190,7 +208,10 @@ class ObjectStore:
         """See `Store.read`."""
         with self._failing("read"):
             try:
-                return bytes(self._store.get(name).bytes())
+                found = self._store.get(name)
+                if (client := self._client_for(found.meta["size"])) is not self._store:
+                    found = client.get(name)
+                return bytes(found.bytes())
             except FileNotFoundError:
                 raise FileMissing(f"{self.place}/{name} is missing") from None
 
@@ -212,6 +233,24 @@ class ObjectStore:
                 for name in names:
                     with suppress(FileNotFoundError):
                         self._store.delete(name)
+
+    def _client_for(self, size: int) -> Any:
+        """Return a client whose timeout allows a slow link to carry this many bytes.
+
+        obstore limits a whole request, by default to 30 seconds, however steadily the request progresses.
+        """
+        if size <= _QUICK_BYTES or "AWS_TIMEOUT" in os.environ:
+            return self._store
+        seconds = 1 << (30 + size // _MIN_BYTES_PER_SECOND).bit_length()
+        if seconds not in self._patient:
+            # Explicit options replace all of those that obstore would take from the environment.
+            options = {
+                key: os.environ[name]
+                for key in _CLIENT_OPTIONS
+                if (name := f"AWS_{key.upper()}") in os.environ
+            }
+            self._patient[seconds] = self._connect(client_options=options | {"timeout": f"{seconds}s"})
+        return self._patient[seconds]
 
     @contextmanager
     def _failing(self, what: str) -> Iterator[None]:
