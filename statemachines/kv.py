@@ -74,8 +74,8 @@ class KeyValue(Machine, emits=[Changed]):
     A key may expire: a timer removes it then, as `delete` would, and until that it is there for all commands and
     queries. Every other write of the key makes it stay. Time without a leader does not count.
 
-    Invariants: the index has exactly the keys of the map; `_version` counts the writes and deletions, so no value has
-    a higher version; the keys of `_expiring` are in the map, and each has a timer.
+    Invariants: the index has exactly the keys of the map; `_version` rises with each write and deletion, so no value
+    has a higher version; the keys of `_expiring` are in the map, and each has a timer.
     """
 
     version = 1
@@ -194,6 +194,10 @@ class KeyValue(Machine, emits=[Changed]):
         last = _end_of_prefix(prefix)
         end = len(self._keys) if last is None else self._keys.bisect_left(last)
         return end - self._keys.bisect_left(prefix)
+
+    def begin_history(self, context: Context) -> None:
+        """Skip the versions of a lost history, so that `set_if_version` cannot match another value by chance."""
+        self._version = max(self._version, context.log_time)
 
     def capture(self) -> object:
         """Copies of the index and the map, sharing keys and values: about 50 ms per million keys."""

@@ -180,6 +180,8 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
     """Locks still to be checked for an expired lease: a lock may never be asked for again."""
     _checked: int
     """How many locks there were after the last such check."""
+    _first_token: int
+    """Smaller tokens are from before a restore. A resource may have seen greater ones since, in the lost history."""
 
     def __init__(self) -> None:
         self.locks = {}
@@ -189,7 +191,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
         self._queued = {}
         self._ended_sessions = {}
         self._unchecked = []
-        self._bindings = self._checked = 0
+        self._bindings = self._checked = self._first_token = 0
 
     @command(errors=(Held, Crowded, NoSession))
     def acquire(
@@ -199,7 +201,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
 
         `holder` is a name that no other client uses. A waiting client repeats the call, with the same arguments,
         until it gets a lease. If the client holds the lock already, it gets the same token and a lease from now on,
-        so a repeated call is harmless.
+        so a repeated call is harmless. Only a token from before a restore is replaced.
 
         With `bound`, the lock or the place in the queue is given up when the client's session ends: when the client
         closes, or is silent for its `session_ttl`. The lease can then be long, and need not be renewed.
@@ -210,7 +212,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
         lock, issued = self._lock_at(name, context.monotonic)
         lease = lock.lease
         if lease is None or lease.holder == holder:
-            token = issued + 1 if lease is None else lease.token
+            token = issued + 1 if lease is None or lease.token < self._first_token else lease.token
             lease = Lease(holder, token, context.monotonic + ttl * 1000, session)
             return self._grant(context, name, Lock(lease, lock.waiting), max(issued, token))
         if not wait:
@@ -290,6 +292,11 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
     def _release_later(self, context: Context) -> None:
         if self._ended_sessions and context.has_timers:
             context.call_after(0, Locks.release_ended_locks, name="Locks")
+
+    def begin_history(self, context: Context) -> None:
+        """Skip the tokens of a lost history, so that tokens keep rising for the resources that have seen them."""
+        self.issued = max(self.issued, context.log_time)
+        self._first_token = self.issued + 1
 
     def shift_times(self, gap: int) -> None:
         """See `KeepsTimes`."""

@@ -197,6 +197,11 @@ class Queue(Machine):
     def _in_short(self, number: int) -> Item:
         return Item(number, self._values[number][:1000])
 
+    def begin_history(self, context: Context) -> None:
+        """Skip the numbers of a lost history, so that `done` with one of its claims cannot remove another item."""
+        self._numbers = max(self._numbers, context.log_time)
+        self._claimed = max(self._claimed, context.log_time)
+
     def capture(self) -> object:
         """Copies of the items and claims, sharing the values: about 30 ms per million."""
         ends = [block.copy() for block in self._blocks.values()]

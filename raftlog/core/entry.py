@@ -20,6 +20,9 @@ COMPARE = b"compare states"
 COMPARE_PARTS = b"compare parts of states"
 """The same, with a digest of each part, to find out in what the states differ."""
 
+NEW_HISTORY = b"new history"
+"""The payload of the no-op with which a log begins that replaces another log."""
+
 _HEAD = struct.Struct("<QQQBQ")
 
 
@@ -28,7 +31,8 @@ class EntryKind(IntEnum):
 
     NO_OP = 1
     """Opens a leader's term, so that something of its own term can commit (paper 5.4.2). With `COMPARE` or
-    `COMPARE_PARTS` as its payload it marks where replicas compare their states; earlier releases pass over that."""
+    `COMPARE_PARTS` as its payload it marks where replicas compare their states, and with `NEW_HISTORY` the entry
+    `Membership.new_history_at`. Earlier releases ignore the payload."""
     COMMANDS = 2
     MEMBERSHIP = 3
     TRUNCATION_MARK = 4

@@ -45,6 +45,9 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     """Which calls of the group's machine all members know, encoded by `raftlog.machine`; empty: not recorded."""
     restored_at: Index = 0
     """The last entry of the backup that the cluster began with, if that may have timers; else 0. It never changes."""
+    new_history_at: Index = 0
+    """The first entry of this log, if it replaces a log that clients may have seen: after a restore, or where a removed
+    state machine had the same name. Otherwise 0. It never changes."""
 
     def __post_init__(self) -> None:
         ids = tuple(member.id for member in self.members)

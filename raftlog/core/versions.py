@@ -13,7 +13,8 @@ declared errors and private fields of results are sent whole (`SENDS_WHOLE`), ma
 clients are told that they lost something with a session (`KEEPS_TIME`). SQL scripts run in their order. Level 5: `Sql`
 has transactions that clients keep open (`TRANSACTIONS`). Level 6: a cluster may have many groups (`MANY_GROUPS`),
 and machines have timers (`HAS_TIMERS`). Level 7: in `Sql`, dropping a table runs the foreign key actions of the tables
-that refer to it, and commands may hold defaults that their annotations forbid (`FILLS_DEFAULTS`).
+that refer to it, and commands may hold defaults that their annotations forbid (`FILLS_DEFAULTS`). State machines
+skip the ids of a lost history (`BEGINS_HISTORY`).
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a higher
 level. Code that uses it first checks `Membership.versions`.
@@ -42,6 +43,9 @@ SEEDS_BY_TIME = 4
 """The level from which on random numbers of commands depend on log time, too."""
 FILLS_DEFAULTS = 7
 """The level from which on a command may contain a default that its annotation forbids, as in `x: int = None`."""
+
+BEGINS_HISTORY = 7
+"""The level from which on `StateMachine.begin_history` is called."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

@@ -368,6 +368,19 @@ class StateMachine(ABC):
         """
         return False
 
+    def begin_history(self, context: Context) -> None:  # noqa: B027 - most state machines have nothing to do
+        """Skip the ids that clients may have from a lost history.
+
+        Called once, on every replica alike, before the first command of a restored cluster, and of a state machine that
+        has the name of a removed one. The state does not know which numbers were given out since its backup, but no
+        counter grows as fast as the log time:
+
+            self.last_ticket = max(self.last_ticket, context.log_time)
+
+        A backup of an earlier release gets the call when the feature level rises. An exception is logged, and changes
+        made before it stand.
+        """
+
     def check(self, body: bytes, *, query: bool = False) -> str | None:
         """Why a command (or query) can never succeed, in one sentence, or None. Asked before it is proposed."""
         return None

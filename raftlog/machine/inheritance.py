@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from inspect import get_annotations
 from typing import Any
 
-_HOOKS = ("session_ended", "shift_times")
+_HOOKS = ("session_ended", "shift_times", "begin_history")
 
 
 def saving_classes(cls: type, root: type, methods: Sequence[str]) -> list[type]:

@@ -49,12 +49,12 @@ async def add_machines(first: Replica, first_name: str, machines: Sequence[NewMa
     if cluster.joint or state.memberships[-1].index > state.committed:
         raise CallFailed("add", Refusal("the members of the cluster are just being changed: try again"))
     described = FirstMachine(first_name, first.applier.generations.name)
-    bodies = (
-        encode_call(
-            Groups.add, name, spec, machine.name, _first_membership(cluster, machine.version), described
-        )
-        for name, spec, machine in machines
-    )
+    bodies = []
+    for name, spec, machine in machines:
+        # A restored cluster does not know which names were added after its backup.
+        replaces = cluster.new_history_at > 0 or name in first.applier.group_list.removed_names
+        membership = _first_membership(cluster, machine.version, replaces=replaces)
+        bodies.append(encode_call(Groups.add, name, spec, machine.name, membership, described))
     return await _propose(first, *bodies)
 
 
@@ -87,7 +87,7 @@ async def _propose(first: Replica, *bodies: bytes) -> Sequence[Result]:
     return await future_of_callback(partial(first.proposals.submit, commands))
 
 
-def _first_membership(cluster: Membership, version: int) -> Membership:
+def _first_membership(cluster: Membership, version: int, *, replaces: bool) -> Membership:
     """That of a new group. Learners that wait for their promotion come later: see `steps_towards`."""
     members = tuple(each for each in cluster.members if not each.promote_when_ready)
     return Membership(
@@ -95,4 +95,5 @@ def _first_membership(cluster: Membership, version: int) -> Membership:
         learners=tuple(each.id for each in members if each.id in cluster.learners),
         members=members,
         versions=Versions(cluster.versions.level, version),
+        new_history_at=1 if replaces else 0,
     )

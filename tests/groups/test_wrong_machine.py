@@ -70,7 +70,7 @@ async def test_machine_with_a_name_of_its_own_takes_no_calls_from_a_subclass(wor
 
 
 @cluster_test()
-async def test_lock_of_a_removed_machine_is_lost_although_a_new_one_gives_the_same_token(
+async def test_lock_of_a_removed_machine_is_lost_although_a_new_one_has_its_name(
     world: World,
 ) -> None:
     await add_machine(world, "locks", Locks)
@@ -79,7 +79,7 @@ async def test_lock_of_a_removed_machine_is_lost_although_a_new_one_gives_the_sa
         await remove_machine(world, "locks")
         await add_machine(world, "locks", Locks)
         new = await client.call(Locks.acquire, "a", "another", 60_000)
-        assert new.token == old.token
+        assert new.token > old.token
         await until(lambda: old.lost)
         with suppress(LockLost):
             await block.aclose()

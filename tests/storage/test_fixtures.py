@@ -4,6 +4,7 @@ from pathlib import Path
 from random import Random
 
 import msgspec
+from msgspec.structs import replace
 
 from raftlog.core.durable import HardState, TermRun
 from raftlog.core.entry import CommandId
@@ -124,7 +125,8 @@ async def test_a_restored_directory_of_format_1_is_read_and_initialised() -> Non
         applier = Applier(Counter, group=group)
         applier.restore([part async for part in wal.snapshots.stream(manifest)])
         assert counted(applier) == value
-        assert wal.recovered(group).base.membership == MembershipAt(0, members)
+        base = wal.recovered(group).base
+        assert base.membership == MembershipAt(0, replace(members, new_history_at=base.last.index + 1))
     await wal.close()
 
 

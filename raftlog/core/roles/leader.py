@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from raftlog.core.change import Change as MembershipChange
 from raftlog.core.digests import Difference, StateDigest, may_compare
-from raftlog.core.entry import Entry, EntryKind
+from raftlog.core.entry import NEW_HISTORY, Entry, EntryKind
 from raftlog.core.ids import EntryId, Index, Micros, NodeId, RequestId
 from raftlog.core.leadership.comparison import DigestComparison
 from raftlog.core.leadership.log_clock import LogClock
@@ -108,7 +108,8 @@ class Leader(Role):
     def enter(self) -> Transition | None:
         """Append a no-op and send the first heartbeat."""
         self.state.led_term = self.state.term
-        self.term_start = self._create(EntryKind.NO_OP, b"").index
+        begins_history = self.state.log.last.index + 1 == self.state.membership.new_history_at
+        self.term_start = self._create(EntryKind.NO_OP, NEW_HISTORY if begins_history else b"").index
         self._heartbeat()
         return None
 

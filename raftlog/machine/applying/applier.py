@@ -15,11 +15,12 @@ import msgspec
 import xxhash
 
 from raftlog.core.digests import Origin
-from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
+from raftlog.core.entry import NEW_HISTORY, Command, CommandId, Entry, EntryKind, decode_commands
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId, Micros
 from raftlog.core.membership import decode_membership
 from raftlog.core.versions import (
+    BEGINS_HISTORY,
     COMPARES_MIGRATIONS,
     COMPOSES_STATE,
     HAS_TIMERS,
@@ -360,8 +361,20 @@ class Applier:
                 raise runner.stop(commands[ordinal], ordinal, error) from error
             finally:
                 self._is_applying = False
+        elif entry.kind is not EntryKind.COMMANDS and self._begins_history(entry):
+            runner.context.version = self.versions.command_version
+            runner.begin_history()
         self._finish(entry, results)
         return results
+
+    def _begins_history(self, entry: Entry) -> bool:
+        """Whether the entry is the first of a new history or, if the level was too low then, raises the level."""
+        if self.versions.level >= BEGINS_HISTORY:
+            return entry.kind is EntryKind.NO_OP and entry.payload == NEW_HISTORY
+        if entry.kind is not EntryKind.MEMBERSHIP:
+            return False
+        membership = decode_membership(entry.payload)
+        return membership.new_history_at > 0 and membership.versions.level >= BEGINS_HISTORY
 
     def _finish(self, entry: Entry, results: list[Result]) -> None:
         seed = xxhash.xxh3_64_intdigest(_DIGEST_AND_CHECKSUM.pack(self.digest, entry.checksum))

@@ -265,6 +265,24 @@ class CommandRunner:
             where = f"{self.machine.name}.session_ended"
             self._on_fault(FaultReport(context.index, context.ordinal, where, error, has_caller=False))
 
+    def begin_history(self) -> None:
+        """Call `StateMachine.begin_history` in an entry without commands. An exception is handled as in a command.
+
+        Raises:
+            ApplyStopped: this node cannot go on; see there.
+        """
+        context, where = self.context, f"{self.machine.name}.begin_history"
+        context.ordinal = context.session = 0
+        try:
+            self._call(self.machine.begin_history, context)
+        except BaseException as error:
+            if stops_applying(error, context.level):
+                self.stopped = ApplyStopped(context.index, 0, where, error)
+                raise self.stopped from error
+            self.doubtful |= may_be_local(error)
+            self._on_fault(FaultReport(context.index, None, where, error, has_caller=False))
+        self._change_timers()
+
     def _faulted(self, command: Command, ordinal: int, error: BaseException) -> Result:
         if stops_applying(error, self.context.level):
             raise self.stop(command, ordinal, error) from error

@@ -29,6 +29,10 @@ class MachineWrapper(StateMachine):
         """See `StateMachine.session_ended`."""
         return self.inner.session_ended(session, context)
 
+    def begin_history(self, context: Context) -> None:
+        """See `StateMachine.begin_history`."""
+        self.inner.begin_history(context)
+
     def shift_times(self, gap: Micros) -> None:
         """See `KeepsTimes`."""
         if isinstance(self.inner, KeepsTimes):

@@ -74,8 +74,9 @@ class SqlMachine(Machine):
             if not hasattr(method.function, "_raw"):
                 whole = _as_command if isinstance(method, CommandMethod) else _as_query
                 method.function = whole(method.function)
-        if "session_ended" in cls.__dict__:
-            cls.session_ended = _as_command(cls.__dict__["session_ended"])  # type: ignore[method-assign]
+        for hook in ("session_ended", "begin_history"):
+            if hook in cls.__dict__:
+                setattr(cls, hook, _as_command(cls.__dict__[hook]))
 
     @property
     def db(self) -> Database:

@@ -199,4 +199,5 @@ def _remove_node(membership: Membership, node: NodeId) -> Membership:
         versions=membership.versions,
         calls=membership.calls,
         restored_at=membership.restored_at,
+        new_history_at=membership.new_history_at,
     )

@@ -181,7 +181,13 @@ async def adopt(
         versions = manifest.meta.membership.membership.versions
         restored_at = manifest.meta.last.index if versions.level >= HAS_TIMERS else 0
         calls = membership.calls if manifest.group == META_GROUP else b""  # other leaders record their own
-        members = msgspec.structs.replace(membership, versions=versions, calls=calls, restored_at=restored_at)
+        members = msgspec.structs.replace(
+            membership,
+            versions=versions,
+            calls=calls,
+            restored_at=restored_at,
+            new_history_at=manifest.meta.last.index + 1,
+        )
         meta = msgspec.structs.replace(manifest.meta, membership=MembershipAt(0, members))
         await seal_snapshot(disk, msgspec.structs.replace(manifest, cluster=cluster, meta=meta))
         bases[manifest.group] = meta
