@@ -9,6 +9,7 @@
 - To receive the events of machines: `Event`, `Subscription`, `Position`, `NOW`, `Compacted` (`raftlog docs events`).
 - To test a machine: `check_machine`, and after a change `check_upgrade`.
 - To print text from users: `printable`. To read their files: `decode_text`, `read_lines`, `SqlScript`.
+- To parse durations and sizes as our flags do: `parse_duration`, `parse_size`, and the flag type `Seconds`.
 - For exceptions of your own that leave a process: `Portable`.
 - To have another process work for a machine, which then must not wait for it: `Worker`, `ParentProcess`.
 - What a machine's front end gets of its node: `OwnNode` (`raftlog docs topics`), over HTTP `FrontEndNode`
@@ -87,6 +88,7 @@ if TYPE_CHECKING:
     from raftlog.server.http.console.page import ConsolePage
     from raftlog.server.http.front_end import FrontEndNode
     from raftlog.transport.tls import TlsFiles
+    from raftlog.units import parse_duration, parse_size
     from raftlog.worker import ParentProcess, Worker, WorkerEnded
 else:  # what a machine's class needs is there at once; importing all the rest takes several times as long
     __getattr__ = on_demand(
@@ -125,6 +127,8 @@ else:  # what a machine's class needs is there at once; importing all the rest t
             "check_machine": "raftlog.machine.checking.check",
             "check_upgrade": "raftlog.operations.upgrades",
             "disconnected": "raftlog.client",
+            "parse_duration": "raftlog.units",
+            "parse_size": "raftlog.units",
         },
     )
 
@@ -206,6 +210,8 @@ __all__ = [
     "decode_text",
     "disconnected",
     "encode_call",
+    "parse_duration",
+    "parse_size",
     "parse_start",
     "printable",
     "query",

@@ -20,6 +20,7 @@ from jepsen_like.check.formats.files import MOST_BYTES, format_of, utf8
 from jepsen_like.check.history import EventType, History, Value
 from jepsen_like.check.models import WITHOUT_INITIAL
 from jepsen_like.check.verdict import Verdict
+from raftlog.cli.parameters import Seconds
 from raftlog.text import printable, read_file
 
 _EXITS = {Verdict.VALID: 0, Verdict.INVALID: 1, Verdict.UNKNOWN: 2}
@@ -44,7 +45,7 @@ _TIMEOUT = 300  # seconds; a search can take exponential time
 )
 @click.option(
     "--timeout",
-    type=click.FloatRange(min=0),
+    type=Seconds(0, allow_inf=True),
     default=_TIMEOUT,
     show_default=True,
     metavar="SECONDS",

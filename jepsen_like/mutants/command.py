@@ -27,6 +27,7 @@ from jepsen_like.sim.commands.options import (
 )
 from jepsen_like.sim.plan import Tier
 from jepsen_like.sim.tiers import SIMULATORS, NoSuchSimulator
+from raftlog.cli.parameters import WholeDuration
 from raftlog.core.ids import Micros
 
 TIERS: tuple[Tier, ...] = get_args(Tier)
@@ -54,7 +55,7 @@ TIERS: tuple[Tier, ...] = get_args(Tier)
 )
 @click.option(
     "--cpu",
-    type=click.IntRange(1),
+    type=WholeDuration("seconds", 1),
     default=120,
     show_default=True,
     help="Processor seconds that one run may take.",

@@ -19,6 +19,7 @@ from jepsen_like.real.trial import Report, Trial
 from jepsen_like.report.pages.files import PAGE
 from jepsen_like.sim.commands.options import json_option
 from jepsen_like.workloads.names import WORKLOADS
+from raftlog.cli.parameters import WholeDuration
 
 ALL = "all"
 
@@ -51,7 +52,7 @@ ALL = "all"
 @click.option("--runs", type=click.IntRange(1), default=1, show_default=True, help="Of each combination.")
 @click.option("--first-seed", type=click.IntRange(0), default=0, show_default=True)
 @click.option(
-    "--seconds", type=click.IntRange(20), default=60, show_default=True, help="Under load, per run."
+    "--seconds", type=WholeDuration("seconds", 20), default=60, show_default=True, help="Under load, per run."
 )
 @click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True)
 @click.option("--clients", type=click.IntRange(1), default=8, show_default=True)

@@ -13,6 +13,7 @@ from jepsen_like.real.runs.clients import Clients
 from jepsen_like.workloads.registers import Registers
 from jepsen_like.workloads.workload import CheckerVerdict
 from raftlog import CallError, Client
+from raftlog.cli.parameters import Seconds
 from raftlog.clock import SystemClock
 from raftlog.server import Address, BadAddress
 from statemachines.kv import KeyValue
@@ -33,7 +34,11 @@ def _addresses(context: click.Context, parameter: click.Parameter, given: tuple[
 @click.command()
 @click.argument("addresses", metavar="ADDR...", nargs=-1, required=True, callback=_addresses)
 @click.option(
-    "--seconds", type=click.FloatRange(1), default=20.0, show_default=True, help="Duration of the load."
+    "--seconds",
+    type=Seconds(1, allow_inf=True),
+    default=20.0,
+    show_default=True,
+    help="Duration of the load.",
 )
 @click.option("--clients", type=click.IntRange(1, 1000), default=5, show_default=True)
 @click.option(

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Sequence
-from fractions import Fraction
 
 from jepsen_like.sim.image import Write
 from raftlog.core.change import AddLearner, Change, Demote, Describe, Promote, Remove, Replace
@@ -28,6 +27,7 @@ from raftlog.core.message import (
     VoteResponse,
 )
 from raftlog.core.versions import Versions
+from raftlog.units import parse_duration
 
 KINDS: dict[str, type[Message]] = {
     "pre-vote": PreVoteRequest,
@@ -46,9 +46,6 @@ KINDS: dict[str, type[Message]] = {
     "not-a-member": NotAMember,
 }
 KIND_NAMES = {kind: name for name, kind in KINDS.items()}
-
-
-_UNITS: dict[str, Micros] = {"us": 1, "ms": 1_000, "s": 1_000_000, "min": 60_000_000, "h": 3_600_000_000}
 
 
 # -- nodes, positions, spans of time
@@ -84,10 +81,7 @@ def position(text: str) -> EntryId:
 
 def span(text: str) -> Micros:
     """Microseconds of `250ms`, `1.5s`, `10min`."""
-    match = re.fullmatch(r"([\d.]+)(us|ms|s|min|h)", str(text))  # a number is what people try first
-    if match is None:
-        raise ValueError(f"{text!r} is not a span of time: write 250ms, 1.5s, 10min")
-    return int(Fraction(match[1]) * _UNITS[match[2]])
+    return round(parse_duration(str(text), unit=None) * 1_000_000)  # a number is what people try first
 
 
 def span_text(micros: Micros) -> str:

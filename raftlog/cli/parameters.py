@@ -1,18 +1,14 @@
-"""Types of parameters on the command line and in TOML files: addresses, paths, times and sizes."""
+"""Types of parameters on the command line and in TOML files: addresses, paths, durations and sizes."""
 
 import math
-import re
 from pathlib import Path
 from typing import Any
 
 import click
 
 from raftlog.server import Address, BadAddress
+from raftlog.units import parse_duration, parse_size
 
-_SECONDS = {"ms": 0.001, "s": 1, "min": 60, "m": 60, "h": 3600, "d": 86400}
-_TIME = re.compile(rf"\A(\d+(?:\.\d+)?) ?({'|'.join(_SECONDS)})\Z", re.IGNORECASE)
-_BYTES = {"": 1, "b": 1, "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30, "tib": 1 << 40}
-_SIZE = re.compile(r"\A(\d+) ?([A-Za-z]*)\Z")
 LARGEST = 1 << 62
 """Bytes or entries: more than any disk has."""
 
@@ -52,27 +48,48 @@ class UserPath(click.Path):
 
 
 class Seconds(click.FloatRange):
-    """A finite number of seconds within a range, or a number with a unit: `500ms`, `10min`, `6h`, `1d`.
+    """A duration within a range, converted to seconds: `500ms`, `1h30m`, or a bare number of seconds."""
 
-    Click's own type accepts `nan` and `inf`.
-    """
+    name = "duration"
+
+    def __init__(self, *limits: Any, allow_inf: bool = False, **options: Any) -> None:
+        """The arguments are those of `click.FloatRange`, in seconds. With `allow_inf`, `inf` means no limit."""
+        super().__init__(*limits, **options)
+        self._allow_inf = allow_inf
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """See click."""
-        if isinstance(value, str) and (found := _TIME.match(value.strip())):
-            value = float(found[1]) * _SECONDS[found[2].lower()]
         try:
-            float(value)
-        except ValueError:
-            self.fail(f"{value!r} is no time: write seconds, or a number with ms, s, min, h or d", param, ctx)
-        seconds: float = super().convert(value, param, ctx)
-        if not math.isfinite(seconds):
-            self.fail(f"{value} is no number of seconds.", param, ctx)
-        return seconds
+            seconds = parse_duration(str(value))
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+        if math.isinf(seconds) and not self._allow_inf:
+            self.fail(f"{value!r} is not a finite duration", param, ctx)
+        return float(super().convert(seconds, param, ctx))
+
+
+class WholeDuration(click.IntRange):
+    """A duration within a range, converted to a whole number of `unit`, which is also the unit of a bare number."""
+
+    name = "duration"
+
+    def __init__(self, unit: str, min: int, max: int | None = None) -> None:
+        super().__init__(min, max)
+        self._unit = unit
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """See click."""
+        try:
+            count = parse_duration(str(value), unit=self._unit) / parse_duration("1", unit=self._unit)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+        if math.isinf(count) or not math.isclose(count, round(count)):
+            self.fail(f"{value!r} is not a whole number of {self._unit}", param, ctx)
+        return int(super().convert(round(count), param, ctx))
 
 
 class SizeType(click.ParamType[int]):
-    """Bytes: a number, or one with KiB, MiB, GiB or TiB."""
+    """A size, converted to bytes: `64MiB`, `1.5GB`, or a bare number of bytes."""
 
     name = "size"
 
@@ -81,13 +98,10 @@ class SizeType(click.ParamType[int]):
 
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
         """See click."""
-        if isinstance(value, int):
-            return value
-        found = _SIZE.match(value.strip())
-        unit = None if found is None else _BYTES.get(found[2].lower())
-        if found is None or unit is None:
-            self.fail(f"{value!r} is no size: write bytes, or a number with KiB, MiB, GiB or TiB", param, ctx)
-        size = int(found[1]) * unit
+        try:
+            size = parse_size(str(value))
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
         if size > LARGEST:
             self.fail(f"{value!r} is more than any disk has", param, ctx)
         if size < self._least:
@@ -117,3 +131,5 @@ FILE = UserPath(dir_okay=False)
 DIRECTORY = UserPath(file_okay=False)
 EXISTING_DIRECTORY = UserPath(exists=True, file_okay=False)
 TIMEOUT = Seconds(0, min_open=True)
+ELECTION_TIMEOUT = WholeDuration("milliseconds", 10, 600_000)
+HEARTBEAT = WholeDuration("milliseconds", 1, 200_000)

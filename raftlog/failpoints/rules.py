@@ -1,7 +1,7 @@
 """Rules for failpoints, as values and as text: what happens at which failpoint, and when.
 
 wal.append.after_sync=crash                     each time the place is reached
-wal.append.before_write=delay(50ms)             us, ms or s
+wal.append.before_write=delay(50ms)             any duration with a unit
 bootstrap.before_rename=error*2                 twice at most
 writer.after_append=3rd:crash                   the third time (3rd:error*2: the third and the fourth)
 node.before_send=5%:error; loads.before_read=error      one time in twenty; several rules
@@ -15,6 +15,7 @@ import msgspec
 
 from raftlog.core.ids import Micros
 from raftlog.failpoints.points import ALL
+from raftlog.units import parse_duration
 
 
 class BadRule(ValueError):
@@ -34,9 +35,9 @@ class Delay(msgspec.Struct, frozen=True):
     micros: Micros
 
     def __str__(self) -> str:
-        for unit in ("s", "ms"):
-            if self.micros % _UNITS[unit] == 0:
-                return f"delay({self.micros // _UNITS[unit]}{unit})"
+        for unit, micros in (("s", 1_000_000), ("ms", 1_000)):
+            if self.micros % micros == 0:
+                return f"delay({self.micros // micros}{unit})"
         return f"delay({self.micros}us)"
 
 
@@ -125,7 +126,10 @@ def _action(found: re.Match[str]) -> Action:
         case "error":
             return Fail()
         case _:
-            return Delay(round(float(found["span"]) * _UNITS[found["unit"]]))
+            try:
+                return Delay(round(parse_duration(found["span"], unit=None) * 1_000_000))
+            except ValueError as error:
+                raise BadRule(f"{found[0]!r} is no action: {error}") from None
 
 
 def _times(text: str | None, default: int | None) -> int | None:
@@ -146,10 +150,9 @@ def _meant(name: str) -> str:
     return f": did you mean {' or '.join(close)}?"
 
 
-_UNITS = {"us": 1, "ms": 1_000, "s": 1_000_000}
 _RULE = re.compile(
     r"(?:(?P<ordinal>(?P<first>\d+)(?:st|nd|rd|th)):)?"
     r"(?:(?P<chance>\d+(?:\.\d+)?)%:)?"
-    r"(?:(?P<action>crash|error)|delay\((?P<span>\d+(?:\.\d+)?)(?P<unit>us|ms|s)\))"
+    r"(?:(?P<action>crash|error)|delay\((?P<span>[\d.][^()]*[^\W\d])\))"
     r"(?:\*(?P<times>\d+|always))?\Z"
 )

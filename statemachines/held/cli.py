@@ -8,7 +8,7 @@ from typing import NoReturn
 
 import click
 
-from raftlog import Invocation, printable
+from raftlog import Invocation, Seconds, printable
 from statemachines.held.acquisition import Request
 from statemachines.held.block import TTL, held
 from statemachines.held.command import CommandEnd, handling, run_command
@@ -49,7 +49,7 @@ class _WithCommand(click.Command):
 
 
 def _seconds(*names: str, help: str, default: float | None = None) -> click.Option:
-    return click.Option(names, type=float, metavar="SECONDS", default=default, show_default=True, help=help)
+    return click.Option(names, type=Seconds(0, allow_inf=True), default=default, show_default=True, help=help)
 
 
 @click.command(

@@ -14,7 +14,17 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from raftlog import CallError, CallFailed, CallUnknown, FrontEndNode, Level, NotText, SqlScript, decode_text
+from raftlog import (
+    CallError,
+    CallFailed,
+    CallUnknown,
+    FrontEndNode,
+    Level,
+    NotText,
+    SqlScript,
+    decode_text,
+    parse_duration,
+)
 from statemachines.rqlite.results import as_result
 from statemachines.rqlite.statements import BadRequest, read_statements
 from statemachines.sql import Rows, Sql, SqlError, Statement
@@ -33,8 +43,6 @@ _LEVELS = {
 }
 _STATUSES = {BadRequest: 400, CallFailed: 503, CallUnknown: 504, CallError: 500}
 _READ_STATEMENT = re.compile(r"\s*(?:select|values|explain|pragma)\b", re.IGNORECASE)
-_UNITS = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
-_DURATION = re.compile(r"([\d.]+)(ns|us|µs|ms|s|m|h)")
 _MAX_TIMEOUT = 60.0
 _SQLITE = b"SQLite format 3\0"
 
@@ -209,13 +217,9 @@ def _seconds(request: web.Request, name: str, default: float) -> float:
     if text is None:
         return default
     try:
-        if not text or _DURATION.sub("", text):
-            raise ValueError
-        return min(
-            sum(float(number) * _UNITS[unit] for number, unit in _DURATION.findall(text)), _MAX_TIMEOUT
-        )
-    except ValueError:
-        raise BadRequest(f"{name} is not a valid duration: write it as in 500ms or 10s") from None
+        return min(parse_duration(text, unit=None), _MAX_TIMEOUT)  # rqlite requires a unit too
+    except ValueError as error:
+        raise BadRequest(f"{name} is not a valid duration: {error}") from None
 
 
 def _response(

@@ -17,7 +17,7 @@ from sqlalchemy import URL, exc, pool, util
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.engine.interfaces import ConnectArgsType, DBAPIConnection, IsolationLevel
 
-from raftlog import TlsFiles
+from raftlog import TlsFiles, parse_duration
 from statemachines.sql import dbapi
 from statemachines.sql.dbapi import Connection
 from statemachines.sql.subscribers import OWN_TABLES
@@ -59,13 +59,11 @@ class RaftlogDialect(SQLiteDialect_pysqlite):
                 "in raftlog:///demo"
             )
         arguments: dict[str, Any] = {}
-        if "timeout" in options:
-            arguments["timeout"] = float(cast(str, options.pop("timeout")))
-        for name in ("isolation_level", "machine"):
+        for name in ("timeout", "isolation_level", "machine"):
             if name in options:
                 if not isinstance(value := options.pop(name), str):
                     raise exc.ArgumentError(f"the URL has {name} more than once: give one")
-                arguments[name] = value
+                arguments[name] = parse_duration(value) if name == "timeout" else value
         if files := {name: options.pop(name) for name in _TLS if name in options}:
             arguments["tls"] = TlsFiles(**files)  # type: ignore[arg-type]
         if options:

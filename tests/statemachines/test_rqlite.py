@@ -49,8 +49,9 @@ def test_a_node_answers_as_rqlite_does(url):
     status, answer = fetch(f"{url}/db/execute?queue&wait", ["delete from t where id = 3"])
     assert json.loads(answer) == {"results": [], "sequence_number": json.loads(answer)["sequence_number"]}
     assert call("query?level=some", "select 1")[0] == 400
-    assert call("query?timeout=2", "select 1") == (
-        400, "timeout is not a valid duration: write it as in 500ms or 10s",
+    status, reason = call("query?timeout=2", "select 1")
+    assert (status, reason.partition(": write a number with ms")[0]) == (
+        400, "timeout is not a valid duration: '2' is not a duration",
     )  # fmt: skip
 
     (node,) = json.loads(fetch(f"{url}/nodes")[1]).values()

@@ -20,6 +20,7 @@ from jepsen_like.sim.explore.scope import SCOPES, Scope
 from jepsen_like.sim.explore.search import Finding, NoSuchAction, Progress, Search, SearchReport, replay
 from jepsen_like.sim.invariants.table import with_meaning
 from raftlog import NotText, decode_text
+from raftlog.cli.parameters import Seconds
 
 _PROGRESS_INTERVAL: Final = 2.0
 """Seconds between two lines of progress."""
@@ -51,7 +52,11 @@ class Outcome(msgspec.Struct, frozen=True):
     help="States of one scope, at most; a million takes about 200 MB.",
 )
 @click.option(
-    "--seconds", type=click.FloatRange(0.1), default=60.0, show_default=True, help="For one scope, at most."
+    "--seconds",
+    type=Seconds(0.1, allow_inf=True),
+    default=60.0,
+    show_default=True,
+    help="For one scope, at most.",
 )
 @workers_option
 @json_option

@@ -10,7 +10,7 @@ import click
 
 from raftlog.cli.exits import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
-from raftlog.cli.parameters import DIRECTORY
+from raftlog.cli.parameters import DIRECTORY, WholeDuration
 from raftlog.operations.certificates import AUTHORITY, Authority, CannotCertify, Certified
 from raftlog.server import Address, BadOptions, check_name
 
@@ -54,7 +54,7 @@ class NodeType(click.ParamType[NodeSpec]):
 @click.option("--client", "clients", metavar="NAME", multiple=True, help="A client too; may be repeated.")
 @click.option(
     "--days",
-    type=click.IntRange(1, 3650),
+    type=WholeDuration("days", 1, 3660),
     default=365,
     show_default=True,
     help="For how long the certificates are valid.",

@@ -16,7 +16,7 @@ from raftlog.cli.exits import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.machine import MACHINES_HELP, find_machines
 from raftlog.cli.output import typed_command
-from raftlog.cli.parameters import DIRECTORY
+from raftlog.cli.parameters import DIRECTORY, ELECTION_TIMEOUT, HEARTBEAT
 from raftlog.cli.terminal import busy, remark
 from raftlog.cluster import ClusterFailed, LocalCluster
 from raftlog.operations.groups import GroupView, group_views
@@ -44,10 +44,8 @@ _EXAMPLES = {
     help="Where the nodes keep their data; the same directory starts the same cluster again.",
 )
 @click.option("--machine", multiple=True, help=f"{MACHINES_HELP}  [default: the key-value store]")
-@click.option(
-    "--election-timeout", type=click.IntRange(10, 600_000), help="Milliseconds; see `raftlog serve`."
-)
-@click.option("--heartbeat", type=click.IntRange(1, 200_000), help="Milliseconds; see `raftlog serve`.")
+@click.option("--election-timeout", type=ELECTION_TIMEOUT, help="Milliseconds; see `raftlog serve`.")
+@click.option("--heartbeat", type=HEARTBEAT, help="Milliseconds; see `raftlog serve`.")
 @click.option(
     "--front-end-port",
     type=click.IntRange(1, 65_527),

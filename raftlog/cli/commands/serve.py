@@ -10,7 +10,7 @@ from raftlog.cli.exits import CommandFailed, Exit
 from raftlog.cli.failpoints import failpoints_from_environment
 from raftlog.cli.invocation import Invocation, from_environment, tls_mutual_option, tls_options
 from raftlog.cli.machine import DEFAULT_MACHINE, MACHINES_HELP, find_machines
-from raftlog.cli.parameters import ADDRESS, DIRECTORY, FILE, Seconds
+from raftlog.cli.parameters import ADDRESS, DIRECTORY, ELECTION_TIMEOUT, FILE, HEARTBEAT, Seconds
 from raftlog.cli.retention import retention_options
 from raftlog.cli.toml import config_option
 from raftlog.core.settings import Settings
@@ -78,14 +78,14 @@ from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
 @click.option("--insecure", is_flag=True, help="Listen beyond loopback without TLS.")
 @click.option(
     "--election-timeout",
-    type=click.IntRange(10, 600_000),
+    type=ELECTION_TIMEOUT,
     default=1000,
     show_default=True,
     help="Milliseconds without a leader until a node campaigns, at least.",
 )
 @click.option(
     "--heartbeat",
-    type=click.IntRange(1, 200_000),
+    type=HEARTBEAT,
     default=100,
     show_default=True,
     help="Milliseconds between a leader's signs of life; while idle, a quarter of the election timeout.",

@@ -22,6 +22,7 @@ from raftlog.server.http.machines import HttpMachines, Reached, also_by_name
 from raftlog.server.http.routes import PERMIT, HttpRefused, Route, json_response, refuse_if
 from raftlog.server.services.finding import has_method, methods_of
 from raftlog.transport.clients.levels import Level
+from raftlog.units import parse_duration
 
 LONGEST_DEADLINE = 60.0
 """Seconds that a call may take."""
@@ -93,7 +94,7 @@ def _error_response(status: int, outcome: str, error: str, **more: object) -> we
 
 
 def _deadline(request: web.Request) -> float:
-    seconds = float(request.query.get("timeout", 10))
+    seconds = parse_duration(request.query.get("timeout", "10"))
     if not 0 < seconds <= LONGEST_DEADLINE:
         raise ValueError(f"timeout is {seconds:g}: give seconds, up to {LONGEST_DEADLINE:g}")
     return seconds

@@ -121,7 +121,9 @@ def _operation(
     call = method.call
     parameters = [
         _parameter(
-            "timeout", {"type": "number", "default": 10, "maximum": LONGEST_DEADLINE}, "Seconds to wait."
+            "timeout",
+            {"type": "number", "default": 10, "maximum": LONGEST_DEADLINE},
+            "Seconds to wait, or a duration such as 500ms.",
         )
     ]
     if call.is_query:

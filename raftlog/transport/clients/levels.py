@@ -5,6 +5,8 @@ from typing import ClassVar
 
 import msgspec
 
+from raftlog.units import parse_duration
+
 
 class Promise(IntEnum):
     """The kinds of consistency levels, by their numbers in a `Query`."""
@@ -59,7 +61,7 @@ class Level(msgspec.Struct, frozen=True):
                 case "at-least", bound if bound:
                     return Level.at_least(int(bound))
                 case "bounded", bound if bound:
-                    return Level.bounded(float(bound))
+                    return Level.bounded(parse_duration(bound))
                 case _, "":
                     return _NAMED[name]
                 case _:

@@ -8,7 +8,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Literal, NoReturn, Self
 
-from raftlog import BlockingCalls, SqlScript, TlsFiles
+from raftlog import BlockingCalls, SqlScript, TlsFiles, parse_duration
 from statemachines.sql.dbapi.clients import CLIENTS
 from statemachines.sql.dbapi.cursor import Convert, Cursor
 from statemachines.sql.dbapi.statements import Kind, kind_of
@@ -25,7 +25,7 @@ class Connection:
     def __init__(
         self,
         database: str | Path | Sequence[str] | BlockingCalls,
-        timeout: float = 30.0,
+        timeout: float | str = 30.0,
         detect_types: int = 0,
         isolation_level: str | None = "",
         *,
@@ -33,8 +33,10 @@ class Connection:
         machine: str = "",
     ) -> None:
         """`database`: `10.0.0.1:7001,10.0.0.2:7001`, the directory of a cluster on this machine, or a client.
-        `timeout`: seconds for each call, the wait for another transaction included. `isolation_level` and
-        `detect_types`: as in `sqlite3`. `machine`: the name of the database, where the cluster has several."""
+        `timeout`: seconds, or text such as `2min`, for each call, the wait for another transaction included.
+        `isolation_level` and `detect_types`: as in `sqlite3`. `machine`: the name of the database, where the cluster
+        has several."""
+        timeout = parse_duration(timeout) if isinstance(timeout, str) else timeout
         self.isolation_level = isolation_level
         self.detect_types = detect_types
         self.row_factory: Callable[[Any, Any], Any] | None = None

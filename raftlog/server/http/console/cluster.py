@@ -28,6 +28,7 @@ from raftlog.server.http.console.history import SECONDS
 from raftlog.server.http.console.watch import ClusterWatch
 from raftlog.server.http.routes import CALLER_ROLE, Handler, HttpRefused, Route, json_response
 from raftlog.transport.tls import BadTlsFiles
+from raftlog.units import parse_duration
 
 ENTRIES_SHOWN = 30
 _SNAPSHOT_SECONDS = 60.0
@@ -165,9 +166,9 @@ def _problems(answers: Answers, views: Sequence[GroupView]) -> Iterator[str]:
 def _seconds(request: web.Request) -> float:
     """How far back the plots go."""
     try:
-        return float(request.query.get("seconds", SECONDS))
-    except ValueError:
-        raise HttpRefused(400, "seconds is no number") from None
+        return parse_duration(request.query.get("seconds", str(SECONDS)))
+    except ValueError as error:
+        raise HttpRefused(400, f"seconds: {error}") from None
 
 
 def _static_routes() -> Iterator[Route]:
