@@ -217,8 +217,9 @@ class Archive:
         commands = [CommandRef.parse(each) for each in without]
         with closing(Cut(self.history, moment_of(moment), self.open)) as cut:
             cut.open()
-            found = {group: self._restored(past) for group, past in cut.pasts.items()}
-            for history in {self.history.choose(Moment(command=each)) for each in commands}:
+            differences = {}
+            chosen = {self.history.choose(Moment(command=each)) for each in commands}
+            for history in sorted(chosen, key=lambda each: each.group):  # group 0 decides which others exist
                 if history.group not in cut.pasts:
                     raise NotArchived(f"the cluster had no machine {history.name} at that moment")
                 last = cut.pasts[history.group].position
@@ -226,10 +227,11 @@ class Archive:
                     history, [each for each in commands if each.machine in ("", history.name)], last
                 )
                 first = Position(taken_out[0].entry.index)
-                cut.pasts.pop(history.group).close()
-                past = cut.pasts[history.group] = self.open(history, first, code_at=last).__enter__()
-                differences = self._compare(past, first, last, taken_out, use_archived=False)
-                found[history.group] = msgspec.structs.replace(found[history.group], differences=differences)
+                differences[history.group] = cut.replay(
+                    self.open(history, first, code_at=last),
+                    partial(self._compare, first=first, last=last, without=taken_out, use_archived=False),
+                )
+            found = {group: self._restored(past, differences.get(group)) for group, past in cut.pasts.items()}
             write_cut(cut, Path(file), self._given, replace=replace)
             found |= {
                 each.id: RestoredMachine(name=each.name, spec=each.spec, before="", time=None)
@@ -326,7 +328,7 @@ class Archive:
             return compare(LocalRun(stack.enter_context(self.open(history, first, kind)), last), past, last)
 
     @staticmethod
-    def _restored(past: Past[Any]) -> RestoredMachine:
+    def _restored(past: Past[Any], differences: Differences | None) -> RestoredMachine:
         before = CommandRef(past.history.name, past.position.index, past.position.ordinal)
         time = as_datetime(past.log_time) if past.log_time else None
         return RestoredMachine(
@@ -334,4 +336,5 @@ class Archive:
             spec=spec_of_class(past.applier.generations.newest),
             before=str(before),
             time=time,
+            differences=differences,
         )

@@ -7,16 +7,18 @@ fit (`Machine.consistency_check`), and the one that is ahead goes back until the
 import pkgutil
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
-from raftlog.archive.errors import NotArchived
+from raftlog.archive.errors import ArchiveError, NotArchived
 from raftlog.archive.moments import LATEST, Moment
 from raftlog.archive.reading.history import History, MachineHistory
 from raftlog.archive.reading.past import Past
 from raftlog.archive.reading.search import Search
-from raftlog.core.group_list import ListedGroup
+from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.machine.event import Position
+
+T = TypeVar("T")
 
 LATEST_GOES_BACK: Micros = 2_000_000
 """The latest moment gives up no more than this to fit together: what was acknowledged counts for more."""
@@ -62,6 +64,20 @@ class Cut:
                 f"by the first machine's clock, the machine of {self._moment} was not there: name a time"
             )
 
+    def replay(self, past: Past[Any], run: Callable[[Past[Any]], T]) -> T:
+        """Replace the state of one state machine by `past`, which is opened and then advanced by `run`.
+
+        Taking out an `add` or a `remove` changes the list in group 0, and the cut follows the new list.
+        """
+        before = self.pasts[META_GROUP].applier.group_list
+        self.pasts.pop(past.history.group).close()
+        self.pasts[past.history.group] = past.__enter__()
+        result = run(past)
+        if (after := self.pasts[META_GROUP].applier.group_list) != before:
+            self._check_changed_list(before, after)
+            self._follow_list()
+        return result
+
     def close(self) -> None:
         """Give up the states."""
         while self.pasts:
@@ -69,7 +85,24 @@ class Cut:
 
     def _open(self, machine: MachineHistory) -> None:
         moment = self._moment if machine.group == self._anchor else self._history.as_time(self._moment)
+        if machine.group != self._anchor and machine.has_ended_by(moment):  # its removal was taken out
+            moment = LATEST
         self.pasts[machine.group] = self._open_at(machine, machine.locate(moment)).__enter__()
+
+    def _check_changed_list(self, before: GroupList, after: GroupList) -> None:
+        """Group ids are given out in order, so a missing `add` shifts the ids of all later state machines."""
+        for each in after.groups:
+            known = before.find(each.id) or self._history.machines.get(each.id)
+            if known is not None and known.name != each.name:
+                raise ArchiveError(
+                    f"without these commands, {each.name} would get the log of {known.name}: restore a moment "
+                    "before them, or restore with them and use `raftlog machine add` or `remove` afterwards"
+                )
+        for each in before.groups:
+            if after.find(each.id) is None:
+                self._history.note_once(
+                    f"without these commands, {each.name} (group {each.id}) is never added: the backup lacks it"
+                )
 
     def _follow_list(self) -> None:
         """Have the machines that group 0 lists, and no others."""

@@ -1,0 +1,34 @@
+"""State machines that are added and removed while an archive is written."""
+
+import asyncio
+
+import pytest
+
+from raftlog import Archive, ArchiveError
+from raftlog.operations.backup.checking import check_backup
+from tests.archive.world import archiving
+from tests.groups.machines import Notes, Purse, add_machine, remove_machine
+from tests.simulation.cluster import client_of, cluster_test
+from tests.simulation.world import World
+
+
+@cluster_test()
+async def test_a_backup_without_an_add_or_a_remove_is_restorable(world: World, tmp_path) -> None:
+    place, file = tmp_path / "archive", tmp_path / "backup"
+    await add_machine(world, "notes", Notes)
+    await add_machine(world, "purse", Purse)
+    async with archiving(world, place), client_of(world, "c") as client:
+        await client.call(Notes.note, "kept")
+        await asyncio.sleep(2)
+        await remove_machine(world, "notes")
+    notes: list[str] = []
+    archive = Archive(place, on_note=notes.append)
+    listed = archive.commands(machine="tally", answers=False, internal=True)
+    first, second, removal = (each.id for each in listed if each.method.endswith(("add", "remove")))
+    for without, groups in (([removal], (0, 1, 2)), ([second], (0,)), ([second, removal], (0, 1))):
+        machines = archive.write_backup(file, without=without, replace=True)
+        assert (check_backup(file).header.groups, len(machines)) == (groups, len(groups))
+    assert machines[1].before.startswith("notes:")
+    assert any("purse (group 2) is never added" in each for each in notes)
+    with pytest.raises(ArchiveError, match="purse would get the log of notes"):
+        archive.write_backup(file, without=[first, removal], replace=True)
