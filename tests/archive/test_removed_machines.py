@@ -6,7 +6,7 @@ import pytest
 
 from raftlog import Archive, ArchiveError
 from raftlog.operations.backup.checking import check_backup
-from tests.archive.world import archiving
+from tests.archive.world import Archiver, archiving, now
 from tests.groups.machines import Notes, Purse, add_machine, remove_machine
 from tests.simulation.cluster import client_of, cluster_test
 from tests.simulation.world import World
@@ -32,3 +32,19 @@ async def test_a_backup_without_an_add_or_a_remove_is_restorable(world: World, t
     assert any("purse (group 2) is never added" in each for each in notes)
     with pytest.raises(ArchiveError, match="purse would get the log of notes"):
         archive.write_backup(file, without=[first, removal], replace=True)
+
+
+@cluster_test()
+async def test_a_machine_that_no_archiver_saw_blocks_no_restore(world: World, tmp_path) -> None:
+    place = tmp_path / "archive"
+    await Archiver(world, place, once=True).start().task
+    await add_machine(world, "notes", Notes)
+    await asyncio.sleep(1)
+    moment = now(world)
+    await asyncio.sleep(1)
+    await remove_machine(world, "notes")
+    await Archiver(world, place, once=True).start().task
+    with pytest.warns(UserWarning, match="notes was added and removed before an archiver copied it"):
+        machines = Archive(place).write_backup(tmp_path / "backup", moment)
+    assert [each.before == "" for each in machines] == [False, True]
+    assert check_backup(tmp_path / "backup").header.groups == (0, 1)

@@ -6,7 +6,7 @@ fit (`Machine.consistency_check`), and the one that is ahead goes back until the
 
 import pkgutil
 from collections.abc import Callable, Iterator, Mapping
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, TypeVar
 
 from raftlog.archive.errors import ArchiveError, NotArchived
@@ -118,10 +118,21 @@ class Cut:
                 self._open(machine)
             elif is_left_out or (is_new and self._moment == LATEST):
                 self.empty.append(born)
+            elif is_new and self._latest_list.has_ended(born.id):
+                self._history.note_once(
+                    f"{born.name} was added and removed before an archiver copied it, so it begins empty"
+                )
+                self.empty.append(born)
             else:
                 raise NotArchived(
                     f"the cluster had the machine {born.name} then, and the archive has no snapshot of it"
                 )
+
+    @cached_property
+    def _latest_list(self) -> GroupList:
+        first = self._history.machines[META_GROUP]
+        with self._open_at(first, first.locate(LATEST)) as past:
+            return past.applier.group_list
 
     @property
     def _by_name(self) -> dict[str, Past[Any]]:
