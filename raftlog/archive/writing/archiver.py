@@ -7,7 +7,7 @@ from typing import Any
 
 from raftlog.admin import Forbidden, StatusReply
 from raftlog.admin.archive_values import ArchivedGroup, ArchiveReport
-from raftlog.archive.errors import ArchiveError, StoreFailed
+from raftlog.archive.errors import ArchiveError
 from raftlog.archive.stored.files import ArchiveFiles
 from raftlog.archive.stored.format import Mark
 from raftlog.archive.stored.keys import Keys
@@ -133,7 +133,7 @@ class _Archiver:
 
     def _report(self) -> ArchiveReport:
         context, shift = self._context, self._shift
-        if any(isinstance(each, StoreFailed) for each in context.troubles.values()):
+        if context.has_store_trouble:
             self._yields_until = now() + _YIELDS_SECONDS
         since = None if shift is None else shift.complete_since
         marks = {} if shift is None else shift.mark.groups

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 from raftlog.admin import Refused, Unreachable
 from raftlog.admin.archive_values import ArchiveAnswer, ArchiveReport, LogRead, LogWanted, RunningClass
-from raftlog.archive.errors import ArchiveError
+from raftlog.archive.errors import ArchiveError, StoreFailed
 from raftlog.archive.stored.files import ArchiveFiles
 from raftlog.archive.stored.format import Forgotten
 from raftlog.archive.writing.removal import KeepRule
@@ -68,6 +68,11 @@ class ArchiverContext:
     forgotten: tuple[Forgotten, ...] = ()
     troubles: dict[str, Exception] = field(default_factory=dict)
     """What keeps a part from going on, by what it does."""
+
+    @property
+    def has_store_trouble(self) -> bool:
+        """Whether the last attempt of some part failed in the store."""
+        return any(isinstance(each, StoreFailed) for each in self.troubles.values())
 
     def note_trouble(self, what: str, error: Exception | None) -> None:
         """A part has failed, or with None has succeeded. Only changes are told."""

@@ -54,6 +54,8 @@ class EntryArchiver:
         self.complete_until: Micros = mark.complete_until
         self.complete_since: float | None = None
         """The same by this process's clock; None: no round has ended yet."""
+        self.node_time: Micros = 0
+        """The clock of the last node that was up to date, even if its entries could not be written."""
         self.run_start: Index = 0
         """The first entry after the last gap or forgotten one; 0: this process has met none."""
         self.written = 0
@@ -118,6 +120,7 @@ class EntryArchiver:
         head = read = await self._read(address, self.index + 1, linearizable=True)
         if head.current_at and head.applied < self.index:
             raise self._rewritten(f"its log ends with entry {head.applied}")
+        self.node_time = head.current_at or self.node_time
         unwritten, index = _Unwritten(), self.index
         while read.entries:
             index = await self._take(unwritten, read, _checked(address, read, self.group, index + 1))

@@ -1,6 +1,7 @@
 """`Shift`: an archiver's work from the moment when it is chosen until another one is."""
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
@@ -20,6 +21,7 @@ from raftlog.core.ids import META_GROUP, GroupId, Micros
 MARK_SECONDS = 5.0
 REVIEW_SECONDS = 600.0
 """Between two listings of all files, after which what is too old is removed."""
+_FULL_REVIEW_SECONDS = 10.0
 _POLL_SECONDS = 0.2
 _RETRY_SECONDS = 2.0
 
@@ -56,7 +58,9 @@ class Shift:
         self._marking = asyncio.Lock()
         self._reviewed: tuple[object, tuple[GroupId, ...]] = None, ()
         """What was to be forgotten at the last review, and the groups that were followed."""
-        self._review_at = now()
+        self._reviewed_at = -math.inf
+        self._thinned: removal.Thinning | None = None
+        """The last plan that was carried out."""
         self._infos: dict[str, SnapshotInfo] = {}
 
     @property
@@ -177,14 +181,14 @@ class Shift:
             await asyncio.sleep(MARK_SECONDS if self.mark.groups else 1.0)
             await self._attempt("the mark", self.write_mark)
 
-    async def write_mark(self, thinning: removal.Thinning | None = None) -> None:
+    async def write_mark(self) -> None:
         """Say in the archive how far it is, and see what is to be forgotten. Raises StoreFailed."""
         files, offload = self._context.files, self._context.offload
         async with self._marking:
             groups = self._resting | {id: self._mark_of(each) for id, each in self._groups.items()}
             mark = replace(self.mark, groups=groups)
-            if thinning is not None:
-                mark = replace(mark, thinned_until=thinning.until, kept=thinning.kept)
+            if self._thinned is not None:
+                mark = replace(mark, thinned_until=self._thinned.until, kept=self._thinned.kept)
             if mark != self.mark:
                 self._number += 1
                 name = f"{MARKS}{numbered(self._number)}-{self._id:016x}.json.zst"
@@ -202,7 +206,7 @@ class Shift:
     async def _keep_snapshots(self) -> None:
         while True:
             is_fine = True
-            if now() >= self._review_at or self._reviewed != (self._context.forgotten, tuple(self._groups)):
+            if self._is_review_due:
                 is_fine = await self._attempt("the review of all files", self._review)
             for group in list(self._groups.values()) if is_fine else ():
                 if group.entries.group in self._reviewed[1] and (why := group.snapshots.why_due()):
@@ -210,6 +214,16 @@ class Shift:
                         f"snapshot of {group.entries.name}", partial(self._copy, group, why)
                     )
             await asyncio.sleep(_POLL_SECONDS if is_fine else _RETRY_SECONDS)
+
+    @property
+    def _is_review_due(self) -> bool:
+        context = self._context
+        may_be_full = context.options.keep and context.has_store_trouble
+        pause = min(REVIEW_SECONDS, _FULL_REVIEW_SECONDS) if may_be_full else REVIEW_SECONDS
+        return now() >= self._reviewed_at + pause or self._reviewed != (
+            context.forgotten,
+            tuple(self._groups),
+        )
 
     async def _copy(self, group: _Group, why: str) -> None:
         await group.snapshots.copy(why)
@@ -229,7 +243,9 @@ class Shift:
 
         groups = [await load(each) for each in sorted(marks)]
         if (thinning := self._thinning(groups)) is not None:
-            await self.write_mark(thinning)
+            self._thinned = thinning
+            with suppress(StoreFailed):  # a full store takes the mark only after the removal
+                await self.write_mark()
         for found in groups:
             if thinning is not None:
                 await context.offload(removal.thin, context.files, found, thinning)
@@ -240,13 +256,20 @@ class Shift:
                 await context.offload(removal.remove_unnamed_parts, context.files, found, self._infos)
             if found.group in followed:
                 await followed[found.group].snapshots.review(found)
-        self._reviewed, self._review_at = state, now() + REVIEW_SECONDS
+        self._reviewed, self._reviewed_at = state, now()
 
     def _thinning(self, groups: list[GroupFiles]) -> removal.Thinning | None:
-        """It goes by the earliest of all clocks: one that is ahead removes nothing early."""
-        present = [each.mark.complete_until for each in groups if each.group in self._groups]
-        if not (self._context.options.keep and present and all(present)):
+        """Plan by the earliest of all clocks, so that a clock that is ahead removes nothing early."""
+        followed = [each for each in groups if each.group in self._groups and each.mark.complete_until]
+        if not (self._context.options.keep and followed):
             return None
-        return removal.plan_thinning(
-            self._context.options.keep, min(self._wall(), *present), self.mark, groups
+        # While the store is full the archive does not advance, but its files go on aging.
+        clocks = (
+            max(each.mark.complete_until, self._groups[each.group].entries.node_time) for each in followed
         )
+        last = self.mark
+        if self._thinned is not None:
+            last = replace(last, thinned_until=self._thinned.until, kept=self._thinned.kept)
+        plan = removal.plan_thinning(self._context.options.keep, min(self._wall(), *clocks), last, groups)
+        archived = min(each.mark.complete_until for each in followed)
+        return plan._replace(until=max(min(plan.until, archived), last.thinned_until))

@@ -1,0 +1,30 @@
+"""What the retention rules exclude is really freed: by single runs too, and when the store is full."""
+
+import asyncio
+
+from raftlog import Archive
+from raftlog.archive import StoreFailed
+from raftlog.archive.writing.removal import KeepRule
+from tests.archive.world import SECOND, archiving, count, counted, damage_in
+from tests.simulation.cluster import add, cluster_test
+from tests.simulation.world import World
+
+KEEP = (KeepRule.parse("1min"),)
+
+
+@cluster_test()
+async def test_a_full_store_is_pruned(world: World, tmp_path, monkeypatch) -> None:
+    async with archiving(world, tmp_path, keep=KEEP, snapshot_every=2 * SECOND) as archiver:
+        await count(world, 10)
+        store, create = archiver.store, archiver.store.create
+        capacity = len(store.names(""))
+
+        def create_unless_full(name: str, content: bytes) -> bool:
+            if len(store.names("")) >= capacity:
+                raise StoreFailed("no space left")
+            return create(name, content)
+
+        monkeypatch.setattr(store, "create", create_unless_full)
+        await add(world, 1)
+        await asyncio.sleep(80)
+    assert (counted(Archive(tmp_path), "latest"), damage_in(tmp_path)) == (11, [])
