@@ -79,6 +79,7 @@ class ArchiveAnswer(msgspec.Struct, frozen=True, kw_only=True):
     membership_index: Index
     groups: tuple[GroupId, ...]
     group_changes: int
+    running: bool = False
 
 
 class ArchiveStatus(msgspec.Struct, frozen=True, kw_only=True):

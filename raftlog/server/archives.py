@@ -101,6 +101,10 @@ class Archives:
         found = (each.archived[group] for each in self._known.values() if group in each.archived)
         return min(found, default=None)
 
+    def has_running_archiver(self, archive: int) -> bool:
+        """Whether an archiver writes this archive continuously."""
+        return any(each.runs for each in self._archivers(archive))
+
     def statuses(self) -> Iterator[ArchiveStatus]:
         """One for each archive."""
         for id, known in self._known.items():

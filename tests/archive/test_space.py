@@ -5,7 +5,7 @@ import asyncio
 from raftlog import Archive
 from raftlog.archive import StoreFailed
 from raftlog.archive.writing.removal import KeepRule
-from tests.archive.world import SECOND, archiving, count, counted, damage_in
+from tests.archive.world import SECOND, Archiver, archiving, count, counted, damage_in
 from tests.simulation.cluster import add, cluster_test
 from tests.simulation.world import World
 
@@ -28,3 +28,17 @@ async def test_a_full_store_is_pruned(world: World, tmp_path, monkeypatch) -> No
         await add(world, 1)
         await asyncio.sleep(80)
     assert (counted(Archive(tmp_path), "latest"), damage_in(tmp_path)) == (11, [])
+
+
+@cluster_test()
+async def test_single_runs_free_the_parts_of_old_snapshots(world: World, tmp_path) -> None:
+    for pause in (5, 5, 5, 65):
+        await add(world, 1)
+        await asyncio.sleep(pause)
+        await Archiver(world, tmp_path, once=True, keep=KEEP, snapshot_every=SECOND).start().task
+    assert (
+        len(list(tmp_path.glob("groups/0/parts/*.snap.zst")))
+        == len(list(tmp_path.glob("groups/0/snapshots/*")))
+        <= 2
+    )
+    assert (counted(Archive(tmp_path), "latest"), damage_in(tmp_path)) == (4, [])

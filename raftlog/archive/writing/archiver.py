@@ -107,7 +107,9 @@ class _Archiver:
                 self._context.troubles.clear()
             shift = self._new_shift()
             working = tasks.create_task(shift.run())
-            await self._until_complete(shift)
+            await self._until(lambda: shift.complete_since is not None and not shift.has_due_snapshot)
+            shift.request_review()
+            await self._until(lambda: shift.is_reviewed and not shift.has_due_snapshot)
             await shift.write_mark()
             await self._presence.report()
             working.cancel()
@@ -118,9 +120,9 @@ class _Archiver:
         self._shift = Shift(self._context, self._id, lambda: self._presence.groups, self._clock.wall)
         return self._shift
 
-    async def _until_complete(self, shift: Shift) -> None:
+    async def _until(self, is_done: Callable[[], bool]) -> None:
         fine_at = now()
-        while shift.complete_since is None or shift.has_due_snapshot:
+        while not is_done():
             await asyncio.sleep(_POLL_SECONDS)
             if not self._context.troubles:
                 fine_at = now()

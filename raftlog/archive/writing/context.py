@@ -66,6 +66,8 @@ class ArchiverContext:
     """Runs what blocks."""
     on_event: Callable[[str], None] = lambda text: None
     forgotten: tuple[Forgotten, ...] = ()
+    is_alone: bool = False
+    """No other archiver runs continuously."""
     troubles: dict[str, Exception] = field(default_factory=dict)
     """What keeps a part from going on, by what it does."""
 

@@ -59,6 +59,7 @@ class Shift:
         self._reviewed: tuple[object, tuple[GroupId, ...]] = None, ()
         """What was to be forgotten at the last review, and the groups that were followed."""
         self._reviewed_at = -math.inf
+        self._requests = 0
         self._thinned: removal.Thinning | None = None
         """The last plan that was carried out."""
         self._infos: dict[str, SnapshotInfo] = {}
@@ -216,14 +217,24 @@ class Shift:
             await asyncio.sleep(_POLL_SECONDS if is_fine else _RETRY_SECONDS)
 
     @property
+    def _review_inputs(self) -> tuple[object, tuple[GroupId, ...]]:
+        return (self._context.forgotten, self._requests), tuple(self._groups)
+
+    @property
     def _is_review_due(self) -> bool:
         context = self._context
         may_be_full = context.options.keep and context.has_store_trouble
         pause = min(REVIEW_SECONDS, _FULL_REVIEW_SECONDS) if may_be_full else REVIEW_SECONDS
-        return now() >= self._reviewed_at + pause or self._reviewed != (
-            context.forgotten,
-            tuple(self._groups),
-        )
+        return now() >= self._reviewed_at + pause or self._reviewed != self._review_inputs
+
+    def request_review(self) -> None:
+        """Start a review that sees everything archived so far; see `is_reviewed`."""
+        self._requests += 1
+
+    @property
+    def is_reviewed(self) -> bool:
+        """Whether no review is due or running."""
+        return not self._is_review_due
 
     async def _copy(self, group: _Group, why: str) -> None:
         await group.snapshots.copy(why)
@@ -233,7 +244,7 @@ class Shift:
         """Remove what is not to be kept, and have each group go by the files that there are."""
         context, followed = self._context, dict(self._groups)
         state, marks = (
-            (context.forgotten, tuple(followed)),
+            self._review_inputs,
             self._resting | {id: each.entries.mark for id, each in followed.items()},
         )
 
@@ -252,7 +263,7 @@ class Shift:
             await context.offload(removal.forget, context.files, found, found.mark.name, context.forgotten)
             if thinning is not None or context.forgotten:
                 found = await load(found.group)
-            if not context.options.once:  # another archiver may be running
+            if context.is_alone:  # otherwise the running archiver may be writing these parts, and prunes them
                 await context.offload(removal.remove_unnamed_parts, context.files, found, self._infos)
             if found.group in followed:
                 await followed[found.group].snapshots.review(found)

@@ -104,6 +104,7 @@ class ArchiveService:
             membership_index=node.replica(META_GROUP).raft.state.memberships[-1].index,
             groups=tuple(each.group for each in node.machines.directory.machines),
             group_changes=node.machines.listed.changes,
+            running=self._archives.has_running_archiver(report.archive),
         )
 
     def _member(self, cluster: ClusterId, group: GroupId) -> Node:
