@@ -69,6 +69,7 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     lag_seconds: float | None = None
     groups: tuple[ArchivedGroup, ...] = ()
     ended: bool = False
+    last_group: int | None = None
 
 
 class ArchiveAnswer(msgspec.Struct, frozen=True, kw_only=True):

@@ -39,6 +39,14 @@ class _Known(msgspec.Struct):
     current_at: Micros
     """All that was acknowledged before this time is in it."""
     archived: dict[GroupId, Index] = {}
+    last_group: int | None = None
+    """Later groups were added after the archiver's last report, and the archive needs their whole logs."""
+
+    def needed_after(self, group: GroupId) -> Index | None:
+        """Return the last entry that the archive has of a group, or None if it does not need the group."""
+        return self.archived.get(
+            group, 0 if self.last_group is not None and group > self.last_group else None
+        )
 
 
 class _Stored(msgspec.Struct, frozen=True):
@@ -81,7 +89,15 @@ class Archives:
         if report.lag_seconds is not None and 0 <= report.lag_seconds * 1e6 <= wall:
             known.current_at = wall - round(report.lag_seconds * 1e6)
         if report.groups:
-            known.archived = {each.group: each.index for each in report.groups}
+            archived = {each.group: each.index for each in report.groups}
+            # An outdated index only keeps more log, but a missing group keeps none. A single run may not report again.
+            is_last_word = not report.runs and archived != known.archived
+            if is_last_word or (archived.keys(), report.last_group) != (
+                known.archived.keys(),
+                known.last_group,
+            ):
+                self._save_at = now
+            known.archived, known.last_group = archived, report.last_group
         self._reports[report.archiver] = report, now
         return self._archivers(report.archive)[0].archiver
 
@@ -98,8 +114,8 @@ class Archives:
 
     def needed_after(self, group: GroupId) -> Index | None:
         """The entry after which an archive needs a group's log; None: none does."""
-        found = (each.archived[group] for each in self._known.values() if group in each.archived)
-        return min(found, default=None)
+        found = (each.needed_after(group) for each in self._known.values())
+        return min((each for each in found if each is not None), default=None)
 
     def has_running_archiver(self, archive: int) -> bool:
         """Whether an archiver writes this archive continuously."""

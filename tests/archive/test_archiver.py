@@ -10,6 +10,7 @@ from raftlog.archive.writing import entries
 from raftlog.archive.writing.context import HistoryRewritten
 from raftlog.node.snapshots.retention import Retention
 from raftlog.operations.backup.checking import check_backup
+from raftlog.server.archives import Archives
 from raftlog.testing.network import NetworkConditions
 from tests.archive.world import SECOND, Archiver, archiving, count, counted, damage_in, now
 from tests.groups.machines import Notes, Purse, add_machine, remove_machine
@@ -230,3 +231,22 @@ async def test_a_file_that_does_not_read_back_is_written_again(world: World, tmp
             await count(world, 3)
     assert any("did not read back" in each for each in archiver.events)
     assert (counted(Archive(tmp_path), "latest"), damage_in(tmp_path)) == (3, [])
+
+
+@cluster_test(retention=SMALL)
+async def test_logs_are_kept_for_a_single_run_after_restarts_and_for_new_machines(
+    world: World, tmp_path
+) -> None:
+    await Archiver(world, tmp_path, once=True).start().task
+    await asyncio.sleep(1)
+    for host in world.hosts:
+        host.archives = Archives(host.archives._disk, world.clock)
+        await host.archives.load()
+    await add_machine(world, "notes", Notes)
+    moments = await count(world, 120, every=0.02)
+    async with client_of(world, "c") as client:
+        for _ in range(120):
+            await client.call(Notes.note, "a")
+    await Archiver(world, tmp_path, once=True).start().task
+    assert counted(Archive(tmp_path), moments[3][0]) == 4
+    assert len(list(Archive(tmp_path).commands(machine="notes", answers=False))) == 120

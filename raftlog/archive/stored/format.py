@@ -115,6 +115,8 @@ class Mark(msgspec.Struct, frozen=True, kw_only=True):
     thinned_until: Micros = 0
     kept: tuple[Micros, ...] = ()
     """The moments before that which are still there."""
+    last_group: int | None = None
+    """The highest group id that the cluster had given out. None: an earlier release wrote the mark."""
 
 
 class EntriesFile(NamedTuple):

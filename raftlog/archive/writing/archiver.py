@@ -149,6 +149,7 @@ class _Archiver:
             cannot_write=now() < self._yields_until or context.options.once,
             trouble=self._trouble,
             lag_seconds=None if since is None else now() - since,
+            last_group=None if shift is None else shift.mark.last_group,
             groups=tuple(
                 ArchivedGroup(id, each.index)
                 for id, each in marks.items()

@@ -66,6 +66,8 @@ class ArchiverContext:
     """Runs what blocks."""
     on_event: Callable[[str], None] = lambda text: None
     forgotten: tuple[Forgotten, ...] = ()
+    last_group: int = 0
+    """The highest group id that the cluster has given out."""
     is_alone: bool = False
     """No other archiver runs continuously."""
     troubles: dict[str, Exception] = field(default_factory=dict)

@@ -52,6 +52,9 @@ class Presence:
                 self._membership, self._context.members = answer.membership_index, answer.members
             if answer.group_changes > self._list:
                 self._list, self.groups = answer.group_changes, answer.groups
+                # Each change is an add or a remove, and each add takes the next id.
+                added = (answer.group_changes + len(answer.groups) - 1) // 2
+                self._context.last_group = max(added, *answer.groups)
         if answers:
             self.is_chosen = 2 * sum(each.chosen == report.archiver for each in answers) >= len(answers)
             self._context.is_alone = self.is_chosen or not any(each.running for each in answers)

@@ -188,6 +188,8 @@ class Shift:
         async with self._marking:
             groups = self._resting | {id: self._mark_of(each) for id, each in self._groups.items()}
             mark = replace(self.mark, groups=groups)
+            if groups.keys() >= set(self._listed()):
+                mark = replace(mark, last_group=self._context.last_group)
             if self._thinned is not None:
                 mark = replace(mark, thinned_until=self._thinned.until, kept=self._thinned.kept)
             if mark != self.mark:
