@@ -89,7 +89,6 @@ def leave_joint(membership: Membership) -> Membership:
         versions=membership.versions,
         calls=membership.calls,
         restored_at=membership.restored_at,
-        new_history_at=membership.new_history_at,
     )
 
 
@@ -117,7 +116,6 @@ def _joint(membership: Membership, wanted: Membership) -> Membership:
         versions=membership.versions,
         calls=membership.calls,
         restored_at=membership.restored_at,
-        new_history_at=membership.new_history_at,
     )
 
 
@@ -142,7 +140,6 @@ class _MembershipDraft:
     def __init__(self, membership: Membership) -> None:
         self._versions = membership.versions
         self._restored_at = membership.restored_at
-        self._new_history_at = membership.new_history_at
         self._voters = set(membership.voters)
         self._members = {member.id: member for member in membership.members}
 
@@ -207,7 +204,6 @@ class _MembershipDraft:
             members=members,
             versions=self._versions,
             restored_at=self._restored_at,
-            new_history_at=self._new_history_at,
         )
 
     def _drop_obsolete_wishes(self, member: Member) -> Member:

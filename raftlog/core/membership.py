@@ -6,6 +6,9 @@ from raftlog.core.ids import Index, NodeId
 from raftlog.core.quorum import Quorum
 from raftlog.core.versions import Versions
 
+REPLACES_LOG = -1
+"""The `Membership.restored_at` of a log that began empty, under a name that another state machine may have had."""
+
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
     """One node's changeable attributes; its identity is the id alone."""
@@ -30,6 +33,8 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
     Invariants: every tuple is sorted and free of repeats; every id has a `Member`; no node is voter and learner at
     once; `demoted` are voters of `outgoing` alone. `raftlog.core.change` says how one membership becomes another.
+
+    Do not add a field. The group list holds memberships and is hashed, so all releases must encode the same bytes.
     """
 
     voters: tuple[NodeId, ...] = ()
@@ -44,10 +49,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     calls: bytes = b""
     """Which calls of the group's machine all members know, encoded by `raftlog.machine`; empty: not recorded."""
     restored_at: Index = 0
-    """The last entry of the backup that the cluster began with, if that may have timers; else 0. It never changes."""
-    new_history_at: Index = 0
-    """The first entry of this log, if it replaces a log that clients may have seen: after a restore, or where a removed
-    state machine had the same name. Otherwise 0. It never changes."""
+    """The last entry of the backup that the log began with, or `REPLACES_LOG`; otherwise 0. It never changes."""
 
     def __post_init__(self) -> None:
         ids = tuple(member.id for member in self.members)
@@ -72,6 +74,11 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     def joint(self) -> bool:
         """Whether a change is half done: both halves decide together."""
         return bool(self.outgoing)
+
+    @property
+    def new_history_at(self) -> Index:
+        """The first entry of this log, if it replaces a log that clients may have seen; otherwise 0."""
+        return max(self.restored_at, 0) + 1 if self.restored_at else 0
 
     @property
     def ids(self) -> tuple[NodeId, ...]:

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.core.membership import Membership
+from raftlog.core.membership import REPLACES_LOG, Membership
 from raftlog.core.versions import Versions
 from raftlog.machine.calls import CallFailed, call_error, decode_result, encode_call
 from raftlog.machine.contract import GROUPS, StateMachine
@@ -95,5 +95,5 @@ def _first_membership(cluster: Membership, version: int, *, replaces: bool) -> M
         learners=tuple(each.id for each in members if each.id in cluster.learners),
         members=members,
         versions=Versions(cluster.versions.level, version),
-        new_history_at=1 if replaces else 0,
+        restored_at=REPLACES_LOG if replaces else 0,
     )

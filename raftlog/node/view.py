@@ -77,8 +77,8 @@ class NodeView:
         return BEGINNING if replica is None else replica.apply_queue.position
 
     def restored_at(self, group: GroupId) -> Index:
-        """See `Membership.restored_at`."""
-        return self._replicas[group].membership.restored_at
+        """The last entry of the backup that the group began with; 0 if the group was not restored."""
+        return max(self._replicas[group].membership.restored_at, 0)
 
     def replays_to(self, group: GroupId) -> Index | None:
         """Up to where it applies its log before it serves; None once it has."""

@@ -83,11 +83,7 @@ class Enrolment:
         own = self._context.directory.identity.cluster
         known = self._runner.node.status(META_GROUP).membership
         asked = msgspec.structs.replace(
-            membership,
-            versions=known.versions,
-            calls=known.calls,
-            restored_at=known.restored_at,
-            new_history_at=known.new_history_at,
+            membership, versions=known.versions, calls=known.calls, restored_at=known.restored_at
         )
         if (cluster, asked) == (own, known):
             return None

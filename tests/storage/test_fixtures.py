@@ -126,7 +126,7 @@ async def test_a_restored_directory_of_format_1_is_read_and_initialised() -> Non
         applier.restore([part async for part in wal.snapshots.stream(manifest)])
         assert counted(applier) == value
         base = wal.recovered(group).base
-        assert base.membership == MembershipAt(0, replace(members, new_history_at=base.last.index + 1))
+        assert base.membership == MembershipAt(0, replace(members, restored_at=base.last.index))
     await wal.close()
 
 

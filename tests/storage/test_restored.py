@@ -85,7 +85,8 @@ async def check_restored_state(disk: SimDisk, identity: DirectoryIdentity) -> No
         last = manifest.meta.last
         found = wal.recovered(group)
         assert found.base.last == found.snapshot == last
-        assert found.base.membership == MembershipAt(0, msgspec.structs.replace(MEMBERS, versions=VERSIONS))
+        members = msgspec.structs.replace(MEMBERS, versions=VERSIONS, restored_at=last.index)
+        assert found.base.membership == MembershipAt(0, members)
         assert (found.last, found.runs, found.impaired) == (last.index, (), False)
         assert found.hard_state == HardState(last.term, None, last.index)
         assert found.base.log_time == manifest.meta.log_time

@@ -199,5 +199,4 @@ def _remove_node(membership: Membership, node: NodeId) -> Membership:
         versions=membership.versions,
         calls=membership.calls,
         restored_at=membership.restored_at,
-        new_history_at=membership.new_history_at,
     )

@@ -33,7 +33,6 @@ from raftlog.core.durable import SnapshotMeta
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros, NodeId
 from raftlog.core.membership import Membership, MembershipAt
-from raftlog.core.versions import HAS_TIMERS
 from raftlog.failpoints import INERT, Failpoints
 from raftlog.storage.damage import StorageRefused
 from raftlog.storage.directory.identity import (
@@ -179,15 +178,9 @@ async def adopt(
         await _check_parts(disk, manifest)
         # What the old cluster did is in the state: no earlier release may be let in.
         versions = manifest.meta.membership.membership.versions
-        restored_at = manifest.meta.last.index if versions.level >= HAS_TIMERS else 0
+        restored_at = manifest.meta.last.index
         calls = membership.calls if manifest.group == META_GROUP else b""  # other leaders record their own
-        members = msgspec.structs.replace(
-            membership,
-            versions=versions,
-            calls=calls,
-            restored_at=restored_at,
-            new_history_at=manifest.meta.last.index + 1,
-        )
+        members = msgspec.structs.replace(membership, versions=versions, calls=calls, restored_at=restored_at)
         meta = msgspec.structs.replace(manifest.meta, membership=MembershipAt(0, members))
         await seal_snapshot(disk, msgspec.structs.replace(manifest, cluster=cluster, meta=meta))
         bases[manifest.group] = meta
