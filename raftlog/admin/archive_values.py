@@ -28,6 +28,7 @@ class LogRead(msgspec.Struct, frozen=True, kw_only=True):
     current_at: Micros
     birth: bytes
     leads: bool
+    ended_at: Micros = 0
 
 
 class SourceFile(msgspec.Struct, frozen=True):

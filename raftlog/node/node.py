@@ -30,6 +30,7 @@ from raftlog.node.context import GroupContext, Tasks
 from raftlog.node.copies import ProcessCopies
 from raftlog.node.counts import NodeCounts
 from raftlog.node.disk_health import DiskMonitor
+from raftlog.node.ended_logs import EndedLogs
 from raftlog.node.entrance import NodeEntrance
 from raftlog.node.following import MembershipFollower
 from raftlog.node.limits import NodeLimits
@@ -169,6 +170,7 @@ class Node(NodeEntrance):
         self.copies = copies
         self.scratch = scratch
         self.archived = archived
+        self.ended_logs = EndedLogs()
         self.writer = LogWriter(
             wal,
             max_bytes=self.limits.write,
@@ -295,6 +297,7 @@ class Node(NodeEntrance):
             on_event=self._on_event if group == META_GROUP else partial(self._on_event_of, group),
             skipped=self._skipped.get(group, ()),
         )
+        self.ended_logs.note_opened(group, self.wal.recovered(group).last)
         if self.wal.listed.find(group) is not None:
             self._followers[group] = MembershipFollower(replica, self._replicas[META_GROUP])
         if self._started:
@@ -303,7 +306,10 @@ class Node(NodeEntrance):
     async def close_group(self, group: GroupId) -> None:
         """Cease to run a group that has ended."""
         self._followers.pop(group, None)
-        await self._replicas.pop(group).end()
+        replica = self._replicas.pop(group)
+        ended_at = max(self.clock.wall(), self._replicas[META_GROUP].applier.log_time)
+        await replica.end()
+        await self.ended_logs.keep(replica, self.archived(group), ended_at)
 
     def _on_event_of(self, group: GroupId, text: str, fields: Mapping[str, object]) -> None:
         self._on_event(text, {"group": group, **fields})

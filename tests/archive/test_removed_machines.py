@@ -48,3 +48,21 @@ async def test_a_machine_that_no_archiver_saw_blocks_no_restore(world: World, tm
         machines = Archive(place).write_backup(tmp_path / "backup", moment)
     assert [each.before == "" for each in machines] == [False, True]
     assert check_backup(tmp_path / "backup").header.groups == (0, 1)
+
+
+@pytest.mark.parametrize("once", [False, True])
+@cluster_test()
+async def test_the_last_writes_before_a_removal_are_archived(world: World, tmp_path, once) -> None:
+    await add_machine(world, "notes", Notes)
+    archiver = Archiver(world, tmp_path, once=once).start()
+    await asyncio.sleep(3)
+    async with client_of(world, "c") as client:
+        for line in "abc":
+            await client.call(Notes.note, line)
+        await remove_machine(world, "notes")
+    await asyncio.sleep(8)
+    await (archiver.start().task if once else archiver.kill())
+    archive = Archive(tmp_path)
+    with archive.at("latest", "notes") as past:
+        assert past.state.lines == list("abc")
+    assert archive.history.mark.groups[1].ended_at == archive.history.mark.groups[1].complete_until

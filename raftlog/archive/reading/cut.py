@@ -10,7 +10,7 @@ from functools import cached_property, partial
 from typing import Any, TypeVar
 
 from raftlog.archive.errors import ArchiveError, NotArchived
-from raftlog.archive.moments import LATEST, Moment
+from raftlog.archive.moments import LATEST, Moment, time_text
 from raftlog.archive.reading.history import History, MachineHistory
 from raftlog.archive.reading.past import Past
 from raftlog.archive.reading.search import Search
@@ -85,7 +85,14 @@ class Cut:
 
     def _open(self, machine: MachineHistory) -> None:
         moment = self._moment if machine.group == self._anchor else self._history.as_time(self._moment)
-        if machine.group != self._anchor and machine.has_ended_by(moment):  # its removal was taken out
+        if machine.group != self._anchor and machine.has_ended_by(moment):
+            # Its removal was taken out, or no archiver saw the last moments before the removal.
+            mark = machine.found.mark
+            if mark.ended_at != mark.complete_until:
+                self._history.note_once(
+                    f"{machine.name} is restored as of {time_text(machine.found.spans()[-1].end)}: the archive may "
+                    "lack later writes before its removal"
+                )
             moment = LATEST
         self.pasts[machine.group] = self._open_at(machine, machine.locate(moment)).__enter__()
 

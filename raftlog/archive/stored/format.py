@@ -106,6 +106,8 @@ class GroupMark(msgspec.Struct, frozen=True, kw_only=True):
     """The file of its newest one."""
     left_out: bool = False
     ended: bool = False
+    ended_at: Micros = 0
+    """When the group was removed, at the latest. The time from `complete_until` to here is a gap."""
 
 
 class Mark(msgspec.Struct, frozen=True, kw_only=True):

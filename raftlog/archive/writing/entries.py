@@ -1,6 +1,7 @@
 """`EntryArchiver`: copies the entries of one group from any node to the archive, every second."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import takewhile
 
@@ -23,6 +24,8 @@ _TIMEOUTS = (1.0, 30.0)
 """Seconds for a node's answer: at first, and after all nodes have been too slow again and again."""
 _GAP_SECONDS = 5.0
 """For how long a node that does not answer is waited for, if the others have dropped the next entry."""
+_DRAIN_SECONDS = 5.0
+"""How long the archiver waits for all nodes to close a removed group."""
 _LEAVES_LEADER_EVERY = 30.0
 FILE_BYTES = 8 << 20
 """Of the entries in one file, before they are compressed."""
@@ -62,6 +65,9 @@ class EntryArchiver:
         """Bytes of entries."""
         self.newest: tuple[str, LogRead] | None = None
         """The last answer of a node that was up to date, with its address."""
+        self.removed_since: float | None = None
+        """When the archiver learned that the group was removed. `run` then copies the last entries and returns."""
+        self.ended_at: Micros = 0
         self._turn: int = group
         self._address = ""
         """The node that is known to have the archive's last entry."""
@@ -76,10 +82,12 @@ class EntryArchiver:
         return GroupMark(name=self.name, index=self.index, time=self.time, complete_until=self.complete_until)
 
     async def run(self) -> None:
-        """Until cancelled. Raises HistoryRewritten."""
+        """Run until cancelled, or until a removed group is drained. Raises HistoryRewritten."""
         while True:
             begun, error = now(), None
             try:
+                if self.removed_since is not None:
+                    return await self._drain(self.removed_since + _DRAIN_SECONDS)
                 await self._ask_any_node()
                 await self._merge_when_due()
             except (*NODE_ERRORS, StoreFailed) as failed:
@@ -87,6 +95,23 @@ class EntryArchiver:
             self._context.note_trouble(f"entries of {self.name}", error)
             pause = _RETRY_SECONDS if isinstance(error, NODE_ERRORS) else begun + INTERVAL - now()
             await asyncio.sleep(max(pause, 0))
+
+    async def _drain(self, deadline: float) -> None:
+        """Copy the end of a removed group's log from every node: any of them may have acknowledged the last entry."""
+        members, ends = self._context.members, dict[str, LogRead]()
+        while True:
+            for address in (each for each in members if each not in ends):
+                with suppress(*NODE_ERRORS):
+                    if (head := (await self._copy_entries(address))[0]).ended_at:
+                        ends[address] = head
+            if len(ends) == len(members) or now() >= deadline:
+                break
+            await asyncio.sleep(_RETRY_SECONDS)
+        times = [each.ended_at for each in ends.values()]
+        if len(ends) == len(members) and all(each.applied <= self.index for each in ends.values()):
+            self.ended_at = self.complete_until = max(min(times), self.time, self.complete_until)
+        else:
+            self.ended_at = max(times, default=0)
 
     async def _ask_any_node(self) -> None:
         """One round, with the first node that is up to date and has the next entry."""
@@ -115,6 +140,18 @@ class EntryArchiver:
     async def _copy_from(self, address: str) -> Index | None:
         """Archive all that a node has applied. Returns where its log begins, if that is too late."""
         begun = now()
+        head, first = await self._copy_entries(address)
+        if first > self.index + 1 and not head.ended_at:
+            return first
+        if not head.current_at or self.index < head.applied:
+            raise Refused(f"{address} knows no leader, so it cannot tell what was acknowledged")
+        self.complete_until, self.complete_since, self.newest = head.current_at, begun, (address, head)
+        if head.leads and begun - self._left_leader >= _LEAVES_LEADER_EVERY:  # a follower has less to do
+            self._turn, self._left_leader = self._turn + 1, begun
+        return None
+
+    async def _copy_entries(self, address: str) -> tuple[LogRead, Index]:
+        """Write the new entries of a node. Return its first response, and where its log begins."""
         if address != self._address:
             await self._check_last_entry(address)
         head = read = await self._read(address, self.index + 1, linearizable=True)
@@ -128,14 +165,7 @@ class EntryArchiver:
                 break
             read = await self._read(address, index + 1)
         await self._write(unwritten)
-        if read.first > index + 1:
-            return read.first
-        if not head.current_at or index < head.applied:
-            raise Refused(f"{address} knows no leader, so it cannot tell what was acknowledged")
-        self.complete_until, self.complete_since, self.newest = head.current_at, begun, (address, head)
-        if head.leads and begun - self._left_leader >= _LEAVES_LEADER_EVERY:  # a follower has less to do
-            self._turn, self._left_leader = self._turn + 1, begun
-        return None
+        return head, read.first
 
     async def _read(self, address: str, first: Index, *, linearizable: bool = False) -> LogRead:
         wanted, begun = (

@@ -111,11 +111,17 @@ class Shift:
 
     async def _follow_list(self, tasks: asyncio.TaskGroup) -> None:
         listed = self._listed()
-        for group in [each for each in self._groups if each not in listed]:
-            self._stop(group, ended=True)
-        for group, mark in self._resting.items():
+        for group, mark in list(self._resting.items()):
             if listed and group not in listed and not mark.ended:
-                self._resting[group] = replace(mark, ended=True)
+                if self._is_left_out(group, mark.name):
+                    self._resting[group] = replace(mark, ended=True, left_out=True)
+                else:
+                    self._start(group, mark, tasks)
+        for group, each in list(self._groups.items()):
+            if group not in listed and each.entries.removed_since is None:
+                each.entries.removed_since = now()
+            if each.task.done():
+                self._stop(group, ended=True, ended_at=each.entries.ended_at or self._wall())
         for group in [
             group for group, each in self._groups.items() if self._is_left_out(group, each.entries.name)
         ]:
@@ -126,12 +132,15 @@ class Shift:
             if self._is_left_out(group, name):
                 self._resting[group] = replace(mark, left_out=True)
                 continue
-            entries = EntryArchiver(self._context, group, name, self._resting.pop(group, mark))
-            self._groups[group] = _Group(
-                entries, SnapshotArchiver(self._context, entries), tasks.create_task(entries.run())
-            )
+            self._start(group, mark, tasks)
 
-    def _stop(self, group: GroupId, **why: bool) -> None:
+    def _start(self, group: GroupId, mark: GroupMark, tasks: asyncio.TaskGroup) -> None:
+        entries = EntryArchiver(self._context, group, mark.name, self._resting.pop(group, mark))
+        self._groups[group] = _Group(
+            entries, SnapshotArchiver(self._context, entries), tasks.create_task(entries.run())
+        )
+
+    def _stop(self, group: GroupId, **why: int) -> None:
         self._resting[group] = replace(self._mark_of(self._groups[group]), **why)
         self._groups.pop(group).task.cancel()
         for kind in ("entries", "snapshot"):

@@ -60,6 +60,8 @@ class SnapshotArchiver:
     def why_due(self) -> str:
         """Empty: none is."""
         entries = self._entries
+        if entries.removed_since is not None:
+            return ""
         if entries.newest is None or (read := entries.newest[1]).origin == UNKNOWN_ORIGIN:
             return ""
         if any(

@@ -15,12 +15,14 @@ from raftlog.admin.archive_values import (
     RunningClass,
     SourceFile,
 )
+from raftlog.core.digests import UNKNOWN_ORIGIN
 from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.core.membership import encode_membership
 from raftlog.machine.naming import spec_of_class
 from raftlog.node import Node
 from raftlog.node.answer import future_of_callback
+from raftlog.node.ended_logs import EndedLog
 from raftlog.replay.kept_code import read_kept
 from raftlog.server.archives import Archives, TooManyArchives
 from raftlog.server.services.unary import CallRefused, Code
@@ -44,7 +46,9 @@ class ArchiveService:
     async def read_log(self, wanted: LogWanted) -> LogRead:
         """Entries that are applied here. Without a leader they are given all the same."""
         group = wanted.group
-        node = self._member(wanted.cluster, group)
+        if (ended := self._member(wanted.cluster, META_GROUP).ended_logs.logs.get(group)) is not None:
+            return _read_ended(ended, wanted.first)
+        node = self._node(group)
         asked_at = node.clock.wall()
         is_current = wanted.linearizable and not await future_of_callback(
             partial(node.read, group, Level.LINEARIZABLE)
@@ -97,6 +101,9 @@ class ArchiveService:
             chosen = self._archives.note(report)
         except TooManyArchives as error:
             raise CallRefused(Code.FAILED_PRECONDITION, str(error)) from None
+        for group in node.ended_logs.logs:
+            if self._archives.needed_after(group) is None:
+                node.ended_logs.release(group, node.clock.wall())
         node.start_aside(self._archives.save_when_due())
         return ArchiveAnswer(
             chosen=chosen,
@@ -113,6 +120,27 @@ class ArchiveService:
                 Code.FAILED_PRECONDITION, f"this node belongs to cluster {own:016x}, not to {cluster:016x}"
             )
         return self._node(group)
+
+
+def _read_ended(log: EndedLog, first: Index) -> LogRead:
+    entries, size = list[Entry](), 0
+    for entry in log.entries[first - log.first :][:_MOST_ENTRIES] if first >= log.first else ():
+        if (size := size + entry.size) > _MOST_BYTES and entries:
+            break
+        entries.append(entry)
+    return LogRead(
+        entries=msgspec.msgpack.encode(entries) if entries else b"",
+        first=log.first,
+        applied=log.last,
+        digest=0,
+        origin=UNKNOWN_ORIGIN,
+        command_version=0,
+        skipped=msgspec.msgpack.encode(log.skipped),
+        current_at=0,
+        birth=b"",
+        leads=False,
+        ended_at=log.ended_at,
+    )
 
 
 async def _entries(node: Node, group: GroupId, first: Index, applied: Index) -> tuple[Entry, ...]:
