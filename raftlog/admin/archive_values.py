@@ -56,6 +56,13 @@ class ArchivedGroup(msgspec.Struct, frozen=True):
     index: Index
 
 
+class Witness(msgspec.Struct, frozen=True):
+    """The number of the archive's mark that a node is known to have saved."""
+
+    node: int
+    mark: int
+
+
 class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     """What an archiver tells every member, each second."""
 
@@ -71,6 +78,8 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     groups: tuple[ArchivedGroup, ...] = ()
     ended: bool = False
     last_group: int | None = None
+    mark: int = 0
+    witnesses: tuple[Witness, ...] = ()
 
 
 class ArchiveAnswer(msgspec.Struct, frozen=True, kw_only=True):
@@ -82,6 +91,9 @@ class ArchiveAnswer(msgspec.Struct, frozen=True, kw_only=True):
     groups: tuple[GroupId, ...]
     group_changes: int
     running: bool = False
+    node: int = 0
+    saved_mark: int = 0
+    heard_mark: int = 0
 
 
 class ArchiveStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -51,6 +51,8 @@ class _Known(msgspec.Struct):
 
 class _Stored(msgspec.Struct, frozen=True):
     archives: dict[int, _Known]
+    marks: dict[int, int] = {}
+    """The number of each archive's last reported mark, also after `archive end`. A clone of this node lacks later ones."""
 
 
 class Archives:
@@ -62,6 +64,9 @@ class Archives:
         self._known: dict[int, _Known] = {}
         self._reports: dict[int, tuple[ArchiveReport, Micros]] = {}
         """The last one of each archiver, and when it came."""
+        self.heard_marks: dict[int, int] = {}
+        """By archive, the highest mark reported since this node started."""
+        self.saved_marks: dict[int, int] = {}
         self._save_at: Micros = 0
         self._saving = asyncio.Lock()
 
@@ -69,7 +74,7 @@ class Archives:
         """Read what was stored. A file that cannot be read stops no node: archivers report again."""
         with suppress(DiskError, LogDamaged, StorageRefused):
             if stored := await load_sealed(self._disk, FILE, _MAGIC, _Stored, FORMAT):
-                self._known = stored.archives
+                self._known, self.saved_marks = stored.archives, stored.marks
 
     def note(self, report: ArchiveReport) -> int:
         """Take a report; returns the archiver that should run, or 0. Raises TooManyArchives."""
@@ -85,6 +90,10 @@ class Archives:
                     f"the cluster has {MOST_ARCHIVES} archives: `raftlog archive end` ends one"
                 )
             known, self._save_at = self._known.setdefault(report.archive, _Known("", wall)), now
+        if report.mark > self.heard_marks.get(report.archive, 0):
+            self.heard_marks[report.archive] = report.mark
+            if not report.runs or report.archive not in self.saved_marks:
+                self._save_at = now
         known.place = report.place[:_LONGEST_TEXT]
         if report.lag_seconds is not None and 0 <= report.lag_seconds * 1e6 <= wall:
             known.current_at = wall - round(report.lag_seconds * 1e6)
@@ -107,15 +116,19 @@ class Archives:
             return
         self._save_at = self._clock.monotonic() + _SAVE_EVERY
         async with self._saving:
+            marks = self.saved_marks | {
+                id: max(mark, self.saved_marks.get(id, 0)) for id, mark in self.heard_marks.items()
+            }
             with suppress(DiskError):  # the node says by itself what ails its disk
-                await save_sealed(
-                    self._disk, FILE, _MAGIC, FORMAT, _Stored(self._known) if self._known else None
-                )
+                stored = _Stored(self._known, marks) if self._known or marks else None
+                await save_sealed(self._disk, FILE, _MAGIC, FORMAT, stored)
+                self.saved_marks = marks
 
     def needed_after(self, group: GroupId) -> Index | None:
         """The entry after which an archive needs a group's log; None: none does."""
         found = (each.needed_after(group) for each in self._known.values())
-        return min((each for each in found if each is not None), default=None)
+        # The archive's last entry stays too: the next archiver compares it, to recognize a clone.
+        return min((max(each - 1, 0) for each in found if each is not None), default=None)
 
     def has_running_archiver(self, archive: int) -> bool:
         """Whether an archiver writes this archive continuously."""

@@ -250,3 +250,20 @@ async def test_logs_are_kept_for_a_single_run_after_restarts_and_for_new_machine
     await Archiver(world, tmp_path, once=True).start().task
     assert counted(Archive(tmp_path), moments[3][0]) == 4
     assert len(list(Archive(tmp_path).commands(machine="notes", answers=False))) == 120
+
+
+@cluster_test()
+async def test_a_copy_that_has_dropped_its_log_does_not_take_over(world: World, tmp_path) -> None:
+    await add(world, 20)
+    await Archiver(world, tmp_path, once=True).start().task
+    await world.stop()
+    copy = World(2, machine=Tally, weather=NetworkConditions(), retention=SMALL)
+    await copy.start()
+    await until(lambda: current_leader(copy) is not None)
+    await add(copy, 200)
+    files = sorted(tmp_path.rglob("*"))
+    for _ in range(2):
+        with pytest.raises(HistoryRewritten, match="do not remember"):
+            await Archiver(copy, tmp_path, once=True).start().task
+    await copy.stop()
+    assert sorted(tmp_path.rglob("*")) == files

@@ -106,6 +106,8 @@ class GroupMark(msgspec.Struct, frozen=True, kw_only=True):
     """The file of its newest one."""
     left_out: bool = False
     ended: bool = False
+    checksum: int = 0
+    """Of the entry `index`; 0: unknown."""
     ended_at: Micros = 0
     """When the group was removed, at the latest. The time from `complete_until` to here is a gap."""
 
@@ -117,6 +119,9 @@ class Mark(msgspec.Struct, frozen=True, kw_only=True):
     thinned_until: Micros = 0
     kept: tuple[Micros, ...] = ()
     """The moments before that which are still there."""
+    witnesses: dict[int, int] = {}
+    """By node id, the number of a mark that the node has saved; see `raftlog.archive.writing.continuity`."""
+    single_run: bool = False
     last_group: int | None = None
     """The highest group id that the cluster had given out. None: an earlier release wrote the mark."""
 

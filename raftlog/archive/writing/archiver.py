@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from raftlog.admin import Forbidden, StatusReply
-from raftlog.admin.archive_values import ArchivedGroup, ArchiveReport
+from raftlog.admin.archive_values import ArchivedGroup, ArchiveReport, Witness
 from raftlog.archive.errors import ArchiveError
 from raftlog.archive.stored.files import ArchiveFiles
 from raftlog.archive.stored.format import Mark
@@ -24,6 +24,7 @@ ONCE_SECONDS = 30.0
 _YIELDS_SECONDS = 10.0
 """After a failure of the store, another archiver comes first for so long."""
 _POLL_SECONDS = 0.1
+_SAVE_POLLS = 20
 
 
 async def run_archiver(
@@ -86,6 +87,7 @@ class _Archiver:
         self._clock = clock
         self._id = clock.entropy()
         self._presence = Presence(context, self._report)
+        context.report = self._presence.report
         self._shift: Shift | None = None
         self._yields_until = now()
 
@@ -110,11 +112,28 @@ class _Archiver:
             await self._until(lambda: shift.complete_since is not None and not shift.has_due_snapshot)
             shift.request_review()
             await self._until(lambda: shift.is_reviewed and not shift.has_due_snapshot)
-            await shift.write_mark()
-            await self._presence.report()
+            await self._finish(shift)
             working.cancel()
             reporting.cancel()
         return shift.mark
+
+    async def _finish(self, shift: Shift) -> None:
+        """Write the mark of a single run, let the nodes save its number, and record them as witnesses."""
+        await self._write_mark(shift)
+        for _ in range(_SAVE_POLLS):
+            await self._presence.report()
+            if all(each.saved_mark >= shift.mark_number for each in self._context.answers if each.node):
+                break
+            await asyncio.sleep(_POLL_SECONDS)
+        await self._write_mark(shift)
+        await self._presence.report()
+
+    async def _write_mark(self, shift: Shift) -> None:
+        deadline = now() + ONCE_SECONDS
+        while not await shift.try_to_mark():
+            if now() > deadline:
+                raise ArchiveError(f"the archive is not complete: {self._trouble}")
+            await asyncio.sleep(1.0)
 
     def _new_shift(self) -> Shift:
         self._shift = Shift(self._context, self._id, lambda: self._presence.groups, self._clock.wall)
@@ -138,7 +157,7 @@ class _Archiver:
         if context.has_store_trouble:
             self._yields_until = now() + _YIELDS_SECONDS
         since = None if shift is None else shift.complete_since
-        marks = {} if shift is None else shift.mark.groups
+        marks = {} if shift is None or not shift.mark_number else shift.mark.groups
         return ArchiveReport(
             cluster=context.files.identity.cluster_id,
             archive=int(context.files.identity.id, 16),
@@ -149,6 +168,8 @@ class _Archiver:
             cannot_write=now() < self._yields_until or context.options.once,
             trouble=self._trouble,
             lag_seconds=None if since is None else now() - since,
+            mark=0 if shift is None else shift.mark_number,
+            witnesses=tuple(Witness(*each) for each in sorted(context.witnesses.items())),
             last_group=None if shift is None else shift.mark.last_group,
             groups=tuple(
                 ArchivedGroup(id, each.index)

@@ -66,6 +66,12 @@ class ArchiverContext:
     """Runs what blocks."""
     on_event: Callable[[str], None] = lambda text: None
     forgotten: tuple[Forgotten, ...] = ()
+    answers: list[ArchiveAnswer] = field(default_factory=list)
+    """To the last report."""
+    witnesses: dict[int, int] = field(default_factory=dict)
+    """See `Mark.witnesses`."""
+    report: Callable[[], Awaitable[None]] = field(init=False)
+    """Reports to all members now, which refreshes `answers`."""
     last_group: int = 0
     """The highest group id that the cluster has given out."""
     is_alone: bool = False

@@ -12,7 +12,8 @@ from raftlog.admin.archive_values import LogRead, LogWanted
 from raftlog.archive.errors import StoreFailed
 from raftlog.archive.stored.files import compress
 from raftlog.archive.stored.format import Batch, Checkpoint, EntriesFile, GroupMark, folder, numbered
-from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, HistoryRewritten, now
+from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
+from raftlog.archive.writing.continuity import check_entry, check_witnesses
 from raftlog.core.entry import CommandId, Entry
 from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.operations.snapshot_fetching import SentDamaged
@@ -24,6 +25,8 @@ _TIMEOUTS = (1.0, 30.0)
 """Seconds for a node's answer: at first, and after all nodes have been too slow again and again."""
 _GAP_SECONDS = 5.0
 """For how long a node that does not answer is waited for, if the others have dropped the next entry."""
+_OVERLAP_BYTES = 4096
+"""A last entry up to this size is read again and compared in every round."""
 _DRAIN_SECONDS = 5.0
 """How long the archiver waits for all nodes to close a removed group."""
 _LEAVES_LEADER_EVERY = 30.0
@@ -43,6 +46,7 @@ class _Unwritten:
     file: EntriesFile | None = None
     batches: list[bytes] = field(default_factory=list)
     size: int = 0
+    last: Entry | None = None
 
 
 class EntryArchiver:
@@ -54,6 +58,7 @@ class EntryArchiver:
         self.group = group
         self.name = name
         self.index, self.time = mark.index, mark.time
+        self._checksum, self._last_size = mark.checksum, 0
         self.complete_until: Micros = mark.complete_until
         self.complete_since: float | None = None
         """The same by this process's clock; None: no round has ended yet."""
@@ -79,7 +84,13 @@ class EntryArchiver:
     @property
     def mark(self) -> GroupMark:
         """How far it is."""
-        return GroupMark(name=self.name, index=self.index, time=self.time, complete_until=self.complete_until)
+        return GroupMark(
+            name=self.name,
+            index=self.index,
+            time=self.time,
+            complete_until=self.complete_until,
+            checksum=self._checksum,
+        )
 
     async def run(self) -> None:
         """Run until cancelled, or until a removed group is drained. Raises HistoryRewritten."""
@@ -152,18 +163,28 @@ class EntryArchiver:
 
     async def _copy_entries(self, address: str) -> tuple[LogRead, Index]:
         """Write the new entries of a node. Return its first response, and where its log begins."""
-        if address != self._address:
-            await self._check_last_entry(address)
-        head = read = await self._read(address, self.index + 1, linearizable=True)
-        if head.current_at and head.applied < self.index:
-            raise self._rewritten(f"its log ends with entry {head.applied}")
-        self.node_time = head.current_at or self.node_time
+        overlaps = bool(self.time) and (address != self._address or self._last_size <= _OVERLAP_BYTES)
+        start = self.index if overlaps else self.index + 1
+        head = read = await self._read(address, start, linearizable=True)
+        entries = _checked(address, read, self.group, start) if read.entries else []
+        check_entry(self.mark, head, entries.pop(0) if overlaps and entries else None)
+        if head.applied < self.index:
+            return head, head.first
+        if (
+            head.first > start
+            and not head.ended_at
+            and (address != self._address or head.first > self.index + 1)
+        ):
+            await self._context.report()
+            check_witnesses(self._context, compared=False)
+        self._address, self.node_time = address, head.current_at or self.node_time
         unwritten, index = _Unwritten(), self.index
-        while read.entries:
-            index = await self._take(unwritten, read, _checked(address, read, self.group, index + 1))
-            if index >= head.applied:
+        while True:
+            if entries:
+                index = await self._take(unwritten, read, entries)
+            if index >= head.applied or not (read := await self._read(address, index + 1)).entries:
                 break
-            read = await self._read(address, index + 1)
+            entries = _checked(address, read, self.group, index + 1)
         await self._write(unwritten)
         return head, read.first
 
@@ -176,18 +197,28 @@ class EntryArchiver:
         self._timeout = min(max(_TIMEOUTS[0], 3 * (now() - begun), 0.8 * self._timeout), _TIMEOUTS[1])
         return read
 
-    async def _check_last_entry(self, address: str) -> None:
-        """A cluster whose directories were all put back from copies has the same id, and another history."""
-        if self.time and (read := await self._read(address, self.index)).entries:
-            if _checked(address, read, self.group, self.index)[0].log_time != self.time:
-                raise self._rewritten(f"it has another entry {self.index}")
-        self._address = address
+    async def verify(self) -> bool:
+        """Compare the archive's last entry with a node's, and write nothing. False: the nodes have dropped it.
 
-    def _rewritten(self, how: str) -> HistoryRewritten:
-        return HistoryRewritten(
-            f"the archive has {self.name} up to entry {self.index}, and the cluster has gone back: {how}. Were its "
-            "directories put back from copies? Keep this archive, and begin another one"
-        )
+        Raises:
+            HistoryRewritten, Refused.
+        """
+        errors, is_dropped = list[str](), False
+        for address in self._context.members if self.time else ():
+            try:
+                read = await self._read(address, self.index, linearizable=True)
+                entry = _checked(address, read, self.group, self.index)[0] if read.entries else None
+            except NODE_ERRORS as error:
+                errors.append(str(error))
+                self._timeout = min(1.5 * self._timeout, _TIMEOUTS[1])
+                continue
+            check_entry(self.mark, read, entry)
+            if entry is not None:
+                return True
+            is_dropped |= read.first > self.index
+        if self.time and not is_dropped:
+            raise Refused("; ".join(errors) or f"no node has applied entry {self.index} of {self.name} yet")
+        return False
 
     async def _take(self, unwritten: _Unwritten, read: LogRead, entries: list[Entry]) -> Index:
         """Add entries to the next file, but for those that are to be forgotten; returns the last one."""
@@ -201,7 +232,7 @@ class EntryArchiver:
                 await self._write(unwritten)
                 await self._merge()
                 self.index, self.time = dropped[-1].index, dropped[-1].log_time
-                self.run_start = self.index + 1
+                self.run_start, self._checksum = self.index + 1, 0
                 return self.index
         _add(unwritten, read, entries)
         if unwritten.size >= FILE_BYTES:
@@ -224,7 +255,9 @@ class EntryArchiver:
             return frames
 
         frames = await self._context.offload(write)
+        assert unwritten.last is not None, "a file has an entry"
         self.index, self.time = file.last, file.last_time
+        self._checksum, self._last_size = unwritten.last.checksum, unwritten.last.size
         self.written += unwritten.size
         unwritten.file, unwritten.batches, unwritten.size = None, [], 0
         if len(frames) < SMALL_BYTES:
@@ -288,5 +321,6 @@ def _add(unwritten: _Unwritten, read: LogRead, entries: list[Entry]) -> None:
     )
     unwritten.batches.append(msgspec.msgpack.encode(Batch(entries, checkpoint, skipped)))
     unwritten.size += len(unwritten.batches[-1])
+    unwritten.last = last
     begun = unwritten.file or EntriesFile(first.index, 0, first.log_time, 0)
     unwritten.file = begun._replace(last=last.index, last_time=last.log_time)

@@ -44,6 +44,7 @@ class Presence:
         report = self._report()
         replies = await asyncio.gather(*(self._tell(each, report) for each in self._context.members))
         answers = [each for each in replies if isinstance(each, ArchiveAnswer)]
+        self._context.answers = answers
         if all(isinstance(each, Forbidden) for each in replies):
             raise Forbidden(str(replies[0]))
         self._context.note_trouble("the cluster", None if answers else Refused("; ".join(map(str, replies))))

@@ -14,6 +14,7 @@ from raftlog.archive.stored.catalog import GroupFiles
 from raftlog.archive.stored.format import FOREVER, MARKS, GroupMark, Mark, SnapshotInfo, numbered, numbers_in
 from raftlog.archive.writing import removal
 from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
+from raftlog.archive.writing.continuity import check_witnesses
 from raftlog.archive.writing.entries import EntryArchiver
 from raftlog.archive.writing.snapshots import SnapshotArchiver
 from raftlog.core.ids import META_GROUP, GroupId, Micros
@@ -21,6 +22,8 @@ from raftlog.core.ids import META_GROUP, GroupId, Micros
 MARK_SECONDS = 5.0
 REVIEW_SECONDS = 600.0
 """Between two listings of all files, after which what is too old is removed."""
+_LIVE_MARK: Micros = 15_000_000
+"""The archiver that wrote a younger mark may still be running."""
 _FULL_REVIEW_SECONDS = 10.0
 _POLL_SECONDS = 0.2
 _RETRY_SECONDS = 2.0
@@ -55,6 +58,8 @@ class Shift:
         self._number = 0
         self.mark = Mark()
         """The one that was written last."""
+        self.mark_number = 0
+        """Of the last mark that this shift has written."""
         self._marking = asyncio.Lock()
         self._reviewed: tuple[object, tuple[GroupId, ...]] = None, ()
         """What was to be forgotten at the last review, and the groups that were followed."""
@@ -89,7 +94,7 @@ class Shift:
 
     async def run(self) -> None:
         """Until cancelled. Raises HistoryRewritten."""
-        while not await self._attempt("the archive", self._read_mark):  # noqa: ASYNC110 - no event tells of a store
+        while not await self._attempt("the archive", self._open):  # noqa: ASYNC110 - no event tells of a store
             await asyncio.sleep(_RETRY_SECONDS)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep_marking())
@@ -170,6 +175,42 @@ class Shift:
 
     # -- marks
 
+    async def _open(self) -> None:
+        """Read the newest mark, and make sure that this cluster continues the archive before anything is written."""
+        context, waited_for = self._context, 0
+        while True:
+            await self._read_mark()
+            compared = await self._verify(self.mark)
+            context.witnesses = dict(self.mark.witnesses)
+            await context.report()
+            check_witnesses(context, compared=compared)
+            # A clone that has just started looks like the original. But the original's archiver goes on writing marks.
+            heard = max((each.heard_mark for each in context.answers), default=0)
+            written = max((each.complete_until for each in self.mark.groups.values()), default=0)
+            is_live = self.mark.witnesses and not self.mark.single_run and self._wall() - written < _LIVE_MARK
+            if not is_live or waited_for == self._number or (heard and heard >= self._number - 1):
+                break
+            waited_for = self._number
+            await asyncio.sleep(MARK_SECONDS + _RETRY_SECONDS)
+        context.witnesses = {each.node: each.saved_mark for each in context.answers if each.saved_mark}
+
+    async def _verify(self, mark: Mark) -> bool:
+        """Compare each group's newest archived entry with the cluster's. Return whether all could be compared."""
+        context, compared = self._context, True
+        for group in sorted(self._listed()):
+            last = mark.groups.get(group, GroupMark(name=f"group {group}"))
+            found = await context.offload(GroupFiles.load, context.files, group, last)
+            later = [(each.last, each.last_time) for each in found.entries[-1:]]
+            later += [(each.last, each.time) for each in found.snapshots[-1:]]
+            if (newest := max(later, default=(0, 0)))[0] > last.index:
+                last = replace(last, index=newest[0], time=newest[1], checksum=0)
+            try:
+                compared &= not last.index or await EntryArchiver(context, group, last.name, last).verify()
+            except NODE_ERRORS:
+                if group == META_GROUP:  # any other group is compared again before its entries are copied
+                    raise
+        return compared
+
     async def _read_mark(self) -> None:
         files, offload = self._context.files, self._context.offload
         self._context.forgotten = await offload(files.forgotten)
@@ -189,14 +230,25 @@ class Shift:
     async def _keep_marking(self) -> None:
         while True:
             await asyncio.sleep(MARK_SECONDS if self.mark.groups else 1.0)
-            await self._attempt("the mark", self.write_mark)
+            await self.try_to_mark()
+
+    async def try_to_mark(self) -> bool:
+        """Write the mark, or report why that failed."""
+        return await self._attempt("the mark", self.write_mark)
 
     async def write_mark(self) -> None:
         """Say in the archive how far it is, and see what is to be forgotten. Raises StoreFailed."""
         files, offload = self._context.files, self._context.offload
         async with self._marking:
             groups = self._resting | {id: self._mark_of(each) for id, each in self._groups.items()}
-            mark = replace(self.mark, groups=groups)
+            context = self._context
+            if check_witnesses(context, compared=True) and context.answers:
+                context.witnesses = {
+                    each.node: each.saved_mark for each in context.answers if each.saved_mark
+                }
+            mark = replace(
+                self.mark, groups=groups, witnesses=context.witnesses, single_run=context.options.once
+            )
             if groups.keys() >= set(self._listed()):
                 mark = replace(mark, last_group=self._context.last_group)
             if self._thinned is not None:
@@ -205,7 +257,7 @@ class Shift:
                 self._number += 1
                 name = f"{MARKS}{numbered(self._number)}-{self._id:016x}.json.zst"
                 await offload(files.write_json, name, mark)
-                self.mark = mark
+                self.mark, self.mark_number = mark, self._number
                 names = await offload(files.store.names, MARKS)
                 self._number = max(numbers_in(each)[0] for each in (name, *names) if numbers_in(each))
                 await offload(

@@ -97,6 +97,9 @@ class ArchiveService:
     def report(self, report: ArchiveReport) -> ArchiveAnswer:
         """Note how far an archive is."""
         node = self._member(report.cluster, META_GROUP)
+        own, saved = node.status().node, self._archives.saved_marks.get(report.archive, 0)
+        if any(each.node == own and each.mark > saved for each in report.witnesses):
+            report = msgspec.structs.replace(report, mark=0)  # a clone must not catch up by listening
         try:
             chosen = self._archives.note(report)
         except TooManyArchives as error:
@@ -111,6 +114,9 @@ class ArchiveService:
             membership_index=node.replica(META_GROUP).raft.state.memberships[-1].index,
             groups=tuple(each.group for each in node.machines.directory.machines),
             group_changes=node.machines.listed.changes,
+            node=own,
+            saved_mark=saved,
+            heard_mark=self._archives.heard_marks.get(report.archive, 0),
             running=self._archives.has_running_archiver(report.archive),
         )
 
