@@ -29,6 +29,7 @@ class LogRead(msgspec.Struct, frozen=True, kw_only=True):
     birth: bytes
     leads: bool
     ended_at: Micros = 0
+    name: str = ""
 
 
 class SourceFile(msgspec.Struct, frozen=True):
@@ -63,6 +64,23 @@ class Witness(msgspec.Struct, frozen=True):
     mark: int
 
 
+class ArchiveGap(msgspec.Struct, frozen=True):
+    """Moments of a state machine that the retention rules keep, but that cannot be restored."""
+
+    machine: str
+    group: GroupId
+    start: Micros
+    end: Micros
+
+
+class ArchiveHealth(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of an archiver's last check of the files in the archive."""
+
+    confirmed_seconds: float | None = None
+    since: Micros = 0
+    gaps: tuple[ArchiveGap, ...] = ()
+
+
 class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     """What an archiver tells every member, each second."""
 
@@ -80,6 +98,7 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     last_group: int | None = None
     mark: int = 0
     witnesses: tuple[Witness, ...] = ()
+    health: ArchiveHealth | None = None
 
 
 class ArchiveAnswer(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,6 +113,7 @@ class ArchiveAnswer(msgspec.Struct, frozen=True, kw_only=True):
     node: int = 0
     saved_mark: int = 0
     heard_mark: int = 0
+    since: Micros = 0
 
 
 class ArchiveStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,3 +125,6 @@ class ArchiveStatus(msgspec.Struct, frozen=True, kw_only=True):
     host: str
     standing_by: int
     trouble: str
+    confirmed_seconds: float | None = None
+    gaps: tuple[ArchiveGap, ...] = ()
+    last_host: str = ""

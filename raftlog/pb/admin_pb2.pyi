@@ -63,6 +63,8 @@ class ReadLogReply(_message.Message):
     CURRENT_AT_FIELD_NUMBER: _builtins.int
     BIRTH_FIELD_NUMBER: _builtins.int
     LEADS_FIELD_NUMBER: _builtins.int
+    ENDED_AT_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
     entries: _builtins.bytes
     """a MessagePack array of entries, from the one asked for; empty: the node has not got that"""
     first: _builtins.int
@@ -82,6 +84,10 @@ class ReadLogReply(_message.Message):
     birth: _builtins.bytes
     """the membership before the first entry, if the log begins with that"""
     leads: _builtins.bool
+    ended_at: _builtins.int
+    """when this node closed the removed group; 0: the group runs"""
+    name: _builtins.str
+    """of a removed state machine"""
     def __init__(
         self,
         *,
@@ -96,10 +102,12 @@ class ReadLogReply(_message.Message):
         current_at: _builtins.int = ...,
         birth: _builtins.bytes = ...,
         leads: _builtins.bool = ...,
+        ended_at: _builtins.int = ...,
+        name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "birth", b"birth", "code", b"code", "command_version", b"command_version", "current_at", b"current_at", "digest", b"digest", "entries", b"entries", "first", b"first", "leads", b"leads", "lineage", b"lineage", "skipped", b"skipped"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "birth", b"birth", "code", b"code", "command_version", b"command_version", "current_at", b"current_at", "digest", b"digest", "ended_at", b"ended_at", "entries", b"entries", "first", b"first", "leads", b"leads", "lineage", b"lineage", "name", b"name", "skipped", b"skipped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -203,6 +211,10 @@ class ReportArchiveRequest(_message.Message):
     LAG_SECONDS_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
     ENDED_FIELD_NUMBER: _builtins.int
+    LAST_GROUP_FIELD_NUMBER: _builtins.int
+    MARK_FIELD_NUMBER: _builtins.int
+    WITNESSES_FIELD_NUMBER: _builtins.int
+    HEALTH_FIELD_NUMBER: _builtins.int
     cluster: _builtins.int
     archive: _builtins.int
     place: _builtins.str
@@ -218,8 +230,18 @@ class ReportArchiveRequest(_message.Message):
     """absent: not known yet"""
     ended: _builtins.bool
     """the node is to forget the archive"""
+    last_group: _builtins.int
+    """the archive needs the whole log of every group with a higher id"""
+    mark: _builtins.int
+    """the number of the last mark that this archiver wrote"""
     @_builtins.property
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchivedGroup]: ...
+    @_builtins.property
+    def witnesses(self) -> _containers.RepeatedCompositeFieldContainer[Global___Witness]: ...
+    @_builtins.property
+    def health(self) -> Global___ArchiveHealth:
+        """absent: this archiver has not checked the archive yet"""
+
     def __init__(
         self,
         *,
@@ -234,16 +256,111 @@ class ReportArchiveRequest(_message.Message):
         lag_seconds: _builtins.float | None = ...,
         groups: _abc.Iterable[Global___ArchivedGroup] | None = ...,
         ended: _builtins.bool = ...,
+        last_group: _builtins.int | None = ...,
+        mark: _builtins.int = ...,
+        witnesses: _abc.Iterable[Global___Witness] | None = ...,
+        health: Global___ArchiveHealth | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "lag_seconds", b"lag_seconds"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "_last_group", b"_last_group", "health", b"health", "lag_seconds", b"lag_seconds", "last_group", b"last_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "archive", b"archive", "archiver", b"archiver", "cannot_write", b"cannot_write", "cluster", b"cluster", "ended", b"ended", "groups", b"groups", "host", b"host", "lag_seconds", b"lag_seconds", "place", b"place", "runs", b"runs", "trouble", b"trouble"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "_last_group", b"_last_group", "archive", b"archive", "archiver", b"archiver", "cannot_write", b"cannot_write", "cluster", b"cluster", "ended", b"ended", "groups", b"groups", "health", b"health", "host", b"host", "lag_seconds", b"lag_seconds", "last_group", b"last_group", "mark", b"mark", "place", b"place", "runs", b"runs", "trouble", b"trouble", "witnesses", b"witnesses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__lag_seconds: _TypeAlias = _typing.Literal["lag_seconds"]  # noqa: Y015
     _WhichOneofArgType__lag_seconds: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds"]  # noqa: Y015
+    _WhichOneofReturnType__last_group: _TypeAlias = _typing.Literal["last_group"]  # noqa: Y015
+    _WhichOneofArgType__last_group: _TypeAlias = _typing.Literal["_last_group", b"_last_group"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__lag_seconds) -> _WhichOneofReturnType__lag_seconds | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__last_group) -> _WhichOneofReturnType__last_group | None: ...
 
 Global___ReportArchiveRequest: _TypeAlias = ReportArchiveRequest  # noqa: Y015
+
+@_typing.final
+class Witness(_message.Message):
+    """The number of an archive's mark that a node is known to have saved. A clone of the node lacks later numbers."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: _builtins.int
+    MARK_FIELD_NUMBER: _builtins.int
+    node: _builtins.int
+    mark: _builtins.int
+    def __init__(
+        self,
+        *,
+        node: _builtins.int = ...,
+        mark: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["mark", b"mark", "node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Witness: _TypeAlias = Witness  # noqa: Y015
+
+@_typing.final
+class ArchiveHealth(_message.Message):
+    """The result of an archiver's last check of the files in the archive."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CONFIRMED_SECONDS_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
+    confirmed_seconds: _builtins.float
+    """since the latest moment was last found restorable; absent: never"""
+    since: _builtins.int
+    """the time of the first moment that the archive ever had; 0: none yet"""
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchiveGap]: ...
+    def __init__(
+        self,
+        *,
+        confirmed_seconds: _builtins.float | None = ...,
+        since: _builtins.int = ...,
+        gaps: _abc.Iterable[Global___ArchiveGap] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_confirmed_seconds", b"_confirmed_seconds", "confirmed_seconds", b"confirmed_seconds"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_confirmed_seconds", b"_confirmed_seconds", "confirmed_seconds", b"confirmed_seconds", "gaps", b"gaps", "since", b"since"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__confirmed_seconds: _TypeAlias = _typing.Literal["confirmed_seconds"]  # noqa: Y015
+    _WhichOneofArgType__confirmed_seconds: _TypeAlias = _typing.Literal["_confirmed_seconds", b"_confirmed_seconds"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__confirmed_seconds) -> _WhichOneofReturnType__confirmed_seconds | None: ...
+
+Global___ArchiveHealth: _TypeAlias = ArchiveHealth  # noqa: Y015
+
+@_typing.final
+class ArchiveGap(_message.Message):
+    """Moments of a state machine that the retention rules keep, but that cannot be restored. Microseconds since 1970."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MACHINE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    START_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    machine: _builtins.str
+    group: _builtins.int
+    start: _builtins.int
+    end: _builtins.int
+    def __init__(
+        self,
+        *,
+        machine: _builtins.str = ...,
+        group: _builtins.int = ...,
+        start: _builtins.int = ...,
+        end: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "group", b"group", "machine", b"machine", "start", b"start"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ArchiveGap: _TypeAlias = ArchiveGap  # noqa: Y015
 
 @_typing.final
 class ArchivedGroup(_message.Message):
@@ -277,11 +394,25 @@ class ReportArchiveReply(_message.Message):
     MEMBERSHIP_INDEX_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
     GROUP_CHANGES_FIELD_NUMBER: _builtins.int
+    RUNNING_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    SAVED_MARK_FIELD_NUMBER: _builtins.int
+    HEARD_MARK_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
     chosen: _builtins.int
     """the archiver that should run"""
     membership_index: _builtins.int
     group_changes: _builtins.int
     """of two lists of groups, the later has more"""
+    running: _builtins.bool
+    """an archiver writes this archive continuously"""
+    node: _builtins.int
+    saved_mark: _builtins.int
+    """the highest mark number that this node has saved"""
+    heard_mark: _builtins.int
+    """the highest mark number that was reported since this node started"""
+    since: _builtins.int
+    """the earliest `ArchiveHealth.since` that was reported"""
     @_builtins.property
     def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """client addresses"""
@@ -296,10 +427,15 @@ class ReportArchiveReply(_message.Message):
         membership_index: _builtins.int = ...,
         groups: _abc.Iterable[_builtins.int] | None = ...,
         group_changes: _builtins.int = ...,
+        running: _builtins.bool = ...,
+        node: _builtins.int = ...,
+        saved_mark: _builtins.int = ...,
+        heard_mark: _builtins.int = ...,
+        since: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chosen", b"chosen", "group_changes", b"group_changes", "groups", b"groups", "members", b"members", "membership_index", b"membership_index"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chosen", b"chosen", "group_changes", b"group_changes", "groups", b"groups", "heard_mark", b"heard_mark", "members", b"members", "membership_index", b"membership_index", "node", b"node", "running", b"running", "saved_mark", b"saved_mark", "since", b"since"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -315,6 +451,9 @@ class ArchiveStatus(_message.Message):
     HOST_FIELD_NUMBER: _builtins.int
     STANDING_BY_FIELD_NUMBER: _builtins.int
     TROUBLE_FIELD_NUMBER: _builtins.int
+    CONFIRMED_SECONDS_FIELD_NUMBER: _builtins.int
+    GAPS_FIELD_NUMBER: _builtins.int
+    LAST_HOST_FIELD_NUMBER: _builtins.int
     archive: _builtins.int
     place: _builtins.str
     lag_seconds: _builtins.float
@@ -323,6 +462,12 @@ class ArchiveStatus(_message.Message):
     """of the archiver that runs; empty: none does"""
     standing_by: _builtins.int
     trouble: _builtins.str
+    confirmed_seconds: _builtins.float
+    """as in ArchiveHealth"""
+    last_host: _builtins.str
+    """of the last archiver that checked the archive"""
+    @_builtins.property
+    def gaps(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchiveGap]: ...
     def __init__(
         self,
         *,
@@ -332,12 +477,17 @@ class ArchiveStatus(_message.Message):
         host: _builtins.str = ...,
         standing_by: _builtins.int = ...,
         trouble: _builtins.str = ...,
+        confirmed_seconds: _builtins.float | None = ...,
+        gaps: _abc.Iterable[Global___ArchiveGap] | None = ...,
+        last_host: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_confirmed_seconds", b"_confirmed_seconds", "confirmed_seconds", b"confirmed_seconds"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "host", b"host", "lag_seconds", b"lag_seconds", "place", b"place", "standing_by", b"standing_by", "trouble", b"trouble"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_confirmed_seconds", b"_confirmed_seconds", "archive", b"archive", "confirmed_seconds", b"confirmed_seconds", "gaps", b"gaps", "host", b"host", "lag_seconds", b"lag_seconds", "last_host", b"last_host", "place", b"place", "standing_by", b"standing_by", "trouble", b"trouble"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__confirmed_seconds: _TypeAlias = _typing.Literal["confirmed_seconds"]  # noqa: Y015
+    _WhichOneofArgType__confirmed_seconds: _TypeAlias = _typing.Literal["_confirmed_seconds", b"_confirmed_seconds"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__confirmed_seconds) -> _WhichOneofReturnType__confirmed_seconds | None: ...
 
 Global___ArchiveStatus: _TypeAlias = ArchiveStatus  # noqa: Y015
 

@@ -52,7 +52,7 @@ class _Known(msgspec.Struct):
 class _Stored(msgspec.Struct, frozen=True):
     archives: dict[int, _Known]
     marks: dict[int, int] = {}
-    """The number of each archive's last reported mark, also after `archive end`. A clone of this node lacks later ones."""
+    """The number of each archive's last reported mark, also after `archive end`. A clone lacks later numbers."""
 
 
 class Archives:

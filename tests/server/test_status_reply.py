@@ -1,6 +1,6 @@
 """Every field of a node's status is written to the protobuf reply, also after one is renamed."""
 
-from raftlog.admin.archive_values import ArchiveStatus
+from raftlog.admin.archive_values import ArchiveGap, ArchiveStatus
 from raftlog.admin.values import StartProgress
 from raftlog.core.digests import Difference, Finding, Origin
 from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId
@@ -74,7 +74,17 @@ NODE = NodeStatus(
     measures=None,
     free_bytes=None,
     archives=(
-        ArchiveStatus(archive=1, place="/a", lag_seconds=1.5, host="h", standing_by=1, trouble="full"),
+        ArchiveStatus(
+            archive=1,
+            place="/a",
+            lag_seconds=1.5,
+            host="h",
+            standing_by=1,
+            trouble="full",
+            confirmed_seconds=2.0,
+            gaps=(ArchiveGap("kv", 0, 1, 2),),
+            last_host="h",
+        ),
     ),
 )
 
