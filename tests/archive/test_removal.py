@@ -8,9 +8,10 @@ import zstandard
 from raftlog import Archive
 from raftlog.archive import NotArchived
 from raftlog.archive.moments import Moment
-from raftlog.archive.stored.format import FOREVER, Forgotten
+from raftlog.archive.stored.catalog import GroupFiles
+from raftlog.archive.stored.format import FOREVER, Forgotten, GroupMark, Mark, numbered
 from raftlog.archive.writing import entries, shift
-from raftlog.archive.writing.removal import KeepRule, forget_in
+from raftlog.archive.writing.removal import KeepRule, forget_in, plan_thinning
 from raftlog.machine.calls import encode_call
 from tests.archive.world import SECOND, archiving, count, counted, damage_in, now
 from tests.groups.machines import Notes, add_machine
@@ -123,7 +124,26 @@ async def test_a_machine_that_is_forgotten_is_archived_no_more(world: World, tmp
     assert [each.before == "" for each in Archive(tmp_path).write_backup(tmp_path / "b")] == [False, True]
 
 
-@pytest.mark.parametrize("text", ["", "7", "7d/", "1d/7d", "30s", "7d/0s", "999d/1s", "7d/1d/1h"])
+@pytest.mark.parametrize(
+    "text",
+    ["", "7", "7d/", "1d/7d", "30s", "7d/0s", "999d/1s", "7d/1d/1h", "0d", "-7d", "7d/-1d", "inf", "6M"],
+)
 def test_what_is_no_rule_is_refused(text) -> None:
     with pytest.raises(ValueError, match="is no rule"):
         KeepRule.parse(text)
+
+
+def test_a_gap_at_the_start_of_a_step_does_not_cost_the_whole_step() -> None:
+    def run(first: int, start: int, end: int) -> list[str]:
+        return [
+            f"groups/0/snapshots/{numbered(first, start * MINUTE, start * MINUTE)}.json.zst",
+            f"groups/0/entries/{numbered(first + 1, first + 5, start * MINUTE + 1, end * MINUTE)}.zst",
+        ]
+
+    names = [*run(10, 55, 110), *run(20, 130, 170), *run(30, 175, 200)]  # nothing at 2:00
+    groups = [GroupFiles(0, GroupMark(index=35, complete_until=200 * MINUTE), names)]
+    rules = [KeepRule.parse("150min/1h")]
+    thinning = plan_thinning(rules, 200 * MINUTE, Mark(), groups)
+    assert thinning.kept == (60 * MINUTE, 130 * MINUTE, 180 * MINUTE)
+    mark = Mark(thinned_until=thinning.until, kept=thinning.kept)
+    assert plan_thinning(rules, 201 * MINUTE, mark, groups).kept == thinning.kept

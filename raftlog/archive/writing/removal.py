@@ -1,6 +1,7 @@
 """Removes from an archive what the rules no longer keep, and what is to be forgotten. It needs no key, and blocks."""
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from bisect import bisect_right
+from collections.abc import Collection, Mapping, Sequence
 from itertools import islice
 from typing import NamedTuple, Self
 
@@ -49,18 +50,26 @@ class Thinning(NamedTuple):
 
 
 def plan_thinning(
-    rules: Iterable[KeepRule], now: Micros, mark: Mark, groups: Sequence[GroupFiles]
+    rules: Collection[KeepRule], now: Micros, mark: Mark, groups: Sequence[GroupFiles]
 ) -> Thinning:
     """Kept moments are the same for all groups, so that they fit together. The first group is group 0."""
     until = max(now - max((each.span for each in rules if not each.step), default=0), mark.thinned_until)
-    moments = {
-        moment
-        for rule in rules
-        if rule.step
-        for moment in range(until // rule.step * rule.step, now - rule.span - 1, -rule.step)
-        if moment > mark.thinned_until or moment in mark.kept
-    }
-    return Thinning(until, tuple(sorted(each for each in moments if groups[0].chain(each) is not None)))
+    candidates = sorted({until, *mark.kept, *(each.start for group in groups for each in group.spans())})
+
+    def can_keep(moment: Micros, group: GroupFiles) -> bool:
+        is_there = mark.thinned_until < moment <= until or moment in mark.kept
+        return is_there and groups[0].chain(moment) is not None and group.chain(moment) is not None
+
+    kept: set[Micros] = set()
+    for rule in (each for each in rules if each.step):
+        for start in range(until // rule.step * rule.step, max(now - rule.span - 1, 0), -rule.step):
+            # A gap at midnight must not cost the whole day: the first moment after the gap stands in.
+            later = candidates[
+                bisect_right(candidates, start) : bisect_right(candidates, start + rule.step - 1)
+            ]
+            for group in groups:
+                kept.update(islice((each for each in (start, *later) if can_keep(each, group)), 1))
+    return Thinning(until, tuple(sorted(kept)))
 
 
 def thin(files: ArchiveFiles, found: GroupFiles, thinning: Thinning) -> None:
