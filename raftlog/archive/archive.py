@@ -13,7 +13,15 @@ from typing import Any, TypeAlias, TypeVar, overload
 import msgspec
 
 from raftlog.archive.errors import ArchiveError, NotArchived
-from raftlog.archive.moments import LATEST, CommandRef, Moment, as_datetime, moment_of, time_text
+from raftlog.archive.moments import (
+    LATEST,
+    CommandRef,
+    Moment,
+    as_datetime,
+    moment_of,
+    moment_or_day,
+    time_text,
+)
 from raftlog.archive.reading.classes import Classes
 from raftlog.archive.reading.commands import CommandFilter, PastCommand, describe, list_commands
 from raftlog.archive.reading.cut import Cut
@@ -32,6 +40,7 @@ from raftlog.machine.applying.code import fingerprint
 from raftlog.machine.contract import StateMachine
 from raftlog.machine.event import Position
 from raftlog.machine.naming import spec_of_class
+from raftlog.times import Day
 
 M = TypeVar("M", bound=StateMachine)
 When: TypeAlias = datetime | str | Moment
@@ -131,16 +140,14 @@ class Archive:
             answers: run them again for their answers, which takes a snapshot and the class.
             internal: also the commands that keep sessions alive.
         """
-        wanted, end = (
-            CommandFilter(method=method, session=session, text=text, internal=internal),
-            moment_of(until),
-        )
+        wanted = CommandFilter(method=method, session=session, text=text, internal=internal)
+        end = self.last_moment(until)
         is_one = bool(machine or name)
         chosen = [self._choose(end, machine, name)] if is_one else self.history.at(end)
         with ExitStack() as stack:
             lists = []
             for each in (each for each in chosen if is_one or each.found.snapshots):
-                first, last = self._range(each, start, until, clamp=True)
+                first, last = self._range(each, start, end, clamp=True)
                 if first < last:
                     past = (
                         stack.enter_context(self.open(each, first, machine, code_at=last))
@@ -163,7 +170,8 @@ class Archive:
 
         If it has changed several times, that is one of the late changes. None: it holds at every moment that was tried.
         """
-        history = self._choose(moment_of(until), machine, name)
+        until = self.last_moment(until)
+        history = self._choose(until, machine, name)
         first, last = self._range(history, start, until, clamp=True)
         if start is None:
             first = Position(history.found.spans()[0].first + 1)
@@ -195,9 +203,9 @@ class Archive:
 
         What they answered then comes from the sources in the archive, which run in a process of their own.
         """
-        commands, end = [CommandRef.parse(each) for each in without], moment_of(until)
+        commands, end = [CommandRef.parse(each) for each in without], self.last_moment(until)
         history = self._choose(end, machine, name or next((each.machine for each in commands), ""))
-        first, last = self._range(history, start, until, clamp=False)
+        first, last = self._range(history, start, end, clamp=False)
         taken_out = self._taken_out(history, commands, last)
         if taken_out:
             earliest = Position(taken_out[0].entry.index)
@@ -240,6 +248,13 @@ class Archive:
         return [found[group] for group in sorted(found)]
 
     # -- for the command line
+
+    def last_moment(self, until: When | Day) -> Moment:
+        """Return the end of a range. A date means the end of that day, or `latest` if the archive ends on that day."""
+        if not isinstance(parsed := moment_or_day(until), Day):
+            return parsed
+        ends = (span.end for each in self.history.machines.values() for span in each.found.spans())
+        return LATEST if parsed.start <= max(ends, default=0) <= parsed.end else Moment(parsed.end)
 
     def open(
         self,

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftlog.core.ids import Index, Micros
-from raftlog.times import Day, parse_time
+from raftlog.times import Day, parse_time, time_in_words
 from raftlog.times import as_datetime as as_datetime
 from raftlog.times import micros as micros
 from raftlog.times import time_text as time_text
@@ -50,6 +50,12 @@ class Moment(msgspec.Struct, frozen=True):
         if self.command is not None:
             return f"{'after' if self.after else 'before'} {self.command}"
         return "latest" if self.time is None else time_text(self.time)
+
+    def in_words(self) -> str:
+        """Describe the moment so that a misreading stands out, with the weekday and the time zone."""
+        if self.time is not None:
+            return time_in_words(self.time)
+        return "the latest moment" if self.command is None else f"the moment {self}"
 
 
 LATEST: Final = Moment()

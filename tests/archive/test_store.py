@@ -7,7 +7,7 @@ import pytest
 
 from raftlog import Archive
 from raftlog.archive.errors import FileMissing
-from raftlog.archive.stored.store import Store, open_store
+from raftlog.archive.stored.store import Store, open_store, total_size
 from raftlog.testing.memory_store import MemoryStore
 from tests.archive.s3 import WEED, Relay, s3_server
 
@@ -66,6 +66,12 @@ def test_removal_is_idempotent_and_frees_the_name(store: Store) -> None:
     assert store.names("") == ["a/c"]
     assert store.create("a/b", b"new")
     assert store.read("a/b") == b"new"
+
+
+def test_the_total_size_is_that_of_the_named_files_that_exist(store: Store) -> None:
+    for name, size in (("top", 1), ("a/b", 10), ("a/c", 100), ("a/d/e", 1000)):
+        store.create(name, b"x" * size)
+    assert total_size(store, ["top", "a/b", "a/d/e", "a/missing", "no/folder"]) == 1011
 
 
 def test_an_archive_opens_in_any_store(store: Store) -> None:

@@ -67,6 +67,17 @@ def open_store(place: str | os.PathLike[str] | Store) -> Store:
     return ObjectStore(text) if is_url(text) else DirectoryStore(Path(text).expanduser())
 
 
+def total_size(store: Store, names: Sequence[str]) -> int:
+    """Return the bytes in those of the files that exist. A store without a method `total_size` has to read them."""
+    if (own := getattr(store, "total_size", None)) is not None:
+        return int(own(names))
+    size = 0
+    for name in names:
+        with suppress(FileMissing):
+            size += len(store.read(name))
+    return size
+
+
 def is_url(place: str) -> bool:
     """Whether it names no path."""
     return _URL.match(place) is not None
@@ -126,6 +137,15 @@ class DirectoryStore:
                     yield from self._walk(f"{folder}{each.name}/")
                 else:
                     yield folder + each.name
+
+    def total_size(self, names: Sequence[str]) -> int:
+        """See the function `total_size`."""
+        size = 0
+        with self._failing("read"):
+            for name in names:
+                with suppress(FileNotFoundError):
+                    size += (self._directory / name).stat().st_size
+        return size
 
     def remove(self, names: Sequence[str]) -> None:
         """See `Store.remove`."""
@@ -223,6 +243,17 @@ class ObjectStore:
         # Consoles and gateways write an empty object "folder/", which obstore lists without the slash.
         folders = {"", folder.rstrip("/"), *(name.rpartition("/")[0] for name in sizes)}
         return sorted(name for name, size in sizes.items() if size or name not in folders)
+
+    def total_size(self, names: Sequence[str]) -> int:
+        """See the function `total_size`. It lists each folder once, which is cheaper than a request for each file."""
+        with self._failing("read"):
+            sizes = {
+                each["path"]: each["size"]
+                for folder in sorted({name.rpartition("/")[0] for name in names})
+                for page in self._store.list(folder or None, chunk_size=1000)
+                for each in page
+            }
+        return sum(sizes.get(name, 0) for name in names)
 
     def remove(self, names: Sequence[str]) -> None:
         """See `Store.remove`."""

@@ -14,6 +14,7 @@ from raftlog.archive.stored.keys import Keys
 from raftlog.archive.stored.store import Store
 from raftlog.archive.writing.context import ArchiverContext, ArchiverOptions, ArchiveSource, now
 from raftlog.archive.writing.presence import Presence
+from raftlog.archive.writing.removal import Removal
 from raftlog.archive.writing.shift import Shift
 from raftlog.clock import Clock
 from raftlog.core.ids import META_GROUP, ClusterId
@@ -36,6 +37,7 @@ async def run_archiver(
     keys: Keys | None = None,
     options: ArchiverOptions | None = None,
     on_event: Callable[[str], None] = lambda text: None,
+    on_removed: Callable[[Removal], None] = lambda removal: None,
     offload: Callable[..., Awaitable[Any]] = asyncio.to_thread,
 ) -> Mark:
     """Archive the cluster at these addresses until cancelled; with the option `once`, return how far that has come.
@@ -50,7 +52,13 @@ async def run_archiver(
     cluster, members = await _find_cluster(nodes, addresses, options)
     files = await offload(ArchiveFiles.open_to_write, store, keys or Keys(), cluster, clock.entropy())
     context = ArchiverContext(
-        nodes=nodes, files=files, options=options, members=members, offload=offload, on_event=on_event
+        nodes=nodes,
+        files=files,
+        options=options,
+        members=members,
+        offload=offload,
+        on_event=on_event,
+        on_removed=on_removed,
     )
     try:
         return await _Archiver(context, clock).run()

@@ -10,7 +10,7 @@ from raftlog.admin.archive_values import ArchiveAnswer, ArchiveReport, LogRead, 
 from raftlog.archive.errors import ArchiveError, StoreFailed
 from raftlog.archive.stored.files import ArchiveFiles
 from raftlog.archive.stored.format import Forgotten
-from raftlog.archive.writing.removal import KeepRule
+from raftlog.archive.writing.removal import KeepRule, Removal
 from raftlog.core.ids import GroupId, Micros
 from raftlog.operations.snapshot import NoSnapshot
 from raftlog.operations.snapshot_fetching import SentDamaged, SnapshotReader
@@ -65,6 +65,8 @@ class ArchiverContext:
     offload: Callable[..., Awaitable[Any]] = asyncio.to_thread
     """Runs what blocks."""
     on_event: Callable[[str], None] = lambda text: None
+    on_removed: Callable[[Removal], None] = lambda removal: None
+    """Is called with what retention and `forget` have removed."""
     forgotten: tuple[Forgotten, ...] = ()
     answers: list[ArchiveAnswer] = field(default_factory=list)
     """To the last report."""

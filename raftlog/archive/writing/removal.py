@@ -1,20 +1,25 @@
 """Removes from an archive what the rules no longer keep, and what is to be forgotten. It needs no key, and blocks."""
 
 from bisect import bisect_right
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import NamedTuple, Self
 
+import msgspec
+
 from raftlog.archive.errors import ArchiveDamaged
 from raftlog.archive.moments import span_of
-from raftlog.archive.stored.catalog import GroupFiles
+from raftlog.archive.stored.catalog import GroupFiles, Span
 from raftlog.archive.stored.files import ArchiveFiles
 from raftlog.archive.stored.format import EntriesFile, Forgotten, GroupMark, Mark, SnapshotFile, SnapshotInfo
+from raftlog.archive.stored.store import Store, total_size
 from raftlog.core.ids import GroupId, Micros
+from raftlog.units import format_duration
 
 MOST_MOMENTS = 10_000
 """That one rule keeps."""
 _SHORTEST: Micros = 60_000_000
+_DAY: Micros = 86_400_000_000
 
 
 class KeepRule(NamedTuple):
@@ -26,18 +31,59 @@ class KeepRule(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read `7d`, or `90d/1d`. Raises ValueError."""
+        """Parse `7d`, or `90d/1d`. Raises ValueError."""
         try:
             rule = cls(*map(span_of, text.split("/", 1)))
-        except ValueError:
+        except ValueError as error:
             raise ValueError(
-                f"{text!r} is no rule: 7d keeps every moment for a week, 90d/1d one a day for 90 days"
+                f"{text!r} is no rule: {error}. 7d keeps every moment for a week, 90d/1d one a day for 90 days"
             ) from None
-        if rule.span < max(rule.step, _SHORTEST) or ("/" in text and rule.span > MOST_MOMENTS * rule.step):
+        if rule.span < rule.step:
+            span, step = text.split("/")
+            raise ValueError(
+                f"{text!r} is no rule: write {step}/{span} to keep a moment every {span} for {step}"
+            )
+        if rule.span < _SHORTEST or ("/" in text and rule.span > MOST_MOMENTS * rule.step):
             raise ValueError(
                 f"{text!r} is no rule: keep 1 to {MOST_MOMENTS:,} moments, for a minute at least"
             )
         return rule
+
+    def __str__(self) -> str:
+        span = format_duration(self.span / 1e6)
+        if not self.step:
+            return f"every moment of the last {span}"
+        aligned = "at midnight UTC" if self.step % _DAY == 0 else "counted in UTC"
+        return f"one moment every {format_duration(self.step / 1e6)} ({aligned}) for {span}"
+
+
+class LostRange(NamedTuple):
+    """The moments of a state machine between two times could be restored before a removal, and no longer can."""
+
+    machine: str
+    start: Micros
+    end: Micros
+
+
+class Removal(msgspec.Struct, frozen=True, kw_only=True):
+    """What was removed from an archive. Removals can be added up."""
+
+    files: int = 0
+    size: int = 0
+    """In bytes, as stored."""
+    entries: int = 0
+    lost: tuple[LostRange, ...] = ()
+    emptied: tuple[str, ...] = ()
+    """The state machines of which no moment is left."""
+
+    def __add__(self, other: "Removal") -> "Removal":
+        return Removal(
+            files=self.files + other.files,
+            size=self.size + other.size,
+            entries=self.entries + other.entries,
+            lost=self.lost + other.lost,
+            emptied=self.emptied + other.emptied,
+        )
 
 
 class Thinning(NamedTuple):
@@ -72,7 +118,7 @@ def plan_thinning(
     return Thinning(until, tuple(sorted(kept)))
 
 
-def thin(files: ArchiveFiles, found: GroupFiles, thinning: Thinning) -> None:
+def thin(files: ArchiveFiles, found: GroupFiles, thinning: Thinning) -> Removal:
     """Remove what no moment that stays needs. The newest moment of a machine that the cluster has stays in any case."""
     chains = [chain for each in (thinning.until, *thinning.kept) if (chain := found.chain(each)) is not None]
     snapshots = {each.snapshot for each in chains}
@@ -84,53 +130,146 @@ def thin(files: ArchiveFiles, found: GroupFiles, thinning: Thinning) -> None:
         snapshots.add(base)
         entries |= {each for each in found.entries if each.last > base.last}
     old = {each for each in found.all_entries if each.last_time < thinning.until}
-    _remove(files, found, set(found.snapshots) - snapshots, old - entries)
+    return _remove(files, found, found.mark.name, set(found.snapshots) - snapshots, old - entries)
 
 
-def forget(files: ArchiveFiles, found: GroupFiles, name: str, forgotten: Sequence[Forgotten]) -> int:
-    """Remove the files of a machine that have anything of those times; returns how many entries were in them."""
+def forget(files: ArchiveFiles, found: GroupFiles, name: str, forgotten: Sequence[Forgotten]) -> Removal:
+    """Remove the snapshots and entries of a state machine that have anything of those times."""
     snapshots = {file for file in found.snapshots if any(each.has(name, file) for each in forgotten)}
     entries = {
         file
         for file in found.all_entries
         if any(each.touches(name, file.first_time, file.last_time) for each in forgotten)
     }
-    _remove(files, found, snapshots, entries)
-    return sum(each.last - each.first + 1 for each in entries.intersection(found.entries))
+    return _remove(files, found, name, snapshots, entries)
 
 
 def forget_in(
     files: ArchiveFiles, machines: Mapping[GroupId, tuple[str, GroupMark]], forgotten: Forgotten
-) -> int:
-    """Note in the archive what to forget, and remove it; returns how many entries went. `machines` has names."""
+) -> Removal:
+    """Record in the archive what to forget, and remove it. `machines` has the name and the mark of each group.
+
+    Raises:
+        ArchiveDamaged: a damaged snapshot remains, so the parts of the removed snapshots had to stay as well.
+    """
     files.store.create(forgotten.file, b"")
-    count = 0
+    removal, damage = Removal(), None
     for group, (name, mark) in machines.items():
         if forgotten.machine in ("", name):
-            count += forget(files, GroupFiles.load(files, group, mark), name, [forgotten])
-            remove_unnamed_parts(files, GroupFiles.load(files, group, mark), {})
-    return count
+            removal += forget(files, GroupFiles.load(files, group, mark), name, [forgotten])
+            try:
+                removal += _remove_files(
+                    files, _unnamed_parts(files, GroupFiles.load(files, group, mark), {})
+                )
+            except ArchiveDamaged as error:
+                damage = error
+    if damage is not None:
+        raise ArchiveDamaged(
+            f"{damage}. Parts of the snapshots to forget stay in the archive, because they may belong to that "
+            "snapshot: delete the damaged file, and repeat this command"
+        )
+    return removal
 
 
-def remove_unnamed_parts(files: ArchiveFiles, found: GroupFiles, known: dict[str, SnapshotInfo]) -> None:
+def remove_unnamed_parts(files: ArchiveFiles, found: GroupFiles, known: dict[str, SnapshotInfo]) -> Removal:
     """Remove the parts of snapshots that are gone or were never finished. `known` caches what was read."""
+    try:
+        unnamed = _unnamed_parts(files, found, known)
+    except ArchiveDamaged:
+        return Removal()  # any part may belong to the damaged snapshot
+    return _remove_files(files, unnamed)
+
+
+def preview_thinning(files: ArchiveFiles, rules: Collection[KeepRule], now: Micros) -> Removal:
+    """Return what an archiver that is up to date at `now` would remove by these rules, and change nothing."""
+    files, removal = dry_run_of(files), Removal()
+    mark = files.newest_mark()[1]
+    groups = [GroupFiles.load(files, group, each) for group, each in sorted(mark.groups.items())]
+    if rules and groups:
+        thinning = plan_thinning(rules, now, mark, groups)
+        for found in groups:
+            removal += thin(files, found, thinning)
+            removal += remove_unnamed_parts(files, GroupFiles.load(files, found.group, found.mark), {})
+    return removal
+
+
+def dry_run_of(files: ArchiveFiles) -> ArchiveFiles:
+    """Return a view of an archive in which the functions of this module work, but change nothing in the store."""
+    return ArchiveFiles(_DryRunStore(files.store), files.identity, files.keys)
+
+
+class _DryRunStore:
+    """A `Store` that ignores writes, and only hides removed files from its listings."""
+
+    def __init__(self, store: Store) -> None:
+        self.place = store.place
+        self._store = store
+        self._removed: set[str] = set()
+
+    def create(self, name: str, content: bytes) -> bool:
+        return True
+
+    def read(self, name: str) -> bytes:
+        return self._store.read(name)
+
+    def names(self, folder: str) -> list[str]:
+        return [name for name in self._store.names(folder) if name not in self._removed]
+
+    def total_size(self, names: Sequence[str]) -> int:
+        return total_size(self._store, names)
+
+    def remove(self, names: Sequence[str]) -> None:
+        self._removed.update(names)
+
+
+def _unnamed_parts(files: ArchiveFiles, found: GroupFiles, known: dict[str, SnapshotInfo]) -> list[str]:
     named: set[str] = set()
     for name in (files.snapshot_name(found.group, each) for each in found.snapshots):
-        try:
-            known[name] = known.get(name) or files.read_json(name, SnapshotInfo)
-        except ArchiveDamaged:
-            return  # any part may be one of its own
+        known[name] = known.get(name) or files.read_json(name, SnapshotInfo)
         named.update(files.part_name(found.group, part) for part in known[name].parts)
-    if unnamed := sorted(found.parts - named):
-        files.store.remove(unnamed)
+    return sorted(found.parts - named)
 
 
 def _remove(
     files: ArchiveFiles,
     found: GroupFiles,
+    machine: str,
     snapshots: Collection[SnapshotFile],
     entries: Collection[EntriesFile],
-) -> None:
-    names = [files.snapshot_name(found.group, each) for each in sorted(snapshots)]
-    if names := names + [files.entries_name(found.group, each) for each in sorted(entries)]:
-        files.store.remove(names)
+) -> Removal:
+    def names(snapshots: Collection[SnapshotFile], entries: Collection[EntriesFile]) -> list[str]:
+        # Snapshots go first, so that a crash leaves no snapshot whose entries are half gone.
+        return [files.snapshot_name(found.group, each) for each in sorted(snapshots)] + [
+            files.entries_name(found.group, each) for each in sorted(entries)
+        ]
+
+    if not (snapshots or entries):
+        return Removal()
+    left = GroupFiles(
+        found.group, found.mark, names({*found.snapshots} - {*snapshots}, {*found.all_entries} - {*entries})
+    )
+    return _remove_files(files, names(snapshots, entries)) + Removal(
+        entries=sum(each.last - each.first + 1 for each in found.entries if each in entries),
+        lost=tuple(LostRange(machine, *each) for each in _subtract(found.spans(), left.spans())),
+        emptied=(machine,) if found.snapshots and not left.snapshots else (),
+    )
+
+
+def _remove_files(files: ArchiveFiles, names: Sequence[str]) -> Removal:
+    if not names:
+        return Removal()
+    size = total_size(files.store, names)
+    files.store.remove(names)
+    return Removal(files=len(names), size=size)
+
+
+def _subtract(before: Sequence[Span], after: Sequence[Span]) -> Iterator[tuple[Micros, Micros]]:
+    """Yield the ranges of time that `before` covers and `after` does not."""
+    for span in before:
+        start, remaining = span.start, [each for each in after if span.first <= each.first <= span.last]
+        for each in remaining:
+            if start < each.start:
+                yield start, each.start
+            start = max(start, each.end)
+        if start < span.end or not remaining:
+            yield start, span.end

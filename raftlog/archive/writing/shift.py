@@ -322,12 +322,18 @@ class Shift:
                 await self.write_mark()
         for found in groups:
             if thinning is not None:
-                await context.offload(removal.thin, context.files, found, thinning)
-            await context.offload(removal.forget, context.files, found, found.mark.name, context.forgotten)
+                context.on_removed(await context.offload(removal.thin, context.files, found, thinning))
+            context.on_removed(
+                await context.offload(
+                    removal.forget, context.files, found, found.mark.name, context.forgotten
+                )
+            )
             if thinning is not None or context.forgotten:
                 found = await load(found.group)
             if context.is_alone:  # otherwise the running archiver may be writing these parts, and prunes them
-                await context.offload(removal.remove_unnamed_parts, context.files, found, self._infos)
+                context.on_removed(
+                    await context.offload(removal.remove_unnamed_parts, context.files, found, self._infos)
+                )
             if found.group in followed:
                 await followed[found.group].snapshots.review(found)
         self._reviewed, self._reviewed_at = state, now()

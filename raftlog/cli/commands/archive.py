@@ -11,24 +11,27 @@ import click
 
 from raftlog.admin import Operator, StatusReply
 from raftlog.admin.archive_values import ArchiveReport
-from raftlog.archive.moments import LATEST, Moment, time_text
+from raftlog.archive.moments import LATEST, Moment, moment_of, time_text
 from raftlog.archive.reading.contents import MachineContents, contents_of
 from raftlog.archive.reading.verifying import problems
-from raftlog.archive.stored.format import FOREVER, Forgotten, Mark
+from raftlog.archive.stored.files import ArchiveFiles
+from raftlog.archive.stored.format import FOREVER, MARKS, Forgotten, Mark
 from raftlog.archive.stored.keys import Keys, new_key
-from raftlog.archive.stored.store import open_store
+from raftlog.archive.stored.store import Store, open_store
 from raftlog.archive.writing.archiver import run_archiver
 from raftlog.archive.writing.context import ArchiverOptions
-from raftlog.archive.writing.removal import KeepRule, forget_in
+from raftlog.archive.writing.removal import KeepRule, Removal, dry_run_of, forget_in, preview_thinning
 from raftlog.cli.exits import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, from_environment, json_option, node_arguments, tls_options
 from raftlog.cli.parameters import FILE, GroupWithDefault, Seconds
-from raftlog.cli.past.options import MOMENT, Parsed, key_option, open_archive
+from raftlog.cli.past.options import MOMENT, UNTIL, Parsed, dry_run_option, key_option, open_archive
+from raftlog.cli.past.removals import range_in_words, removal_lines, removal_value, rules_in_words
 from raftlog.cli.terminal import remark
 from raftlog.clock import SystemClock
-from raftlog.core.ids import ClusterId
+from raftlog.core.ids import ClusterId, Micros
 from raftlog.operations.status import ask_cluster, known_archives, verdict
 from raftlog.syncs import sync_file
+from raftlog.times import Day, time_in_words
 
 _NOTICED_WITHIN = 3
 """Seconds within which nodes find that an archiver has ended."""
@@ -66,6 +69,7 @@ def command() -> None:
     "--leave-out", metavar="MACHINE", multiple=True, help="Do not archive this machine; may be repeated."
 )
 @click.option("--once", is_flag=True, help="End when all is archived that was acknowledged before.")
+@dry_run_option
 @tls_options
 @json_option
 @click.pass_obj
@@ -77,6 +81,7 @@ def follow_command(
     encrypt_to: tuple[str, ...],
     leave_out: tuple[str, ...],
     once: bool,
+    dry_run: bool,
 ) -> None:
     """Archive the cluster at ADDR... (one address is enough) until Ctrl-C, a second behind it.
 
@@ -89,10 +94,36 @@ def follow_command(
         snapshot_every=round(snapshot_every * 1e6), keep=keep, leave_out=names, once=once
     )
 
+    rules, removals = rules_in_words(keep, SystemClock().wall()), list[Removal]()
+    if dry_run:
+        removal = _preview(store, keep)
+        invocation.report(
+            {"place": store.place, "dry_run": True, "keep": rules, "removed": removal_value(removal)},
+            f"{store.place} {rules}",
+            *removal_lines(removal, dry_run=True),
+        )
+        return
+    if keep:
+        _log(f"{store.place} {rules}")
+
+    def on_removed(removal: Removal) -> None:
+        if once:
+            removals.append(removal)
+        elif removal.files:
+            for line in removal_lines(removal):
+                _log(line)
+
     async def follow(operator: Operator, addresses: list[str]) -> Mark | None:
         work = asyncio.create_task(
             run_archiver(
-                operator, addresses, store, clock=SystemClock(), keys=keys, options=options, on_event=_log
+                operator,
+                addresses,
+                store,
+                clock=SystemClock(),
+                keys=keys,
+                options=options,
+                on_event=_log,
+                on_removed=on_removed,
             )
         )
         with suppress(RuntimeError, ValueError):  # not in the main thread
@@ -111,7 +142,18 @@ def follow_command(
         "complete_until": until,
         "entries": {each.name: each.index for each in present},
     }
-    invocation.report(value, f"{store.place} has all that was acknowledged before {until}")
+    removal = sum(removals, Removal())
+    invocation.report(
+        value | {"keep": rules, "removed": removal_value(removal)},
+        f"{store.place} has all that was acknowledged before {until}",
+        *(removal_lines(removal) if keep or removal.files else ()),
+    )
+
+
+def _preview(store: Store, rules: tuple[KeepRule, ...]) -> Removal:
+    if not store.names(MARKS):  # a new place
+        return Removal()
+    return preview_thinning(ArchiveFiles.open(store, Keys()), rules, SystemClock().wall())
 
 
 def _log(text: str) -> None:
@@ -191,28 +233,35 @@ def verify_command(invocation: Invocation, place: str, key: Path | None) -> None
 @command.command("forget")
 @_place_argument
 @click.option("--from", "start", type=MOMENT, help="A time.  [default: the beginning]")
-@click.option("--until", type=MOMENT, help="A time, which may lie ahead.  [default: for ever]")
+@click.option(
+    "--until",
+    type=UNTIL,
+    help="A time, which may lie ahead. A date means the start of that day, "
+    "unless --from is on the same day.  [default: for ever]",
+)
 @click.option("--machine", default="", metavar="NAME", help="Only this machine.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
+@dry_run_option
 @json_option
 @click.pass_obj
 def forget_command(
-    invocation: Invocation, place: str, start: Moment | None, until: Moment | None, machine: str, yes: bool
+    invocation: Invocation,
+    place: str,
+    start: Moment | None,
+    until: Moment | Day | None,
+    machine: str,
+    yes: bool,
+    dry_run: bool,
 ) -> None:
     """Remove some time, or a machine, from the archive at PLACE for good; archivers leave it out from now on.
 
     Whole files go, and the moments from there to the next snapshot cannot be had any more. What is still in a machine's
     state stays in later snapshots: delete it there first. It needs no key.
     """
-    if any(each is not None and each.command is not None for each in (start, until)):
-        raise click.UsageError("name times, not commands: `raftlog history list` has the time of each")
     if until is None and not machine:
         raise click.UsageError("say until when, or which machine")
     now = SystemClock().wall()
-    first = 0 if start is None else now if start.time is None else start.time
-    last = FOREVER if until is None else now if until == LATEST else until.time or 0
-    if not 0 <= first <= last:
-        raise click.UsageError("--from is later than --until")
+    first, last = _range_to_forget(start, until, now)
     with open_archive(place) as (archive, _):
         history = archive.history
         chosen = history.choose(LATEST, machine) if machine else None
@@ -220,18 +269,63 @@ def forget_command(
             raise CommandFailed(
                 f"no restore can do without {chosen.name}, whose log lists the others: give --until"
             )
-        forgotten = Forgotten(first, min(last, FOREVER), "" if chosen is None else chosen.name)
-        what = _forgotten_text(forgotten)
-        if not yes:
+        forgotten = Forgotten(first, last, "" if chosen is None else chosen.name)
+        machines = {each.group: (each.name, each.found.mark) for each in history.machines.values()}
+
+        def preview(forgotten: Forgotten) -> Removal:
+            return forget_in(dry_run_of(history.files), machines, forgotten)
+
+        what, notes = range_in_words(forgotten), []
+        if isinstance(until, Day) and last == until.start:
+            is_pointless = forgotten not in history.forgotten and not preview(forgotten).files
+            if is_pointless and preview(forgotten._replace(end=until.end)).files:
+                raise click.UsageError(
+                    f"--until is ambiguous: the archive has nothing to forget before that day. Write "
+                    f"'{time_text(until.end + 1)}' to forget the day too, or '{time_text(until.start)}' to keep it"
+                )
+            notes.append(f"the day of --until is kept: --until '{time_text(until.end + 1)}' includes it")
+        if last > now:
+            notes.append(
+                "the range ends in the future: archivers leave out all of it, so it cannot be restored"
+            )
+        if not (yes or dry_run):
+            for line in (*removal_lines(preview(forgotten), dry_run=True), *notes):
+                remark(line)
             click.confirm(f"Forget {what} for good?", abort=True, err=True)
-        count = forget_in(
-            history.files,
-            {each.group: (each.name, each.found.mark) for each in history.machines.values()},
-            forgotten,
-        )
+        removal = preview(forgotten) if dry_run else forget_in(history.files, machines, forgotten)
     invocation.report(
-        {"entries": count, "file": forgotten.file}, f"forgot {what}: {count:,} entries were removed"
+        {
+            "entries": removal.entries,
+            "file": forgotten.file,
+            "from": time_text(first) if first else None,
+            "until": None if last == FOREVER else time_text(last),
+            "dry_run": dry_run,
+            "removed": removal_value(removal),
+        },
+        f"{'would forget' if dry_run else 'forgot'} {what}",
+        *removal_lines(removal, dry_run=dry_run),
+        *notes,
     )
+
+
+def _range_to_forget(start: Moment | None, until: Moment | Day | None, now: Micros) -> tuple[Micros, Micros]:
+    """Return the first and the last time to forget."""
+
+    def time_of(moment: Moment) -> Micros:
+        if moment.command is not None:
+            raise click.UsageError("name times, not commands: `raftlog history list` has the time of each")
+        return now if moment.time is None else min(moment.time, FOREVER)
+
+    first = 0 if start is None else max(time_of(start), 0)
+    last = FOREVER if until is None else time_of(moment_of(until))
+    # Scripts rely on `--until DAY` keeping that day, so it means the day's end only where its start makes no range.
+    if isinstance(until, Day) and start is not None and first >= until.start:
+        last = min(until.end, FOREVER)
+    if first > last:
+        raise click.UsageError(
+            f"--from, {time_in_words(first)}, is later than --until, {time_in_words(last)}"
+        )
+    return first, last
 
 
 @command.command("end")

@@ -123,7 +123,11 @@ def keep_command(invocation: Invocation, folder: Path, count: int, every: float 
 
     def report(kept: Kept) -> None:
         value = {**_backup_value(kept.file, kept.backup), "removed": [str(path) for path in kept.removed]}
-        invocation.report(value, f"wrote {kept.file}, {kept.backup.size} bytes, and read it back")
+        invocation.report(
+            value,
+            f"wrote {kept.file}, {kept.backup.size} bytes, and read it back",
+            *(f"removed {path}: --count is {count}" for path in kept.removed),
+        )
 
     async def keep(operator: Operator, addresses: list[str]) -> None:
         backups, members = BackupFolder(folder, keep=count), Members(operator, addresses)

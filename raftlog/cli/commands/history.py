@@ -8,7 +8,7 @@ from typing import Any
 import click
 import msgspec
 
-from raftlog.archive import ArchiveError, Past
+from raftlog.archive import Archive, ArchiveError, Past
 from raftlog.archive.moments import LATEST, CommandRef, Moment
 from raftlog.archive.reading.commands import describe
 from raftlog.archive.reading.debugging import debug_next
@@ -19,19 +19,25 @@ from raftlog.cli.past.asking import QUESTIONS, FindPast, ask
 from raftlog.cli.past.options import (
     COMMAND,
     MOMENT,
+    UNTIL,
     open_archive,
     place_option,
     reading_options,
     without_option,
 )
 from raftlog.cli.past.text import command_line, difference_lines, json_of
+from raftlog.cli.terminal import remark
 from raftlog.machine.calls import ArgumentsRefused, CallError
 from raftlog.machine.errors import MachineError
+from raftlog.times import Day
 
 _FAILS = "it fails: "
 _HOUR = 3_600_000_000
 _until_option = click.option(
-    "--until", type=MOMENT, default=LATEST, help="The last moment.  [default: latest]"
+    "--until",
+    type=UNTIL,
+    default=LATEST,
+    help="The last moment; a date includes that day.  [default: latest]",
 )
 
 
@@ -59,16 +65,34 @@ def command() -> None:
 @json_option
 @click.pass_obj
 def list_command(
-    invocation: Invocation, /, place: str, start: Moment | None, until: Moment, whole: bool, **options: Any
+    invocation: Invocation,
+    /,
+    place: str,
+    start: Moment | None,
+    until: Moment | Day,
+    whole: bool,
+    **options: Any,
 ) -> None:
     """Print the commands of some time, of all machines or of one: a line, or a JSON document, for each."""
     wanted = {name: options.pop(name) for name in ("method", "session", "text", "internal", "answers")}
     with open_archive(place, **options) as (archive, bar):
+        if start is None and isinstance(until, Day):
+            start = Moment(until.start)
+        until = _last_moment(archive, start, until)
         ends = (span.end for each in archive.history.machines.values() for span in each.found.spans())
         start = start or Moment((archive.history.as_time(until).time or max(ends, default=0)) - _HOUR)
         for each in archive.commands(start, until, invocation.machine, **wanted):
             bar.hide()
             click.echo(json_of(each) if invocation.json else command_line(each, whole=whole))
+
+
+def _last_moment(archive: Archive, start: Moment | None, until: Moment | Day) -> Moment:
+    """Resolve `--until`, and say on standard error how the times of the range were understood."""
+    last = archive.last_moment(until)
+    if isinstance(until, Day) or any(each is not None and each.time is not None for each in (start, last)):
+        end = Moment(until.end) if isinstance(until, Day) else last
+        remark(("" if start is None else f"from {start.in_words()} ") + f"until {end.in_words()}")
+    return last
 
 
 _FIND_HELP = f"""Find the command since which a QUESTION has the answer that it has at the last moment.
@@ -97,18 +121,19 @@ def find_command(
     question: tuple[str, ...],
     place: str,
     start: Moment | None,
-    until: Moment,
+    until: Moment | Day,
     **options: Any,
 ) -> None:
     if question == ("python",):
         raise click.UsageError("give an expression")
     with open_archive(place, **options) as (archive, bar):
+        last_moment = _last_moment(archive, start, until)
         with ExitStack() as stack:
             asked: list[str] = []
 
             def find_last(kind: str) -> Past[Any]:
-                asked.append(archive.history.choose(until, invocation.machine, kind).name)
-                return stack.enter_context(archive.at(until, asked[0]))
+                asked.append(archive.history.choose(last_moment, invocation.machine, kind).name)
+                return stack.enter_context(archive.at(last_moment, asked[0]))
 
             last = _answer(question, find_last)
         if not asked:
@@ -121,9 +146,9 @@ def find_command(
 
         # That a table was not there yet is the answer only if there is no other.
         failures: list[bool] = []
-        found = archive.find(asked[0], partial(holds, if_it_fails=True), start, until)
+        found = archive.find(asked[0], partial(holds, if_it_fails=True), start, last_moment)
         if found is None and any(failures):
-            found = archive.find(asked[0], partial(holds, if_it_fails=False), start, until)
+            found = archive.find(asked[0], partial(holds, if_it_fails=False), start, last_moment)
         if found is None:
             raise CommandFailed(
                 f"the answer is the same at every moment that was tried: {last}. If it was another only for a short "
@@ -166,7 +191,7 @@ def replay_command(
     /,
     place: str,
     start: Moment | None,
-    until: Moment,
+    until: Moment | Day,
     without: tuple[CommandRef, ...],
     **options: Any,
 ) -> None:
@@ -182,6 +207,7 @@ def replay_command(
             'say from when, as in --from "1d ago", or which command to take out with --without'
         )
     with open_archive(place, **options) as (archive, _):
+        until = _last_moment(archive, start, until)
         found = archive.replay(invocation.machine, start, until, without=map(str, without))
     differs = found.unapproved and not without
     failed = (

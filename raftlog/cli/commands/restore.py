@@ -3,8 +3,8 @@
 import asyncio
 import shlex
 import tempfile
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeAlias
@@ -19,7 +19,7 @@ from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.machine import DEFAULT_MACHINE, find_machine, listed_machine_loader
 from raftlog.cli.output import typed_command, utc_date
 from raftlog.cli.parameters import DIRECTORY, FILE
-from raftlog.cli.past.options import MOMENT, reading_options, without_option
+from raftlog.cli.past.options import MOMENT, dry_run_option, reading_options, without_option
 from raftlog.cli.past.restoring import machine_lines, machine_values, room_beside, write_moment
 from raftlog.cli.terminal import bytes_bar, read_reporter
 from raftlog.clock import SystemClock
@@ -55,6 +55,7 @@ _Report: TypeAlias = tuple[dict[str, object], list[str]]
 )
 @without_option
 @click.option("--to", type=FILE, help="Of an archive: write a backup file, and make no node.")
+@dry_run_option
 @reading_options
 @json_option
 @click.pass_obj
@@ -66,6 +67,7 @@ def command(
     directory: Path | None,
     nodes: int | None,
     machine: tuple[str, ...],
+    dry_run: bool,
     **of_archive: Any,
 ) -> None:
     """Make the directory of a new node (--data-dir; once on each machine of the new cluster), or those of all nodes of
@@ -81,14 +83,14 @@ def command(
         )
     if directory is None and (nodes is not None or machine):
         raise click.UsageError("--nodes and --machine go with --dir: each run with --data-dir makes one node")
-    make_nodes = partial(_make_nodes, data_dir=data_dir, directory=directory, nodes=nodes)
+    make_nodes = partial(_make_nodes, data_dir=data_dir, directory=directory, nodes=nodes, dry_run=dry_run)
     if is_url(source) or Path(source).expanduser().is_dir():
-        value, lines = _from_archive(source, targets[0], make_nodes, machine, **of_archive)
+        value, lines = _from_archive(source, targets[0], make_nodes, machine, dry_run=dry_run, **of_archive)
     elif any(of_archive.values()):
         raise click.UsageError(f"{source} is no directory of an archive, and a backup has one moment only")
     else:
         value, lines = make_nodes(FILE.convert(source, None, None), machine)
-    invocation.report(value, *lines)
+    invocation.report(value | {"dry_run": True} if dry_run else value, *lines)
 
 
 def _from_archive(
@@ -100,39 +102,66 @@ def _from_archive(
     at: Moment | None,
     without: Sequence[CommandRef],
     to: Path | None,
+    dry_run: bool,
     **options: Any,
 ) -> _Report:
     if at is None and not without:
         raise click.UsageError(
             'say to which moment: --at "2026-05-01 14:04", --at "before sql:1234.0" or --at latest'
         )
+    at = at or LATEST
+    understood = f"restores to {at.in_words()}" + (
+        f", without {', '.join(map(str, without))}" if without else ""
+    )
     if to is not None:
-        machines = write_moment(place, to, at or LATEST, without, **options)
-        return {"file": str(to), "machines": machine_values(machines)}, [
+        if dry_run and to.exists():
+            raise CommandFailed(f"{to} exists: name another file")
+        with _scratch_file(to) if dry_run else nullcontext(to) as file:
+            machines = write_moment(place, file, at, without, **options)
+        return {"file": str(to), "moment": str(at), "machines": machine_values(machines)}, [
+            understood,
             *machine_lines(machines),
-            f"wrote {to}",
+            f"{'would write' if dry_run else 'wrote'} {to}",
         ]
     _refuse_full(target)
     options["classes"] += machine
-    with tempfile.TemporaryDirectory(prefix=".raftlog-", dir=room_beside(target)) as aside:
-        file = Path(aside) / "moment.backup"
-        machines = write_moment(place, file, at or LATEST, without, **options)
+    with _scratch_file(target) as file:
+        machines = write_moment(place, file, at, without, **options)
         first = machines[0]
         is_named = first.name != default_name(first.spec.rpartition(":")[2])
         value, lines = make_nodes(file, machine or (str(MachineFlag(first.name * is_named, first.spec)),))
-    value |= {"file": place, "machines": machine_values(machines)}
-    return value, [lines[0], *machine_lines(machines), lines[-1]]
+    value |= {"file": place, "moment": str(at), "machines": machine_values(machines)}
+    return value, [understood, lines[0], *machine_lines(machines), lines[-1]]
+
+
+@contextmanager
+def _scratch_file(target: Path) -> Iterator[Path]:
+    """Yield the path for a temporary backup, on the disk of `target`."""
+    with tempfile.TemporaryDirectory(prefix=".raftlog-", dir=room_beside(target)) as folder:
+        yield Path(folder) / "moment.backup"
 
 
 def _make_nodes(
-    file: Path, machine: tuple[str, ...], *, data_dir: Path | None, directory: Path | None, nodes: int | None
+    file: Path,
+    machine: tuple[str, ...],
+    *,
+    data_dir: Path | None,
+    directory: Path | None,
+    nodes: int | None,
+    dry_run: bool,
 ) -> _Report:
     with bytes_bar() as bar:
         found = check_backup(file, read_reporter(bar, "verifying", file))
         name = machine_of(found)
+
+        def make(places: Sequence[Path]) -> list[DirectoryIdentity]:
+            if dry_run:
+                return []
+            return asyncio.run(_restore(file, found, places, read_reporter(bar, "restoring", file)))
+
         if data_dir is not None:
             _refuse_full(data_dir)
-            made = asyncio.run(_restore(file, found, [data_dir], read_reporter(bar, "restoring", file)))
+            made = make(places := [data_dir])
             runs = "" if name == find_machine().name else f" --machine MODULE:{shlex.quote(name)}"
             next_step = (
                 f"start it with `{typed_command()} serve --data-dir {shlex.quote(str(data_dir))}{runs}` and the flags "
@@ -141,17 +170,21 @@ def _make_nodes(
             )
         else:
             assert directory is not None, "one of the two was given"
-            described = _describe(directory, nodes, machine, found)
-            places = [directory / entry.name for entry in described.nodes]
-            made = asyncio.run(_restore(file, found, places, read_reporter(bar, "restoring", file)))
-            described.write(directory)
+            described = _describe(directory, nodes, machine, found, dry_run=dry_run)
+            if described is None:
+                places = [directory / f"n{number + 1}" for number in range(nodes or 3)]
+            else:
+                places = [directory / entry.name for entry in described.nodes]
+            made = make(places)
+            if described is not None:
+                described.write(directory)
             flags = "".join(f" --machine {shlex.quote(each)}" for each in machine if len(machine) > 1)
             next_step = (
                 f"start it with `{typed_command()} cluster --dir {shlex.quote(str(directory))}{flags}`"
             )
     if timers_held := any(each.has_timers for each in found.groups):
         next_step += f". The backup has pending timers: none runs until `{typed_command()} timers resume`"
-    header, what = found.header, "a node that waits" if len(made) == 1 else f"{len(made)} nodes that wait"
+    header, what = found.header, "a node that waits" if len(places) == 1 else f"{len(places)} nodes that wait"
     listed = found.listed
     value: dict[str, object] = {
         "file": str(file),
@@ -166,8 +199,9 @@ def _make_nodes(
             for each in found.groups
         ],
     }
-    said = f"made {what} with the state of cluster {header.cluster:016x} of {utc_date(header.taken_at)}"
-    return value, [said, *found.lines(), next_step]
+    verb = "would make" if dry_run else "made"
+    said = f"{verb} {what} with the state of cluster {header.cluster:016x} of {utc_date(header.taken_at)}"
+    return value, [said, *found.lines(), "this was a dry run: nothing was changed" if dry_run else next_step]
 
 
 def _further(listed: GroupList, first: str) -> str:
@@ -185,8 +219,10 @@ def _further(listed: GroupList, first: str) -> str:
     )
 
 
-def _describe(directory: Path, nodes: int | None, flags: Sequence[str], found: Contents) -> ClusterFile:
-    """The new cluster's file, once its machines are known to be the backup's."""
+def _describe(
+    directory: Path, nodes: int | None, flags: Sequence[str], found: Contents, *, dry_run: bool
+) -> ClusterFile | None:
+    """Check the flags against the backup, make the directory, and return the cluster's file; None in a dry run."""
     machine, name = str(MachineFlag.parse(flags[0])) if flags else None, machine_of(found)
     given = find_machine(machine or DEFAULT_MACHINE).name
     try:
@@ -199,6 +235,9 @@ def _describe(directory: Path, nodes: int | None, flags: Sequence[str], found: C
             raise CommandFailed(
                 f"{directory} holds a cluster: a restore makes a new one, in another directory"
             )
+        if dry_run:
+            _refuse_full(directory)
+            return None
         return ClusterFile.make(directory, nodes, machine)
     except ClusterFailed as error:
         raise CommandFailed(str(error)) from error

@@ -12,7 +12,7 @@ import click
 from rich.progress import Progress, TaskProgressColumn
 
 from raftlog.archive import Archive
-from raftlog.archive.moments import CommandRef, moment_of
+from raftlog.archive.moments import CommandRef, moment_of, moment_or_day
 from raftlog.cli.invocation import from_environment
 from raftlog.cli.machine import find_machine
 from raftlog.cli.parameters import FILE
@@ -40,6 +40,7 @@ class Parsed(click.ParamType[Any]):
 
 
 MOMENT = Parsed("moment", moment_of)
+UNTIL = Parsed("moment", moment_or_day)
 COMMAND = Parsed("command", CommandRef.parse)
 
 place_option = click.option(
@@ -57,6 +58,7 @@ key_option = click.option(
     help="The file with the secret key of an encrypted archive.",
     **from_environment("--archive-key"),
 )
+dry_run_option = click.option("--dry-run", is_flag=True, help="Print what would happen, and change nothing.")
 without_option = click.option(
     "--without",
     type=COMMAND,
