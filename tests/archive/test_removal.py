@@ -1,6 +1,8 @@
 """Old history is thinned out by rules, and what is forgotten stays forgotten."""
 
 import asyncio
+import shutil
+from pathlib import Path
 
 import pytest
 import zstandard
@@ -11,7 +13,7 @@ from raftlog.archive.moments import Moment
 from raftlog.archive.stored.catalog import GroupFiles
 from raftlog.archive.stored.format import FOREVER, Forgotten, GroupMark, Mark, numbered
 from raftlog.archive.writing import entries, shift
-from raftlog.archive.writing.removal import KeepRule, forget_in, plan_thinning
+from raftlog.archive.writing.removal import KeepRule, Thinning, forget_in, plan_thinning, thin
 from raftlog.machine.calls import encode_call
 from tests.archive.world import SECOND, archiving, count, counted, damage_in, now
 from tests.groups.machines import Notes, add_machine
@@ -147,3 +149,22 @@ def test_a_gap_at_the_start_of_a_step_does_not_cost_the_whole_step() -> None:
     assert thinning.kept == (60 * MINUTE, 130 * MINUTE, 180 * MINUTE)
     mark = Mark(thinned_until=thinning.until, kept=thinning.kept)
     assert plan_thinning(rules, 201 * MINUTE, mark, groups).kept == thinning.kept
+
+
+@pytest.fixture
+def sample(tmp_path) -> Path:
+    """An archive with five entries, and snapshots at entries 0, 4 and 5."""
+    return shutil.copytree(Path(__file__).with_name("format-1"), tmp_path / "sample")
+
+
+@pytest.mark.parametrize("broken, left", [("", [5]), ("parts/3f*", [4, 5]), ("snapshots/*5-*", [4, 5])])
+def test_a_broken_snapshot_does_not_displace_the_last_whole_one(sample, broken, left) -> None:
+    if broken.startswith("parts"):
+        next(sample.glob(f"groups/0/{broken}")).unlink()
+    elif broken:
+        next(sample.glob(f"groups/0/{broken}")).write_bytes(b"damaged")
+    history = Archive(sample).history
+    thin(history.files, history.machines[0].found, Thinning(FOREVER, ()))
+    found = GroupFiles.load(history.files, 0, GroupMark())
+    assert [each.last for each in found.snapshots] == left
+    assert found.reach(left[0]) == 5

@@ -118,19 +118,21 @@ def plan_thinning(
     return Thinning(until, tuple(sorted(kept)))
 
 
-def thin(files: ArchiveFiles, found: GroupFiles, thinning: Thinning) -> Removal:
-    """Remove what no moment that stays needs. The newest moment of a machine that the cluster has stays in any case."""
-    chains = [chain for each in (thinning.until, *thinning.kept) if (chain := found.chain(each)) is not None]
-    snapshots = {each.snapshot for each in chains}
-    snapshots |= {each for each in found.snapshots if max(each.time, each.taken) >= thinning.until}
-    entries = {file for each in chains for file in each.entries}
-    recent = [each for each in found.entries if each.last_time >= thinning.until]
-    bases = [base for first in recent[:1] for base in islice(found.bases(first.first - 1), 1)]
-    for base in bases + ([] if found.mark.ended or found.mark.left_out else found.snapshots[-1:]):
-        snapshots.add(base)
-        entries |= {each for each in found.entries if each.last > base.last}
-    old = {each for each in found.all_entries if each.last_time < thinning.until}
-    return _remove(files, found, found.mark.name, set(found.snapshots) - snapshots, old - entries)
+def thin(
+    files: ArchiveFiles, found: GroupFiles, thinning: Thinning, known: dict[str, SnapshotInfo] | None = None
+) -> Removal:
+    """Remove what no kept moment needs. The newest moment of a state machine that the cluster has stays in any case.
+
+    `known` caches the snapshots' descriptions between calls.
+    """
+    known = {} if known is None else known
+    needed = _needed(found, thinning)
+    # A restore skips a broken snapshot for an earlier one, so a broken snapshot must not displace that one.
+    if broken := [each for each in found.snapshots if not _is_whole(files, found, each, known)]:
+        needed |= _needed(_without(files, found, broken, ()), thinning)
+    snapshots = [each for each in found.snapshots if each not in needed]
+    entries = {each for each in found.all_entries if each.last_time < thinning.until and each not in needed}
+    return _remove(files, found, found.mark.name, snapshots, entries)
 
 
 def forget(files: ArchiveFiles, found: GroupFiles, name: str, forgotten: Sequence[Forgotten]) -> Removal:
@@ -186,10 +188,10 @@ def preview_thinning(files: ArchiveFiles, rules: Collection[KeepRule], now: Micr
     mark = files.newest_mark()[1]
     groups = [GroupFiles.load(files, group, each) for group, each in sorted(mark.groups.items())]
     if rules and groups:
-        thinning = plan_thinning(rules, now, mark, groups)
+        thinning, known = plan_thinning(rules, now, mark, groups), dict[str, SnapshotInfo]()
         for found in groups:
-            removal += thin(files, found, thinning)
-            removal += remove_unnamed_parts(files, GroupFiles.load(files, found.group, found.mark), {})
+            removal += thin(files, found, thinning, known)
+            removal += remove_unnamed_parts(files, GroupFiles.load(files, found.group, found.mark), known)
     return removal
 
 
@@ -222,12 +224,60 @@ class _DryRunStore:
         self._removed.update(names)
 
 
+def _needed(found: GroupFiles, thinning: Thinning) -> set[SnapshotFile | EntriesFile]:
+    needed: set[SnapshotFile | EntriesFile] = {
+        each for each in found.snapshots if max(each.time, each.taken) >= thinning.until
+    }
+    for moment in (thinning.until, *thinning.kept):
+        if (chain := found.chain(moment)) is not None:
+            needed.update((chain.snapshot, *chain.entries))
+    recent = [each for each in found.entries if each.last_time >= thinning.until]
+    bases = [base for first in recent[:1] for base in islice(found.bases(first.first - 1), 1)]
+    for base in bases + ([] if found.mark.ended or found.mark.left_out else found.snapshots[-1:]):
+        needed.update((base, *(each for each in found.entries if each.last > base.last)))
+    return needed
+
+
+def _parts_of(
+    files: ArchiveFiles, group: GroupId, snapshot: SnapshotFile, known: dict[str, SnapshotInfo]
+) -> set[str]:
+    name = files.snapshot_name(group, snapshot)
+    known[name] = known.get(name) or files.read_json(name, SnapshotInfo)
+    return {files.part_name(group, part) for part in known[name].parts}
+
+
+def _is_whole(
+    files: ArchiveFiles, found: GroupFiles, snapshot: SnapshotFile, known: dict[str, SnapshotInfo]
+) -> bool:
+    try:
+        return _parts_of(files, found.group, snapshot, known) <= found.parts
+    except ArchiveDamaged:
+        return False
+
+
 def _unnamed_parts(files: ArchiveFiles, found: GroupFiles, known: dict[str, SnapshotInfo]) -> list[str]:
-    named: set[str] = set()
-    for name in (files.snapshot_name(found.group, each) for each in found.snapshots):
-        known[name] = known.get(name) or files.read_json(name, SnapshotInfo)
-        named.update(files.part_name(found.group, part) for part in known[name].parts)
-    return sorted(found.parts - named)
+    return sorted(
+        found.parts.difference(*(_parts_of(files, found.group, each, known) for each in found.snapshots))
+    )
+
+
+def _names(
+    files: ArchiveFiles, group: GroupId, snapshots: Collection[SnapshotFile], entries: Collection[EntriesFile]
+) -> list[str]:
+    # Snapshots go first, so that a crash leaves no snapshot whose entries are half gone.
+    names = [files.snapshot_name(group, each) for each in sorted(snapshots)]
+    return names + [files.entries_name(group, each) for each in sorted(entries)]
+
+
+def _without(
+    files: ArchiveFiles,
+    found: GroupFiles,
+    snapshots: Collection[SnapshotFile],
+    entries: Collection[EntriesFile],
+) -> GroupFiles:
+    """Return the catalog of a group's snapshots and entries, except these."""
+    left = _names(files, found.group, {*found.snapshots} - {*snapshots}, {*found.all_entries} - {*entries})
+    return GroupFiles(found.group, found.mark, left)
 
 
 def _remove(
@@ -237,18 +287,10 @@ def _remove(
     snapshots: Collection[SnapshotFile],
     entries: Collection[EntriesFile],
 ) -> Removal:
-    def names(snapshots: Collection[SnapshotFile], entries: Collection[EntriesFile]) -> list[str]:
-        # Snapshots go first, so that a crash leaves no snapshot whose entries are half gone.
-        return [files.snapshot_name(found.group, each) for each in sorted(snapshots)] + [
-            files.entries_name(found.group, each) for each in sorted(entries)
-        ]
-
     if not (snapshots or entries):
         return Removal()
-    left = GroupFiles(
-        found.group, found.mark, names({*found.snapshots} - {*snapshots}, {*found.all_entries} - {*entries})
-    )
-    return _remove_files(files, names(snapshots, entries)) + Removal(
+    left = _without(files, found, snapshots, entries)
+    return _remove_files(files, _names(files, found.group, snapshots, entries)) + Removal(
         entries=sum(each.last - each.first + 1 for each in found.entries if each in entries),
         lost=tuple(LostRange(machine, *each) for each in _subtract(found.spans(), left.spans())),
         emptied=(machine,) if found.snapshots and not left.snapshots else (),

@@ -322,7 +322,9 @@ class Shift:
                 await self.write_mark()
         for found in groups:
             if thinning is not None:
-                context.on_removed(await context.offload(removal.thin, context.files, found, thinning))
+                context.on_removed(
+                    await context.offload(removal.thin, context.files, found, thinning, self._infos)
+                )
             context.on_removed(
                 await context.offload(
                     removal.forget, context.files, found, found.mark.name, context.forgotten
