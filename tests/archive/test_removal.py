@@ -12,6 +12,7 @@ from raftlog.archive import NotArchived
 from raftlog.archive.moments import Moment
 from raftlog.archive.stored.catalog import GroupFiles
 from raftlog.archive.stored.format import FOREVER, Forgotten, GroupMark, Mark, numbered
+from raftlog.archive.stored.store import DirectoryStore
 from raftlog.archive.writing import entries, shift
 from raftlog.archive.writing.removal import KeepRule, Thinning, forget_in, plan_thinning, thin
 from raftlog.machine.calls import encode_call
@@ -168,3 +169,18 @@ def test_a_broken_snapshot_does_not_displace_the_last_whole_one(sample, broken, 
     found = GroupFiles.load(history.files, 0, GroupMark())
     assert [each.last for each in found.snapshots] == left
     assert found.reach(left[0]) == 5
+
+
+def test_forget_leaves_no_snapshot_whose_parts_it_took_from_an_archiver(sample, monkeypatch) -> None:
+    newest, remove = max(sample.glob("groups/0/snapshots/*")), DirectoryStore.remove
+    unwritten = newest.rename(sample.with_name("unwritten"))
+
+    def remove_after_the_archiver_finished(store: DirectoryStore, names: list[str]) -> None:
+        if unwritten.exists():
+            unwritten.rename(newest)
+        remove(store, names)
+
+    monkeypatch.setattr(DirectoryStore, "remove", remove_after_the_archiver_finished)
+    forget(sample, FOREVER - 1, FOREVER)
+    assert not unwritten.exists()
+    assert [each.last for each in Archive(sample).history.machines[0].found.snapshots] == [0, 4]

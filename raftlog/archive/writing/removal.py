@@ -160,9 +160,7 @@ def forget_in(
         if forgotten.machine in ("", name):
             removal += forget(files, GroupFiles.load(files, group, mark), name, [forgotten])
             try:
-                removal += _remove_files(
-                    files, _unnamed_parts(files, GroupFiles.load(files, group, mark), {})
-                )
+                removal += _forget_parts(files, group, mark)
             except ArchiveDamaged as error:
                 damage = error
     if damage is not None:
@@ -222,6 +220,18 @@ class _DryRunStore:
 
     def remove(self, names: Sequence[str]) -> None:
         self._removed.update(names)
+
+
+def _forget_parts(files: ArchiveFiles, group: GroupId, mark: GroupMark) -> Removal:
+    """Remove the parts that no snapshot names, while an archiver may be writing. Raises ArchiveDamaged."""
+    before = GroupFiles.load(files, group, mark)
+    removal = _remove_files(files, _unnamed_parts(files, before, {}))
+    # The archiver names its snapshot and then looks for the parts. We remove parts and then look for new snapshots,
+    # so one of us notices a snapshot that has lost a part.
+    after = GroupFiles.load(files, group, mark)
+    new = [each for each in after.snapshots if each not in before.snapshots]
+    broken = [each for each in new if _parts_of(files, group, each, {}) & (before.parts - after.parts)]
+    return removal + _remove_files(files, _names(files, group, broken, ()))
 
 
 def _needed(found: GroupFiles, thinning: Thinning) -> set[SnapshotFile | EntriesFile]:
