@@ -136,6 +136,7 @@ def _calendar_time(text: str, now: datetime) -> Micros | Day:
         year, _, month, day, hour, _, minute, second, fraction = stamp.groups("")
         text = f"{year}-{month}-{day} {hour}:{minute or '00'}:{second or '00'}{fraction}{text[stamp.end() :]}"
     text = re.sub(r"(?i)^(\d{4}-\d\d-\d\d|\d{8}|today|yesterday)[t_:-]?(?=\d\d?:)", r"\1 ", text)
+    text = re.sub(r"(?i)^(\d{4}-\d\d-\d\d|today|yesterday)(?:t(?=$|[ +-])|t?(?=z|utc))", r"\1 ", text)
     text = re.sub(r"(?i)\bnoon\b", "12:00", text)
 
     # Take out the time of day and the zones. What remains is the date.

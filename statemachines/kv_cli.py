@@ -37,7 +37,7 @@ _MOST_BYTES = 1 << 20
 """Of a value. Of larger files, no more than this is read."""
 _ttl_option = click.option(
     "--ttl",
-    type=Seconds(0.001, MAX_TTL / 1000),
+    type=Seconds(0.001, MAX_TTL / 1000, destructive=True),
     metavar="TIME",
     help="Remove the key after this time, unless it is written again: 500ms, 10min, 6h, or seconds.",
 )

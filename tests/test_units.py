@@ -103,6 +103,17 @@ def parameters(command: click.Command) -> Iterator[tuple[str, click.Parameter]]:
             yield from parameters(command.get_command(context, name))
 
 
+def test_a_capital_m_is_rejected_only_where_minutes_for_months_would_lose_something(capsys) -> None:
+    assert Seconds()("5M") == 300
+    assert "write 5min, or 5mo for months" in capsys.readouterr().err
+    flags = [each for _, each in parameters(app) if each.opts[-1] in ("--ttl", "--keep", "--every")]
+    flags = [each for each in flags if not each.is_flag]
+    assert len(flags) >= 5
+    for flag in flags:
+        with pytest.raises(click.BadParameter, match="6mo for 6 months, or 6min"):
+            flag.type("6M")
+
+
 def test_no_flag_bypasses_the_parsers() -> None:
     """A flag's name or help gives a duration or a size away; so does the type float, unless it is a rate."""
     names = r"\b(timeout|ttl|wait|every|interval|age|delay|grace|patience|days|hours|seconds|ms|bytes|size|until)$"

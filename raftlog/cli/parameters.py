@@ -1,6 +1,7 @@
 """Types of parameters on the command line and in TOML files: addresses, paths, durations and sizes."""
 
 import math
+import re
 from pathlib import Path
 from typing import Any
 
@@ -52,15 +53,30 @@ class Seconds(click.FloatRange):
 
     name = "duration"
 
-    def __init__(self, *limits: Any, allow_inf: bool = False, **options: Any) -> None:
-        """The arguments are those of `click.FloatRange`, in seconds. With `allow_inf`, `inf` means no limit."""
+    def __init__(
+        self, *limits: Any, allow_inf: bool = False, destructive: bool = False, **options: Any
+    ) -> None:
+        """The other arguments are those of `click.FloatRange`, in seconds.
+
+        Args:
+            allow_inf: accept `inf` for no limit.
+            destructive: too short a duration loses something, so reject `6M`, which may mean months. Otherwise `6M`
+                means minutes, with a warning.
+        """
         super().__init__(*limits, **options)
         self._allow_inf = allow_inf
+        self._destructive = destructive
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """See click."""
+        text = str(value)
+        if not self._destructive and (found := re.fullmatch(r"([\d.]+) ?M", text.strip())):
+            text = f"{found[1]}min"
+            click.echo(
+                f"warning: {value} is read as minutes: write {text}, or {found[1]}mo for months", err=True
+            )
         try:
-            seconds = parse_duration(str(value))
+            seconds = parse_duration(text)
         except ValueError as error:
             self.fail(str(error), param, ctx)
         if math.isinf(seconds) and not self._allow_inf:

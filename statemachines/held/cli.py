@@ -49,7 +49,8 @@ class _WithCommand(click.Command):
 
 
 def _seconds(*names: str, help: str, default: float | None = None) -> click.Option:
-    return click.Option(names, type=Seconds(0, allow_inf=True), default=default, show_default=True, help=help)
+    duration = Seconds(0, allow_inf=True, destructive=True)
+    return click.Option(names, type=duration, default=default, show_default=True, help=help)
 
 
 @click.command(

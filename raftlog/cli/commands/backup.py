@@ -108,7 +108,7 @@ def take_command(invocation: Invocation, /, file: Path, **options: Any) -> None:
 )
 @click.option(
     "--every",
-    type=Seconds(1),
+    type=Seconds(1, destructive=True),
     help="Go on, and take one so often: 6h, 30min, or seconds. Otherwise one is taken.",
 )
 @_latest_option

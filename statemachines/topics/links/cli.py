@@ -23,7 +23,7 @@ def _link_options(function: F) -> F:
     name = click.option("--name", help="What the link is called.  [default: after its ends]")
     keep = click.option(
         "--keep",
-        type=Seconds(0, 10**9),
+        type=Seconds(0, 10**9, destructive=True),
         default=KEEP_MS / 1000,
         help="For how long the database keeps what it has handed over; longer than a backup takes.  [default: 1h]",
     )
