@@ -184,3 +184,9 @@ def test_forget_leaves_no_snapshot_whose_parts_it_took_from_an_archiver(sample, 
     forget(sample, FOREVER - 1, FOREVER)
     assert not unwritten.exists()
     assert [each.last for each in Archive(sample).history.machines[0].found.snapshots] == [0, 4]
+
+
+def test_forgetting_a_time_before_the_first_entry_costs_no_moment(sample) -> None:
+    spans = Archive(sample).history.machines[0].found.spans()
+    forget(sample, 0, spans[0].start - 1)
+    assert Archive(sample).history.machines[0].found.spans() == spans

@@ -143,6 +143,9 @@ def forget(files: ArchiveFiles, found: GroupFiles, name: str, forgotten: Sequenc
         for file in found.all_entries
         if any(each.touches(name, file.first_time, file.last_time) for each in forgotten)
     }
+    if (first := found.file_with(1)) is not None and first not in entries:
+        # The state before the first entry is dated 1970 and holds no data, but the entries that stay build on it.
+        snapshots = {each for each in snapshots if each.last}
     return _remove(files, found, name, snapshots, entries)
 
 
