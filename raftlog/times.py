@@ -146,9 +146,8 @@ def _calendar_time(text: str, now: datetime) -> Micros | Day:
     zones, words = _split_zones(text)
     if clock is None and not words:
         raise ValueError(_FORMS)
-    day = _date(words, now, zones[0] if zones else "")
 
-    midnight = datetime.combine(day, time())
+    midnight = datetime.combine(_date(words, now, zones[0] if zones else ""), time())
     if clock is None:
         return Day(_day_start(midnight, zones), _day_start(midnight + _DAY, zones) - 1)
     return _instant(midnight + clock, zones)
@@ -168,7 +167,7 @@ def _time_of_day(found: re.Match[str]) -> timedelta:
 
 def _split_zones(text: str) -> tuple[list[str], list[str]]:
     """Return the offsets and zone names in a text, and the other words in lower case."""
-    zones, words = [], []
+    zones, words = list[str](), list[str]()
     text = re.sub(r"(?i)(?<=\d)(z|utc)\b", r" \1", text)
     text = re.sub(r"[,()\[\]]", " ", re.sub(r"(?i)\b(utc|gmt) (?=[+-]\d)", r"\1", text))
     text = re.sub(r"(?i)(\d|today|yesterday)\+", r"\1 +", text)

@@ -108,7 +108,7 @@ def parse_size(text: str) -> int:
         whole, _, fraction = found[1].partition(".")
         size, rest = divmod(int(whole + fraction) * factors[found[2]], 10 ** len(fraction))
         if not (rest and factors[found[2]] == 1):  # `1.5` lacks its unit
-            return size
+            return int(size)
     raise ValueError(f"{text!r} is not a size: write bytes, or a number with a unit, such as 64MiB or 1.5GB")
 
 
