@@ -80,7 +80,11 @@ class GroupFiles:
         is_followed = at < len(self.entries) and self.entries[at].first <= last + 1
         is_newest = self.mark.index <= last and time <= self.mark.complete_until
         is_idle = any(each.last == last and time <= each.taken for each in self.snapshots)
-        return (last, last) if is_followed or is_newest or is_idle else None
+        # Whatever came after the last known entry, that entry's own time is a moment that the cluster had.
+        is_exact = (
+            at > 0 and (self.entries[at - 1].last, self.entries[at - 1].last_time) == (last, time)
+        ) or any((each.last, each.time) == (last, time) for each in self.snapshots)
+        return (last, last) if is_followed or is_newest or is_idle or is_exact else None
 
     def chain(self, time: Micros) -> Chain | None:
         """All that the state at a time needs, and the file that shows it to be of that time. None: it cannot be had."""
@@ -94,22 +98,22 @@ class GroupFiles:
         )
 
     def spans(self) -> list[Span]:
-        """Oldest first."""
+        """Return the ranges of moments that can be restored, oldest first. `chain` finds every time in them."""
         found: list[Span] = []
         for each in self.snapshots:
             if found and each.last <= found[-1].last:
                 continue
             last, following = self.reach(each.last), self.file_with(each.last + 1)
-            end = self.entries[self._at(last)].last_time if following else max(each.time, each.taken)
             start = each.time or (following.first_time if following else each.taken)
-            found.append(
-                Span(
-                    each.last,
-                    last,
-                    start,
-                    max(end, self.mark.complete_until if self.mark.index <= last else 0),
-                )
+            end = max(
+                self.entries[self._at(last)].last_time if following else each.time,
+                self.mark.complete_until if self.mark.index <= last else 0,
+                *(other.taken for other in self.snapshots if other.last == last),
             )
+            # An entry gets its log time before it is acknowledged, so an entry behind a hole may be older than `end`.
+            later = [file.first_time for file in self.entries[self._at(last + 1) :][:1]]
+            later += [other.time for other in self.snapshots if other.last > last][:1]
+            found.append(Span(each.last, last, start, max(start, min([end, *(time - 1 for time in later)]))))
         return found
 
     def holes(self) -> Iterator[tuple[Gap, Micros, Micros]]:
