@@ -5,10 +5,11 @@ import asyncio
 import pytest
 
 from raftlog import Archive, ArchiveError
+from raftlog.archive.writing.snapshots import SnapshotArchiver
 from raftlog.operations.backup.checking import check_backup
-from tests.archive.world import Archiver, archiving, now
+from tests.archive.world import SECOND, Archiver, archiving, now
 from tests.groups.machines import Notes, Purse, add_machine, remove_machine
-from tests.simulation.cluster import client_of, cluster_test
+from tests.simulation.cluster import add, client_of, cluster_test
 from tests.simulation.world import World
 
 
@@ -66,3 +67,39 @@ async def test_the_last_writes_before_a_removal_are_archived(world: World, tmp_p
     with archive.at("latest", "notes") as past:
         assert past.state.lines == list("abc")
     assert archive.history.mark.groups[1].ended_at == archive.history.mark.groups[1].complete_until
+
+
+@cluster_test()
+async def test_a_snapshot_that_fails_after_the_removal_leaves_no_trouble(
+    world: World, tmp_path, monkeypatch
+) -> None:
+    copy = SnapshotArchiver.copy
+
+    async def copy_too_late(self, why):
+        if self._group:
+            await remove_machine(world, "notes")
+            await asyncio.sleep(3)
+        await copy(self, why)
+
+    monkeypatch.setattr(SnapshotArchiver, "copy", copy_too_late)
+    await add_machine(world, "notes", Notes)
+    async with archiving(world, tmp_path):
+        await asyncio.sleep(5)
+        assert [each.trouble for each in world.hosts[0].archives.statuses()] == [""]
+
+
+@cluster_test()
+async def test_a_single_run_ends_although_snapshots_keep_coming_due(
+    world: World, tmp_path, monkeypatch
+) -> None:
+    copy = SnapshotArchiver.copy
+
+    async def copy_while_clients_write(self, why):
+        await copy(self, why)
+        await add(world, 1)
+        await asyncio.sleep(2)
+
+    monkeypatch.setattr(SnapshotArchiver, "copy", copy_while_clients_write)
+    async with asyncio.timeout(20):
+        mark = await Archiver(world, tmp_path, once=True, snapshot_every=SECOND).start().task
+    assert mark.groups[0].snapshot

@@ -277,6 +277,8 @@ class Shift:
                     is_fine &= await self._attempt(
                         f"snapshot of {group.entries.name}", partial(self._copy, group, why)
                     )
+                if not group.snapshots.why_due():  # also if the group was removed during the attempt
+                    self._context.note_trouble(f"snapshot of {group.entries.name}", None)
             await asyncio.sleep(_POLL_SECONDS if is_fine else _RETRY_SECONDS)
 
     @property

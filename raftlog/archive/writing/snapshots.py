@@ -36,6 +36,7 @@ class SnapshotArchiver:
         self._written = 0
         """Bytes of entries that were archived before it."""
         self._failures = 0
+        self._has_copied = False
 
     @property
     def has_base(self) -> bool:
@@ -73,6 +74,8 @@ class SnapshotArchiver:
         file, info = self._newest
         if (info.origin, info.command_version) != (read.origin, read.command_version):
             return "its class has changed"
+        if self._has_copied and self._context.options.once:
+            return ""  # a busy cluster would always have another snapshot due, and the run would never end
         if (
             read.applied > file.last
             and abs(read.current_at - file.taken) >= self._context.options.snapshot_every
@@ -102,6 +105,7 @@ class SnapshotArchiver:
             file = SnapshotFile(manifest.meta.last.index, manifest.meta.log_time, read.current_at)
             info = self._info(running, read, manifest)
         await self._seal(file, info)
+        self._has_copied = True
         self._newest, self._written = (
             (file if file.last else file._replace(taken=read.current_at), info),
             written,
