@@ -285,9 +285,10 @@ class Past(Generic[M]):
     def _stream(self, manifest: Manifest, folder: Path) -> Iterator[bytes | SharedFile]:
         """The shared parts as files there, and then the others."""
         files, done = self.history.files, 0
+        stored = dict(zip(manifest.part_names, self.info.parts[1:], strict=True))
         for part_name, part in sorted(manifest.files, key=lambda each: not each[1].is_shared):
             self.history.whole.on_progress(f"reading a snapshot of {self.history.name}", done, manifest.size)
-            name = files.part_name(manifest.group, part_name)
+            name = files.part_name(manifest.group, stored[part_name])
             if not part.fits(content := files.read(name)):
                 raise files.damaged(name, "it does not fit its snapshot")
             done += part.length

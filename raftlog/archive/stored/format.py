@@ -14,7 +14,9 @@ entries has one or more frames, each the MessagePack of a `Batch`. Such files ma
 same whichever node gave them.
 
 In an encrypted archive, code, entries and parts are age files, and end with `.zst.age`. The rest has nothing that users
-sent, and is all that an archiver needs to go on and to thin out: it has no key to read with.
+sent, and is all that an archiver needs to go on and to thin out: it has no key to read with. A part that
+already exists for other keys is written again as `<name>.<fingerprint of the keys>`, and encrypted sources are in a
+folder with the name of that fingerprint. `SnapshotInfo` has the names in use.
 """
 
 import re
@@ -86,6 +88,8 @@ class SnapshotInfo(msgspec.Struct, frozen=True, kw_only=True):
     """Before the first entry."""
     previous: str = ""
     """The file of the snapshot before it."""
+    keys: str = ""
+    """The `Keys.fingerprint` of its parts and sources; empty: not encrypted, or written by release 0.2.0."""
 
     @property
     def machine(self) -> str:

@@ -1,5 +1,6 @@
 """The keys of encrypted archives, which are those of the program `age`: a public one writes, a secret one reads."""
 
+import hashlib
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -42,6 +43,12 @@ class Keys:
     def can_write(self) -> bool:
         """Whether it has a public key."""
         return bool(self._recipients)
+
+    @property
+    def fingerprint(self) -> str:
+        """A short hash of the set of public keys; empty if there are none."""
+        names = sorted({str(each) for each in self._recipients})
+        return hashlib.sha256(" ".join(names).encode()).hexdigest()[:16] if names else ""
 
     def encrypt(self, content: bytes) -> bytes:
         """For all public keys."""

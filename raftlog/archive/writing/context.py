@@ -9,7 +9,7 @@ from raftlog.admin import Refused, Unreachable
 from raftlog.admin.archive_values import ArchiveAnswer, ArchiveReport, LogRead, LogWanted, RunningClass
 from raftlog.archive.errors import ArchiveError, StoreFailed
 from raftlog.archive.stored.files import ArchiveFiles
-from raftlog.archive.stored.format import Forgotten
+from raftlog.archive.stored.format import Forgotten, SnapshotInfo
 from raftlog.archive.writing.removal import KeepRule, Removal
 from raftlog.core.ids import GroupId, Micros
 from raftlog.operations.snapshot import NoSnapshot
@@ -68,6 +68,8 @@ class ArchiverContext:
     on_removed: Callable[[Removal], None] = lambda removal: None
     """Is called with what retention and `forget` have removed."""
     forgotten: tuple[Forgotten, ...] = ()
+    infos: dict[str, SnapshotInfo] = field(default_factory=dict)
+    """A cache of the snapshots' descriptions, by file name."""
     answers: list[ArchiveAnswer] = field(default_factory=list)
     """To the last report."""
     witnesses: dict[int, int] = field(default_factory=dict)

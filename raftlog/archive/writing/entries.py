@@ -58,6 +58,7 @@ class EntryArchiver:
         self.group = group
         self.name = name
         self.index, self.time = mark.index, mark.time
+        self.resumed_at = mark.index
         self._checksum, self._last_size = mark.checksum, 0
         self.complete_until: Micros = mark.complete_until
         self.complete_since: float | None = None

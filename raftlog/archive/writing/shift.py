@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from raftlog.archive.errors import ArchiveDamaged, StoreFailed
 from raftlog.archive.stored.catalog import GroupFiles
-from raftlog.archive.stored.format import FOREVER, MARKS, GroupMark, Mark, SnapshotInfo, numbered, numbers_in
+from raftlog.archive.stored.format import FOREVER, MARKS, GroupMark, Mark, numbered, numbers_in
 from raftlog.archive.writing import removal
 from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
 from raftlog.archive.writing.continuity import check_witnesses
@@ -67,7 +67,6 @@ class Shift:
         self._requests = 0
         self._thinned: removal.Thinning | None = None
         """The last plan that was carried out."""
-        self._infos: dict[str, SnapshotInfo] = {}
 
     @property
     def complete_since(self) -> float | None:
@@ -325,7 +324,7 @@ class Shift:
         for found in groups:
             if thinning is not None:
                 context.on_removed(
-                    await context.offload(removal.thin, context.files, found, thinning, self._infos)
+                    await context.offload(removal.thin, context.files, found, thinning, context.infos)
                 )
             context.on_removed(
                 await context.offload(
@@ -336,7 +335,7 @@ class Shift:
                 found = await load(found.group)
             if context.is_alone:  # otherwise the running archiver may be writing these parts, and prunes them
                 context.on_removed(
-                    await context.offload(removal.remove_unnamed_parts, context.files, found, self._infos)
+                    await context.offload(removal.remove_unnamed_parts, context.files, found, context.infos)
                 )
             if found.group in followed:
                 await followed[found.group].snapshots.review(found)

@@ -1,5 +1,6 @@
 """`SnapshotArchiver`: copies a snapshot of one group to the archive whenever one is due."""
 
+from collections.abc import Collection, Iterable
 from contextlib import aclosing
 
 import msgspec
@@ -54,6 +55,7 @@ class SnapshotArchiver:
             except ArchiveDamaged as error:
                 self._context.on_event(str(error))
                 return
+            self._context.infos[self.newest_name] = info
             is_whole = all(files.part_name(self._group, part) in found.parts for part in info.parts)
             if is_whole and found.reach(file.last) >= found.mark.index:
                 self._newest = file, info
@@ -74,6 +76,8 @@ class SnapshotArchiver:
         file, info = self._newest
         if (info.origin, info.command_version) != (read.origin, read.command_version):
             return "its class has changed"
+        if info.keys != self._context.files.keys.fingerprint:
+            return "for the current keys"
         if self._has_copied and self._context.options.once:
             return ""  # a busy cluster would always have another snapshot due, and the run would never end
         if (
@@ -93,17 +97,19 @@ class SnapshotArchiver:
         (address, read), written, context = self._entries.newest, self._entries.written, self._context
         running = await context.nodes.read_class(address, self._group)
         if running.sources_id:
+            if keys := context.files.keys.fingerprint:
+                running = msgspec.structs.replace(running, sources_id=f"{keys}/{running.sources_id}")
             sources = msgspec.msgpack.encode({each.name: each.content for each in running.sources})
             await self._write(context.files.code_name(running.sources_id), sources)
         if await self._has_all_entries(read):
             file = SnapshotFile(0, 0, 0)
             info = msgspec.structs.replace(
-                self._info(running, read, None), birth=decode_membership(read.birth)
+                self._info(running, read, (), 0), birth=decode_membership(read.birth)
             )
         else:
-            manifest = await self._copy_snapshot(address)
+            manifest, parts = await self._copy_snapshot(address)
             file = SnapshotFile(manifest.meta.last.index, manifest.meta.log_time, read.current_at)
-            info = self._info(running, read, manifest)
+            info = self._info(running, read, parts, manifest.size)
         await self._seal(file, info)
         self._has_copied = True
         self._newest, self._written = (
@@ -116,13 +122,18 @@ class SnapshotArchiver:
         """Whether the archive begins with the group's first entry, and the class has never changed."""
         if self.newest_name or not read.birth or read.origin.lineage or self._entries.run_start:
             return False
+        if self._context.files.identity.encrypted and self._entries.resumed_at:
+            return False  # earlier entries may be encrypted for other keys
         found = await self._context.offload(
             GroupFiles.load, self._context.files, self._group, self._entries.mark
         )
         return bool(found.reach(0) >= found.mark.index)
 
-    async def _copy_snapshot(self, address: str) -> Manifest:
-        """From the node that gives the entries or, after a failure, from the next one."""
+    async def _copy_snapshot(self, address: str) -> tuple[Manifest, tuple[str, ...]]:
+        """Copy from the node that gives the entries or, after a failure, from the next node.
+
+        Return the manifest, and the stored names of the manifest and its parts.
+        """
         context, files, group = self._context, self._context.files, self._group
         members = [address, *(each for each in context.members if each != address)]
         address = members[self._failures % len(members)]
@@ -134,8 +145,9 @@ class SnapshotArchiver:
                 context.nodes, address, files.identity.cluster_id, group, taken.index
             )
             there = set(await context.offload(files.store.names, folder(group, "parts")))
-            names = dict(enumerate((files.part_name(group, each) for each in manifest.part_names), start=1))
-            wanted = [number for number, name in names.items() if name not in there]
+            stored = self._stored_names((manifest.name, *manifest.part_names), there)
+            names = [files.part_name(group, each) for each in stored]
+            wanted = [number for number, name in enumerate(names) if number and name not in there]
             async with aclosing(fetch_parts(context.nodes, address, manifest, wanted)) as parts:
                 for number in wanted:
                     await self._write(names[number], await anext(parts))
@@ -143,13 +155,28 @@ class SnapshotArchiver:
             self._failures += 1
             raise
         self._failures = 0
-        await self._write(files.part_name(group, manifest.name), encode_manifest(manifest))
-        return manifest
+        await self._write(names[0], encode_manifest(manifest))
+        return manifest, stored
+
+    def _stored_names(self, parts: Iterable[str], there: Collection[str]) -> tuple[str, ...]:
+        """Choose the parts' names in the archive, so that no file is shared that may be encrypted for other keys."""
+        files = self._context.files
+        if not (keys := files.keys.fingerprint):
+            return tuple(parts)
+        infos = (info for name, info in self._context.infos.items() if name.startswith(folder(self._group)))
+        ours = {part for info in infos if info.keys == keys for part in info.parts}
+
+        def is_taken(part: str) -> bool:
+            return f"{part}.{keys}" in ours or (
+                part not in ours and files.part_name(self._group, part) in there
+            )
+
+        return tuple(f"{part}.{keys}" if is_taken(part) else part for part in parts)
 
     async def _write(self, name: str, content: bytes) -> None:
         await self._context.offload(lambda: self._context.files.write(name, compress(content)))
 
-    def _info(self, running: RunningClass, read: LogRead, manifest: Manifest | None) -> SnapshotInfo:
+    def _info(self, running: RunningClass, read: LogRead, parts: tuple[str, ...], size: int) -> SnapshotInfo:
         return SnapshotInfo(
             name=running.name,
             classes=running.classes,
@@ -158,8 +185,9 @@ class SnapshotArchiver:
             sources=running.sources_id,
             origin=read.origin,
             command_version=read.command_version,
-            parts=() if manifest is None else (manifest.name, *manifest.part_names),
-            size=0 if manifest is None else manifest.size,
+            parts=parts,
+            size=size,
+            keys=self._context.files.keys.fingerprint,
             previous=self.newest_name,
         )
 
@@ -172,4 +200,4 @@ class SnapshotArchiver:
         if any(files.part_name(self._group, part) not in there for part in info.parts):
             await offload(files.store.remove, [name])
             raise StoreFailed(f"parts of {name} were removed while it was written")
-        self.newest_name = name
+        self.newest_name, self._context.infos[name] = name, info

@@ -1,0 +1,28 @@
+"""After a change of keys, the latest moment needs only the new key."""
+
+import asyncio
+
+import pytest
+
+from raftlog import Archive
+from raftlog.archive.stored.keys import Keys, new_key
+from tests.archive.world import SECOND, Archiver, counted, damage_in
+from tests.simulation.cluster import add, cluster_test
+from tests.simulation.world import World
+
+
+@cluster_test()
+async def test_an_idle_state_machine_is_copied_for_the_new_key(world: World, tmp_path) -> None:
+    pytest.importorskip("pyrage", reason="needs pyrage")
+    place, (old, new) = tmp_path / "archive", (new_key(), new_key())
+    (tmp_path / "new").write_text(new[0])
+    (tmp_path / "both").write_text(f"{old[0]}\n{new[0]}")
+    for _ in range(2):
+        await add(world, 1)
+        await asyncio.sleep(2)
+        await Archiver(world, place, Keys([old[1]]), once=True, snapshot_every=SECOND).start().task
+    for _ in range(2):
+        await Archiver(world, place, Keys([new[1]]), once=True).start().task
+    assert counted(Archive(place, key=tmp_path / "new"), "latest") == 2
+    assert len(list(place.glob("groups/0/parts/*.snap.*.zst.age"))) == 1
+    assert damage_in(place, key=tmp_path / "both") == []
