@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.admin.archive_values import ArchiveReport, ArchiveStatus
+from raftlog.admin.archive_values import ArchiveGap, ArchiveReport, ArchiveStatus
 from raftlog.clock import Clock
 from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.storage import Disk, DiskError, LogDamaged, StorageRefused
@@ -28,6 +28,7 @@ SILENCE: Final[Micros] = 2_500_000
 _MAGIC = b"RAFTLARC"
 _SAVE_EVERY: Micros = 60_000_000
 _LONGEST_TEXT = 500
+_MAX_GAPS = 256
 
 
 class TooManyArchives(Exception):
@@ -41,6 +42,11 @@ class _Known(msgspec.Struct):
     archived: dict[GroupId, Index] = {}
     last_group: int | None = None
     """Later groups were added after the archiver's last report, and the archive needs their whole logs."""
+    confirmed_at: Micros = 0
+    """When an archiver last found the latest moment restorable; 0: never."""
+    since: Micros = 0
+    gaps: tuple[ArchiveGap, ...] = ()
+    last_host: str = ""
 
     def needed_after(self, group: GroupId) -> Index | None:
         """Return the last entry that the archive has of a group, or None if it does not need the group."""
@@ -97,6 +103,13 @@ class Archives:
         known.place = report.place[:_LONGEST_TEXT]
         if report.lag_seconds is not None and 0 <= report.lag_seconds * 1e6 <= wall:
             known.current_at = wall - round(report.lag_seconds * 1e6)
+        if (health := report.health) is not None:
+            if health.confirmed_seconds is not None and 0 <= health.confirmed_seconds * 1e6 <= wall:
+                known.confirmed_at = wall - round(health.confirmed_seconds * 1e6)
+            since, gaps = known.since or health.since, health.gaps[:_MAX_GAPS]
+            if (since, gaps) != (known.since, known.gaps):
+                self._save_at = now
+            known.since, known.gaps, known.last_host = since, gaps, report.host[:_LONGEST_TEXT]
         if report.groups:
             archived = {each.group: each.index for each in report.groups}
             # An outdated index only keeps more log, but a missing group keeps none. A single run may not report again.
@@ -130,6 +143,10 @@ class Archives:
         # The archive's last entry stays too: the next archiver compares it, to recognize a clone.
         return min((max(each - 1, 0) for each in found if each is not None), default=None)
 
+    def since(self, archive: int) -> Micros:
+        """Return when an archive first had all state machines, or 0. Archivers need it after a total loss."""
+        return self._known[archive].since if archive in self._known else 0
+
     def has_running_archiver(self, archive: int) -> bool:
         """Whether an archiver writes this archive continuously."""
         return any(each.runs for each in self._archivers(archive))
@@ -138,6 +155,7 @@ class Archives:
         """One for each archive."""
         for id, known in self._known.items():
             archivers = self._archivers(id)
+            confirmed_seconds = max(0, self._clock.wall() - known.confirmed_at) / 1e6
             yield ArchiveStatus(
                 archive=id,
                 place=known.place,
@@ -145,6 +163,9 @@ class Archives:
                 host=archivers[0].host[:_LONGEST_TEXT] if archivers else "",
                 standing_by=len(archivers[1:]),
                 trouble=archivers[0].trouble[:_LONGEST_TEXT] if archivers else "",
+                confirmed_seconds=confirmed_seconds if known.confirmed_at else None,
+                gaps=known.gaps,
+                last_host=known.last_host,
             )
 
     def _archivers(self, archive: int) -> list[ArchiveReport]:

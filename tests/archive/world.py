@@ -5,7 +5,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from raftlog import Archive
-from raftlog.admin import Unreachable
+from raftlog.admin import StatusReply, Unreachable, messages
+from raftlog.admin.archive_values import ArchiveStatus
 from raftlog.archive import StoreFailed
 from raftlog.archive.moments import Moment
 from raftlog.archive.reading.verifying import problems
@@ -16,12 +17,14 @@ from raftlog.archive.writing.context import ArchiverOptions
 from raftlog.server.archives import Archives
 from raftlog.server.operators.archiving import ArchiveService
 from raftlog.testing.disk import SimDisk
+from raftlog.transport.protobuf import StructCodec
 from tests.backup.nodes import SimNodes
 from tests.simulation.cluster import add
 from tests.simulation.tally import Tally
 from tests.simulation.world import World
 
 SECOND = 1_000_000
+_STATUS = StructCodec(ArchiveStatus, messages.ArchiveStatus)
 
 
 class ArchiveNodes(SimNodes):
@@ -31,6 +34,13 @@ class ArchiveNodes(SimNodes):
         super().__init__(world)
         for host in world.hosts:
             host.archives = host.archives or Archives(SimDisk(world.random), world.clock)
+
+    async def statuses(self, addresses):
+        answers = await super().statuses(addresses)
+        for address, reply in answers.items():
+            if isinstance(reply, StatusReply):
+                reply.archives.extend(map(_STATUS.message, self.host(address).archives.statuses()))
+        return answers
 
     async def read_log(self, address, wanted, timeout):
         try:

@@ -1,6 +1,6 @@
 """`ArchiveFiles`: writes and reads the files of one archive, compressed, encrypted and checked. Its methods block."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Self, TypeVar
 
@@ -40,6 +40,7 @@ _FED = 1 << 16
 _TRIES = 3
 _PLACEHOLDERS = (".DS_Store", ".bzEmpty", ".emptyFolderPlaceholder", ".gitkeep", ".keep", "desktop.ini")
 """Files that consoles and file managers put into an empty folder."""
+_FOLDERS = (MARKS, FORGOTTEN, CODE, "groups/")
 _AGE_HEADER = b"age-encryption.org/"
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 
@@ -68,6 +69,10 @@ class ArchiveFiles:
             if store.names(MARKS):
                 raise
             raise ArchiveError(f"{store.place} is no archive: it has no {IDENTITY}") from None
+        return cls(store, cls._parse_identity(store, content), keys)
+
+    @staticmethod
+    def _parse_identity(store: Store, content: bytes) -> Identity:
         try:
             if (version := msgspec.json.decode(content)["format"]) != FORMAT:
                 raise ArchiveError(
@@ -77,23 +82,29 @@ class ArchiveFiles:
             int(identity.id + identity.cluster, 16)
         except (ValueError, KeyError, TypeError) as error:
             raise ArchiveDamaged(f"{store.place}/{IDENTITY} is damaged: {error}") from None
-        return cls(store, identity, keys)
+        return identity
 
     @classmethod
-    def open_to_write(cls, store: Store, keys: Keys, cluster: ClusterId, id: int) -> Self:
-        """The archive of a cluster; a new one with this id, if the place is empty. Raises ArchiveError."""
+    def open_to_write(
+        cls, store: Store, keys: Keys, cluster: ClusterId, id: int, *, is_known: bool = False
+    ) -> Self:
+        """Open the archive of a cluster, or create an archive with this id if the place is empty.
+
+        A lost identity file is restored from the newest mark or, if the cluster knows an archive at this place
+        (`is_known`), from the arguments.
+
+        Raises:
+            ArchiveError: the place has other files, or another cluster's archive.
+        """
         try:
             store.read(IDENTITY)
         except FileMissing:
             others = [each for each in store.names("") if each not in _PLACEHOLDERS]
-            if others and IDENTITY not in others:
-                raise ArchiveError(
-                    f"{store.place} has other files ({others[0]}): name a place that is empty"
-                ) from None
             new = Identity(
                 format=FORMAT, id=f"{id:016x}", cluster=f"{cluster:016x}", encrypted=keys.can_write
             )
-            store.create(IDENTITY, msgspec.json.format(msgspec.json.encode(new)) + b"\n")
+            if IDENTITY not in others:
+                cls(store, cls(store, new, keys)._lost_identity(others, is_known), keys)._write_identity()
         files = cls.open(store, keys)
         if files.identity.cluster_id != cluster:
             raise ArchiveError(
@@ -108,6 +119,46 @@ class ArchiveFiles:
                 f"{store.place} is {'' if files.identity.encrypted else 'not '}encrypted: {advice}"
             )
         return files
+
+    def has_identity(self) -> bool:
+        """Return whether the identity file is still there and intact.
+
+        Raises:
+            ArchiveError: the place now has the archive of another cluster.
+        """
+        try:
+            found = self._parse_identity(self.store, self.store.read(IDENTITY))
+        except ArchiveDamaged:
+            return False
+        if (found.cluster, found.encrypted) != (self.identity.cluster, self.identity.encrypted):
+            raise ArchiveError(
+                f"{self.store.place} now has another archive, of cluster {found.cluster}: check what is mounted "
+                "there, and start the archiver again"
+            )
+        self.identity = found  # another archiver may have found the place empty, and have chosen a new id
+        return True
+
+    def restore_identity(self) -> None:
+        """Replace a lost or damaged identity file."""
+        if not self.has_identity():
+            self.store.remove([IDENTITY])
+            self._write_identity()
+
+    def _write_identity(self) -> None:
+        self.store.create(IDENTITY, msgspec.json.format(msgspec.json.encode(self.identity)) + b"\n")
+
+    def _lost_identity(self, names: Sequence[str], is_known: bool) -> Identity:
+        """Return the identity for a place that has these files but no identity file."""
+        with suppress(ArchiveDamaged):
+            if (identity := self.newest_mark()[1].identity) is not None:
+                return identity
+        if others := [each for each in names if not (is_known and each.startswith(_FOLDERS))]:
+            raise ArchiveError(
+                f"{self.store.place} has other files ({others[0]}): name a place that is empty"
+            )
+        contents = [each for each in names if "/entries/" in each or "/parts/" in each]
+        encrypted = contents[0].endswith(".age") if contents else self.identity.encrypted
+        return msgspec.structs.replace(self.identity, encrypted=encrypted)
 
     # -- names
 

@@ -114,6 +114,8 @@ class GroupMark(msgspec.Struct, frozen=True, kw_only=True):
     """Of the entry `index`; 0: unknown."""
     ended_at: Micros = 0
     """When the group was removed, at the latest. The time from `complete_until` to here is a gap."""
+    since: Micros = 0
+    """From when on the archive should have the group. 0: from `Mark.since`; FOREVER: from its next snapshot."""
 
 
 class Mark(msgspec.Struct, frozen=True, kw_only=True):
@@ -128,6 +130,14 @@ class Mark(msgspec.Struct, frozen=True, kw_only=True):
     single_run: bool = False
     last_group: int | None = None
     """The highest group id that the cluster had given out. None: an earlier release wrote the mark."""
+    since: Micros = 0
+    """When the archive first had all groups. Missing moments from then on are gaps."""
+    identity: Identity | None = None
+    """A copy of `archive.json`, from which an archiver restores that file."""
+    scrubbed: str = ""
+    """The last file whose content an archiver has checked."""
+    damaged: tuple[str, ...] = ()
+    """The files that failed such a check."""
 
 
 class EntriesFile(NamedTuple):

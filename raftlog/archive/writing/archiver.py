@@ -7,18 +7,19 @@ from typing import Any
 
 from raftlog.admin import Forbidden, StatusReply
 from raftlog.admin.archive_values import ArchivedGroup, ArchiveReport, Witness
+from raftlog.admin.messages import ArchiveStatus
 from raftlog.archive.errors import ArchiveError
 from raftlog.archive.stored.files import ArchiveFiles
 from raftlog.archive.stored.format import Mark
 from raftlog.archive.stored.keys import Keys
-from raftlog.archive.stored.store import Store
+from raftlog.archive.stored.store import Store, is_url
 from raftlog.archive.writing.context import ArchiverContext, ArchiverOptions, ArchiveSource, now
 from raftlog.archive.writing.presence import Presence
 from raftlog.archive.writing.removal import Removal
 from raftlog.archive.writing.shift import Shift
 from raftlog.clock import Clock
 from raftlog.core.ids import META_GROUP, ClusterId
-from raftlog.operations.status import ask_cluster, member_addresses, verdict
+from raftlog.operations.status import ask_cluster, known_archives, member_addresses, verdict
 
 ONCE_SECONDS = 30.0
 """For how long one thing may fail before a single run gives up."""
@@ -49,8 +50,14 @@ async def run_archiver(
         Forbidden: the nodes do not take it for an administrator.
     """
     options = options or ArchiverOptions()
-    cluster, members = await _find_cluster(nodes, addresses, options)
-    files = await offload(ArchiveFiles.open_to_write, store, keys or Keys(), cluster, clock.entropy())
+    cluster, members, archives = await _find_cluster(nodes, addresses, options)
+    # An emptied place keeps its id, so that the nodes can say what it had. But a path on another host is another place.
+    known = [each for each in archives if each.place == store.place]
+    own = [each.archive for each in known if is_url(each.place) or each.last_host == socket.gethostname()]
+    id = next(iter(own), clock.entropy())
+    files = await offload(
+        lambda: ArchiveFiles.open_to_write(store, keys or Keys(), cluster, id, is_known=bool(known))
+    )
     context = ArchiverContext(
         nodes=nodes,
         files=files,
@@ -71,7 +78,7 @@ async def run_archiver(
 
 async def _find_cluster(
     nodes: ArchiveSource, addresses: Sequence[str], options: ArchiverOptions
-) -> tuple[ClusterId, tuple[str, ...]]:
+) -> tuple[ClusterId, tuple[str, ...], list[ArchiveStatus]]:
     answers = await ask_cluster(nodes, addresses)
     replies = [each for each in answers.values() if isinstance(each, StatusReply) and each.groups]
     if len({each.cluster_id for each in replies}) != 1:
@@ -86,7 +93,7 @@ async def _find_cluster(
             raise ArchiveError(
                 f"{name} cannot be left out: the first machine's log has the list of all others"
             )
-    return ClusterId(replies[0].cluster_id), tuple(member_addresses(answers))
+    return ClusterId(replies[0].cluster_id), tuple(member_addresses(answers)), known_archives(answers)
 
 
 class _Archiver:
@@ -174,7 +181,8 @@ class _Archiver:
             host=socket.gethostname(),
             runs=shift is not None and not context.options.once,
             cannot_write=now() < self._yields_until or context.options.once,
-            trouble=self._trouble,
+            trouble=self._trouble or ("" if shift is None else shift.damage),
+            health=None if shift is None else shift.health,
             lag_seconds=None if since is None else now() - since,
             mark=0 if shift is None else shift.mark_number,
             witnesses=tuple(Witness(*each) for each in sorted(context.witnesses.items())),

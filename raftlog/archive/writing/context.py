@@ -49,6 +49,8 @@ class ArchiverOptions:
     """None: everything is kept."""
     leave_out: frozenset[str] = frozenset()
     """Machines, by name."""
+    check_every: Micros = 60_000_000
+    """How often the archiver checks that the archive is restorable, and applies `keep`; less often in a large one."""
     once: bool = False
     """End when all is archived that was acknowledged before the start."""
 
@@ -70,6 +72,8 @@ class ArchiverContext:
     forgotten: tuple[Forgotten, ...] = ()
     infos: dict[str, SnapshotInfo] = field(default_factory=dict)
     """A cache of the snapshots' descriptions, by file name."""
+    damaged: set[str] = field(default_factory=set)
+    """See `Mark.damaged`."""
     answers: list[ArchiveAnswer] = field(default_factory=list)
     """To the last report."""
     witnesses: dict[int, int] = field(default_factory=dict)

@@ -58,7 +58,7 @@ class EntryArchiver:
         self.group = group
         self.name = name
         self.index, self.time = mark.index, mark.time
-        self.resumed_at = mark.index
+        self.resumed_at, self.since = mark.index, mark.since
         self._checksum, self._last_size = mark.checksum, 0
         self.complete_until: Micros = mark.complete_until
         self.complete_since: float | None = None
@@ -91,6 +91,7 @@ class EntryArchiver:
             time=self.time,
             complete_until=self.complete_until,
             checksum=self._checksum,
+            since=self.since,
         )
 
     async def run(self) -> None:

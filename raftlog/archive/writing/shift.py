@@ -9,19 +9,33 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from raftlog.admin.archive_values import ArchiveGap, ArchiveHealth
 from raftlog.archive.errors import ArchiveDamaged, StoreFailed
+from raftlog.archive.moments import time_text
 from raftlog.archive.stored.catalog import GroupFiles
-from raftlog.archive.stored.format import FOREVER, MARKS, GroupMark, Mark, numbered, numbers_in
+from raftlog.archive.stored.format import (
+    CODE,
+    FOREVER,
+    IDENTITY,
+    MARKS,
+    GroupMark,
+    Mark,
+    numbered,
+    numbers_in,
+)
 from raftlog.archive.writing import removal
 from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
 from raftlog.archive.writing.continuity import check_witnesses
 from raftlog.archive.writing.entries import EntryArchiver
+from raftlog.archive.writing.health import Scrubber, find_gaps, names_of, usable_files
 from raftlog.archive.writing.snapshots import SnapshotArchiver
 from raftlog.core.ids import META_GROUP, GroupId, Micros
 
 MARK_SECONDS = 5.0
 REVIEW_SECONDS = 600.0
-"""Between two listings of all files, after which what is too old is removed."""
+"""The longest pause between two reviews, which list all files, prune them and check the rest."""
+_REVIEWED_FILES = 10_000
+"""An archive with more files is reviewed less often, because a bucket lists 1,000 files per request."""
 _LIVE_MARK: Micros = 15_000_000
 """The archiver that wrote a younger mark may still be running."""
 _FULL_REVIEW_SECONDS = 10.0
@@ -67,24 +81,41 @@ class Shift:
         self._requests = 0
         self._thinned: removal.Thinning | None = None
         """The last plan that was carried out."""
+        self._scrubber = Scrubber(context.files)
+        self._file_count = 0
+        self._since: Micros = 0
+        self._gaps: dict[GroupId, list[ArchiveGap]] | None = None
+        self._confirmed_at: float | None = None
+        self.damage = ""
+        """What the last review found to be lost, if the latest moment needs it."""
+
+    @property
+    def health(self) -> ArchiveHealth | None:
+        """The result of the last review; None: there was none yet."""
+        if self._gaps is None:
+            return None
+        return ArchiveHealth(
+            confirmed_seconds=None if self._confirmed_at is None else now() - self._confirmed_at,
+            since=self._since,
+            gaps=tuple(gap for each in self._gaps.values() for gap in each),
+        )
 
     @property
     def complete_since(self) -> float | None:
         """All that was acknowledged before then can be restored. None: there is no such time yet."""
-        times = [
-            each.entries.complete_since
-            if each.snapshots.has_base or self._is_forgotten(each.entries.name)
-            else None
-            for each in self._groups.values()
-        ]
-        waiting = (
-            set(self._listed())
-            - set(self._groups)
-            - {id for id, each in self._resting.items() if each.left_out}
-        )
-        return (
-            None if not times or waiting or None in times else min(each for each in times if each is not None)
-        )
+        times = [each.entries.complete_since for each in self._groups.values()]
+        if not self._has_all_bases or None in times:
+            return None
+        return min(each for each in times if each is not None)
+
+    @property
+    def _has_all_bases(self) -> bool:
+        left_out = {id for id, each in self._resting.items() if each.left_out}
+        waiting = set(self._listed()) - set(self._groups) - left_out
+        return bool(self._groups) and not waiting and all(map(self._has_base, self._groups.values()))
+
+    def _has_base(self, group: _Group) -> bool:
+        return group.snapshots.has_base or self._is_forgotten(group.entries.name)
 
     @property
     def has_due_snapshot(self) -> bool:
@@ -134,7 +165,7 @@ class Shift:
             mark = self._resting.get(group) or await self._unmarked(group)
             name = mark.name
             if self._is_left_out(group, name):
-                self._resting[group] = replace(mark, left_out=True)
+                self._resting[group] = replace(mark, left_out=True, since=FOREVER)
                 continue
             self._start(group, mark, tasks)
 
@@ -154,7 +185,9 @@ class Shift:
         """How far a group is that no mark has: a new one, or one whose archiver died before it wrote a mark."""
         found = await self._context.offload(GroupFiles.load, self._context.files, group, GroupMark())
         index, time = next(((each.last, each.last_time) for each in found.entries[-1:]), (0, 0))
-        return GroupMark(name=await self._name_of(group), index=index, time=time)
+        is_new = self.mark.last_group is not None and group > self.mark.last_group
+        since = self.mark.groups[META_GROUP].complete_until if is_new else 0
+        return GroupMark(name=await self._name_of(group), index=index, time=time, since=since)
 
     async def _name_of(self, group: GroupId) -> str:
         *others, last = self._context.members
@@ -192,6 +225,12 @@ class Shift:
             waited_for = self._number
             await asyncio.sleep(MARK_SECONDS + _RETRY_SECONDS)
         context.witnesses = {each.node: each.saved_mark for each in context.answers if each.saved_mark}
+        context.damaged, self._scrubber.last = set(self.mark.damaged), self.mark.scrubbed
+        # The nodes remember an archive whose marks are lost.
+        self._number = max([self._number, heard, *context.witnesses.values()])
+        self._since = min(
+            filter(None, (self.mark.since, *(each.since for each in context.answers))), default=0
+        )
 
     async def _verify(self, mark: Mark) -> bool:
         """Compare each group's newest archived entry with the cluster's. Return whether all could be compared."""
@@ -239,6 +278,7 @@ class Shift:
         """Say in the archive how far it is, and see what is to be forgotten. Raises StoreFailed."""
         files, offload = self._context.files, self._context.offload
         async with self._marking:
+            has_identity = await offload(files.has_identity)
             groups = self._resting | {id: self._mark_of(each) for id, each in self._groups.items()}
             context = self._context
             if check_witnesses(context, compared=True) and context.answers:
@@ -246,13 +286,20 @@ class Shift:
                     each.node: each.saved_mark for each in context.answers if each.saved_mark
                 }
             mark = replace(
-                self.mark, groups=groups, witnesses=context.witnesses, single_run=context.options.once
+                self.mark,
+                groups=groups,
+                witnesses=context.witnesses,
+                single_run=context.options.once,
+                since=self._since,
+                identity=files.identity,
+                scrubbed=self._scrubber.last,
+                damaged=tuple(sorted(context.damaged)),
             )
-            if groups.keys() >= set(self._listed()):
+            if groups.keys() >= {META_GROUP, *self._listed()}:
                 mark = replace(mark, last_group=self._context.last_group)
             if self._thinned is not None:
                 mark = replace(mark, thinned_until=self._thinned.until, kept=self._thinned.kept)
-            if mark != self.mark:
+            if mark != self.mark or not has_identity:
                 self._number += 1
                 name = f"{MARKS}{numbered(self._number)}-{self._id:016x}.json.zst"
                 await offload(files.write_json, name, mark)
@@ -262,6 +309,13 @@ class Shift:
                 await offload(
                     files.store.remove, [each for each in names if numbers_in(each) and each < name]
                 )
+            if not has_identity:
+                # Only now: the mark fails in a directory that is gone, whereas the identity file would create it.
+                for each in context.forgotten:
+                    await offload(files.store.create, each.file, b"")
+                await offload(files.restore_identity)
+                context.on_event(f"{files.store.place}/{IDENTITY} was lost or damaged, and is written again")
+                self.request_review()
             self._context.forgotten = await offload(files.forgotten)
 
     # -- snapshots and removals
@@ -288,8 +342,9 @@ class Shift:
     def _is_review_due(self) -> bool:
         context = self._context
         may_be_full = context.options.keep and context.has_store_trouble
-        pause = min(REVIEW_SECONDS, _FULL_REVIEW_SECONDS) if may_be_full else REVIEW_SECONDS
-        return now() >= self._reviewed_at + pause or self._reviewed != self._review_inputs
+        pause = context.options.check_every / 1e6 * max(1, self._file_count / _REVIEWED_FILES)
+        pause = min(pause, REVIEW_SECONDS, _FULL_REVIEW_SECONDS if may_be_full else math.inf)
+        return now() >= self._reviewed_at + pause or not self.is_reviewed
 
     def request_review(self) -> None:
         """Start a review that sees everything archived so far; see `is_reviewed`."""
@@ -297,16 +352,19 @@ class Shift:
 
     @property
     def is_reviewed(self) -> bool:
-        """Whether no review is due or running."""
-        return not self._is_review_due
+        """Whether the last review has seen the current groups, and every request."""
+        return self._reviewed == self._review_inputs
 
     async def _copy(self, group: _Group, why: str) -> None:
+        had_base = group.snapshots.has_base
         await group.snapshots.copy(why)
+        if not had_base:
+            self.request_review()  # to confirm the archive, and to find where the gap ends
         await self.write_mark()
 
     async def _review(self) -> None:
-        """Remove what is not to be kept, and have each group go by the files that there are."""
-        context, followed = self._context, dict(self._groups)
+        """Remove what is not to be kept, and check the rest."""
+        context, followed, begun = self._context, dict(self._groups), now()
         state, marks = (
             self._review_inputs,
             self._resting | {id: each.entries.mark for id, each in followed.items()},
@@ -316,12 +374,15 @@ class Shift:
             found: GroupFiles = await context.offload(GroupFiles.load, context.files, group, marks[group])
             return found
 
+        if not await context.offload(context.files.has_identity):
+            with suppress(StoreFailed):
+                await self.write_mark()
         groups = [await load(each) for each in sorted(marks)]
         if (thinning := self._thinning(groups)) is not None:
             self._thinned = thinning
             with suppress(StoreFailed):  # a full store takes the mark only after the removal
                 await self.write_mark()
-        for found in groups:
+        for at, found in enumerate(groups):
             if thinning is not None:
                 context.on_removed(
                     await context.offload(removal.thin, context.files, found, thinning, context.infos)
@@ -332,14 +393,79 @@ class Shift:
                 )
             )
             if thinning is not None or context.forgotten:
-                found = await load(found.group)
+                groups[at] = await load(found.group)
             if context.is_alone:  # otherwise the running archiver may be writing these parts, and prunes them
                 context.on_removed(
-                    await context.offload(removal.remove_unnamed_parts, context.files, found, context.infos)
+                    await context.offload(
+                        removal.remove_unnamed_parts, context.files, groups[at], context.infos
+                    )
                 )
-            if found.group in followed:
-                await followed[found.group].snapshots.review(found)
+        if followed:
+            await self._check(groups, followed, begun)
         self._reviewed, self._reviewed_at = state, now()
+
+    async def _check(self, groups: list[GroupFiles], followed: dict[GroupId, _Group], begun: float) -> None:
+        """Find the gaps, make a snapshot due where the latest moment is lost, or else confirm the archive."""
+        context, files, gaps = self._context, self._context.files, dict[GroupId, list[ArchiveGap]]()
+        code = await context.offload(files.store.names, CODE)
+        await self._scrub(sorted([*code, *(name for each in groups for name in names_of(files, each))]))
+        promised, lost = replace(self._thinned_mark, since=self._since), list[str]()
+
+        async def inspect(found: GroupFiles) -> GroupFiles:
+            usable: GroupFiles = await context.offload(
+                usable_files, files, found, code, set(context.damaged), context.infos
+            )
+            gaps[found.group] = find_gaps(usable, promised, context.forgotten, context.options.snapshot_every)
+            return usable
+
+        for listed in groups:
+            found, usable = listed, await inspect(listed)
+            known = {each.end for each in (self._gaps or {}).get(found.group, ())}
+            if any(each.end not in known for each in gaps[found.group]):
+                # A listing that meets a merge may have neither the old files nor the new file.
+                found = await context.offload(GroupFiles.load, files, found.group, found.mark)
+                usable = await inspect(found)
+            if (group := followed.get(found.group)) is not None:
+                group.snapshots.review(found, usable)
+                if not self._has_base(group):
+                    if self._mark_of(group).snapshot or (self._since and not found.mark.since):
+                        lost.append(found.mark.name)
+                    else:
+                        gaps[found.group] = []  # a new group waits for its first snapshot
+                elif group.entries.since == FOREVER and usable.snapshots:
+                    group.entries.since = usable.spans()[-1].start
+                elif not (self._since or group.entries.since) and usable.snapshots:
+                    group.entries.since = usable.spans()[0].start
+            for gap in (each for each in gaps[found.group] if each.end not in known):
+                context.on_event(
+                    f"{gap.machine} cannot be restored from {time_text(gap.start)} to {time_text(gap.end)}"
+                )
+
+        self._gaps = gaps
+        self.damage = f"the latest moment of {', '.join(lost)} needs a new snapshot" if lost else ""
+        if self._has_all_bases and await context.offload(files.has_identity):
+            self._confirmed_at = begun
+            starts = (each.entries.since for each in followed.values())
+            self._since = self._since or max((each for each in starts if each != FOREVER), default=0)
+
+    async def _scrub(self, names: list[str]) -> None:
+        context, there = self._context, set(names)
+        self._file_count = len(names)
+        context.damaged &= there
+        context.infos = {name: info for name, info in context.infos.items() if name in there}
+        for name, is_intact in (await context.offload(self._scrubber.scrub, names)).items():
+            if is_intact:
+                context.damaged.discard(name)
+            elif name not in context.damaged:
+                context.damaged.add(name)
+                context.on_event(f"{context.files.store.place}/{name} is damaged")
+
+    @property
+    def _thinned_mark(self) -> Mark:
+        """The last mark with the last plan, which a full store may not have taken yet."""
+        if self._thinned is None:
+            return self.mark
+        return replace(self.mark, thinned_until=self._thinned.until, kept=self._thinned.kept)
 
     def _thinning(self, groups: list[GroupFiles]) -> removal.Thinning | None:
         """Plan by the earliest of all clocks, so that a clock that is ahead removes nothing early."""
@@ -350,9 +476,7 @@ class Shift:
         clocks = (
             max(each.mark.complete_until, self._groups[each.group].entries.node_time) for each in followed
         )
-        last = self.mark
-        if self._thinned is not None:
-            last = replace(last, thinned_until=self._thinned.until, kept=self._thinned.kept)
+        last = self._thinned_mark
         plan = removal.plan_thinning(self._context.options.keep, min(self._wall(), *clocks), last, groups)
         archived = min(each.mark.complete_until for each in followed)
         return plan._replace(until=max(min(plan.until, archived), last.thinned_until))

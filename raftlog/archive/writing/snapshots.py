@@ -6,7 +6,7 @@ from contextlib import aclosing
 import msgspec
 
 from raftlog.admin.archive_values import LogRead, RunningClass
-from raftlog.archive.errors import ArchiveDamaged, StoreFailed
+from raftlog.archive.errors import StoreFailed
 from raftlog.archive.stored.catalog import GroupFiles
 from raftlog.archive.stored.files import compress
 from raftlog.archive.stored.format import SnapshotFile, SnapshotInfo, folder
@@ -44,21 +44,24 @@ class SnapshotArchiver:
         """Whether the entries that are archived now follow a snapshot."""
         return self._newest is not None and self._newest[0].last >= self._entries.run_start - 1
 
-    async def review(self, found: GroupFiles) -> None:
-        """Go by the files that there are; `found.mark` is how far the entries were before these were listed."""
-        files = self._context.files
-        self._newest, self.newest_name = None, ""
-        for file in found.snapshots[-1:]:
-            self.newest_name = files.snapshot_name(self._group, file)
-            try:
-                info = await self._context.offload(files.read_json, self.newest_name, SnapshotInfo)
-            except ArchiveDamaged as error:
-                self._context.on_event(str(error))
-                return
-            self._context.infos[self.newest_name] = info
-            is_whole = all(files.part_name(self._group, part) in found.parts for part in info.parts)
-            if is_whole and found.reach(file.last) >= found.mark.index:
-                self._newest = file, info
+    def review(self, found: GroupFiles, usable: GroupFiles) -> None:
+        """Go by the files that are there, and by those of them that are `usable`.
+
+        `found.mark` is how far the entries were before the files were listed.
+        """
+        files, infos, group = self._context.files, self._context.infos, self._group
+        before, self._newest = self._newest, None
+        self.newest_name = files.snapshot_name(group, found.snapshots[-1]) if found.snapshots else ""
+        # After a clock has gone back, the replacement of a snapshot can sort before that snapshot.
+        newest = [
+            (each, infos[files.snapshot_name(group, each)])
+            for each in usable.snapshots
+            if each.last == found.snapshots[-1].last and usable.reach(each.last) >= found.mark.index
+        ]
+        if newest:
+            self._newest = max(newest, key=lambda each: (each[1].keys == files.keys.fingerprint, each[0]))
+            if before is not None and before[0].last == self._newest[0].last == 0:
+                self._newest = before  # the name of the first state lacks the time when it was written
 
     def why_due(self) -> str:
         """Empty: none is."""
@@ -147,7 +150,8 @@ class SnapshotArchiver:
             there = set(await context.offload(files.store.names, folder(group, "parts")))
             stored = self._stored_names((manifest.name, *manifest.part_names), there)
             names = [files.part_name(group, each) for each in stored]
-            wanted = [number for number, name in enumerate(names) if number and name not in there]
+            intact = there - context.damaged
+            wanted = [number for number, name in enumerate(names) if number and name not in intact]
             async with aclosing(fetch_parts(context.nodes, address, manifest, wanted)) as parts:
                 for number in wanted:
                     await self._write(names[number], await anext(parts))
@@ -175,6 +179,7 @@ class SnapshotArchiver:
 
     async def _write(self, name: str, content: bytes) -> None:
         await self._context.offload(lambda: self._context.files.write(name, compress(content)))
+        self._context.damaged.discard(name)
 
     def _info(self, running: RunningClass, read: LogRead, parts: tuple[str, ...], size: int) -> SnapshotInfo:
         return SnapshotInfo(

@@ -117,6 +117,7 @@ class ArchiveService:
             node=own,
             saved_mark=saved,
             heard_mark=self._archives.heard_marks.get(report.archive, 0),
+            since=self._archives.since(report.archive),
             running=self._archives.has_running_archiver(report.archive),
         )
 

@@ -1,0 +1,116 @@
+"""Checks that an archive's files are still there and intact, and finds the moments that cannot be restored.
+
+Nothing here needs a secret key. The functions that take `ArchiveFiles` block, and raise StoreFailed.
+"""
+
+from bisect import bisect_right
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
+
+from raftlog.admin.archive_values import ArchiveGap
+from raftlog.archive.errors import ArchiveDamaged, FileMissing
+from raftlog.archive.stored.catalog import GroupFiles
+from raftlog.archive.stored.files import ArchiveFiles
+from raftlog.archive.stored.format import Forgotten, Mark, SnapshotInfo
+from raftlog.core.ids import Micros
+
+SCRUB_FILES, SCRUB_BYTES = 8, 1 << 20
+"""A check reads this many files, and on average this many bytes, or less."""
+MAX_GAPS = 8
+"""Per state machine. Older gaps are reported as one."""
+_MERGED_SPAN: Micros = 600_000_000
+"""`forget` removes whole files, which have the entries of several minutes."""
+
+
+class Scrubber:
+    """Reads a few files in each check, round robin, to find those whose content has been damaged."""
+
+    def __init__(self, files: ArchiveFiles) -> None:
+        self._files = files
+        self._budget = 0
+        self.last = ""
+        """The file that was read last."""
+
+    def scrub(self, names: Sequence[str]) -> dict[str, bool]:
+        """Read the next of these sorted files, and return for each whether it is intact."""
+        self._budget = min(self._budget + SCRUB_BYTES, SCRUB_BYTES)
+        at, results = bisect_right(names, self.last), dict[str, bool]()
+        for name in [*names[at:], *names[:at]][:SCRUB_FILES]:
+            if self._budget <= 0:
+                break
+            self.last = name
+            with suppress(FileMissing):  # merged or pruned since the listing
+                content = self._files.store.read(name)
+                self._budget -= len(content)
+                results[name] = self._files.is_intact(name, content)
+        return results
+
+
+def names_of(files: ArchiveFiles, found: GroupFiles) -> list[str]:
+    """Return the names of a group's snapshots, parts and files of entries."""
+    return [
+        *(files.snapshot_name(found.group, each) for each in found.snapshots),
+        *(files.entries_name(found.group, each) for each in found.all_entries),
+        *sorted(found.parts),
+    ]
+
+
+def usable_files(
+    files: ArchiveFiles,
+    found: GroupFiles,
+    code: Collection[str],
+    damaged: Collection[str],
+    infos: dict[str, SnapshotInfo],
+) -> GroupFiles:
+    """Return a group's catalog without damaged files, and without snapshots that lack a part or their sources.
+
+    `code` has the names of all files of sources. The cache `infos` gains the description of each usable snapshot.
+    """
+    usable = {*names_of(files, found), *code}.difference(damaged)
+    for name in (files.snapshot_name(found.group, each) for each in found.snapshots):
+        try:
+            info = infos[name] = infos.get(name) or files.read_json(name, SnapshotInfo)
+        except ArchiveDamaged:
+            usable.discard(name)
+            continue
+        needed = [files.part_name(found.group, each) for each in info.parts]
+        if not usable.issuperset([*needed, files.code_name(info.sources)] if info.sources else needed):
+            usable.discard(name)
+    return GroupFiles(found.group, found.mark, sorted(usable))
+
+
+def find_gaps(
+    usable: GroupFiles, mark: Mark, forgotten: Iterable[Forgotten], snapshot_every: Micros
+) -> list[ArchiveGap]:
+    """Return the moments of a group that the retention rules keep but that cannot be restored, oldest first."""
+    group = usable.mark
+    if group.left_out or not mark.since:
+        return []
+    born = next((each.first_time for each in usable.entries[:1] if each.first == 1), 0)
+    start, end = max(group.since or mark.since, born), group.ended_at or group.complete_until
+    ranges = [(each, each) for each in mark.kept if start <= each <= end and usable.chain(each) is None]
+    ranges += _uncovered(usable, max(start, mark.thinned_until), end)
+
+    # Forgetting also costs the moments up to the next snapshot.
+    margin = snapshot_every + _MERGED_SPAN
+    for each in forgotten:
+        ranges = [
+            (first, last)
+            for first, last in ranges
+            if not (
+                each.touches(group.name, first, last)
+                and each.start - margin <= first <= last <= each.end + margin
+            )
+        ]
+    if len(ranges) > MAX_GAPS:
+        ranges[: 1 - MAX_GAPS] = [(ranges[0][0], ranges[-MAX_GAPS][1])]
+    return [ArchiveGap(group.name, usable.group, *each) for each in ranges]
+
+
+def _uncovered(usable: GroupFiles, start: Micros, end: Micros) -> Iterator[tuple[Micros, Micros]]:
+    for span in usable.spans():
+        if start < min(span.start, end + 1):
+            yield start, min(span.start - 1, end)
+        start = max(start, span.end + 1)
+    if start <= end:
+        yield start, end
