@@ -26,6 +26,7 @@ class EndedLog(NamedTuple):
     """This node has acknowledged no later entry. `entries` may end earlier."""
     skipped: tuple[CommandId, ...]
     ended_at: Micros
+    name: str
 
 
 class EndedLogs:
@@ -33,11 +34,11 @@ class EndedLogs:
 
     def __init__(self) -> None:
         self.logs: dict[GroupId, EndedLog] = {}
-        self._recovered: dict[GroupId, Index] = {}
+        self._opened: dict[GroupId, tuple[str, Index]] = {}
 
-    def note_opened(self, group: GroupId, last: Index) -> None:
-        """Remember where a group's log ended when the node opened it."""
-        self._recovered[group] = last
+    def note_opened(self, group: GroupId, name: str, last: Index) -> None:
+        """Remember a group's name, and where its log ended when the node opened it."""
+        self._opened[group] = name, last
 
     async def keep(self, replica: Replica, after: Index | None, now: Micros) -> None:
         """Keep the committed entries of a closed replica after this index; None: no archive needs any."""
@@ -51,8 +52,9 @@ class EndedLogs:
                 entries += read
                 size += sum(each.size for each in read)
         # Before a restart, the node may have acknowledged entries that it does not know to be committed yet.
-        last = max(committed, state.applied, min(self._recovered.pop(group), stored))
-        self.logs[group] = EndedLog(first, tuple(entries), last, tuple(replica.applier.skipped), now)
+        name, recovered = self._opened.pop(group)
+        last = max(committed, state.applied, min(recovered, stored))
+        self.logs[group] = EndedLog(first, tuple(entries), last, tuple(replica.applier.skipped), now, name)
         if len(self.logs) > MAX_GROUPS:
             del self.logs[next(iter(self.logs))]
 

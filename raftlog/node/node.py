@@ -297,8 +297,11 @@ class Node(NodeEntrance):
             on_event=self._on_event if group == META_GROUP else partial(self._on_event_of, group),
             skipped=self._skipped.get(group, ()),
         )
-        self.ended_logs.note_opened(group, self.wal.recovered(group).last)
-        if self.wal.listed.find(group) is not None:
+        listed = self.wal.listed.find(group)
+        self.ended_logs.note_opened(
+            group, "" if listed is None else listed.name, self.wal.recovered(group).last
+        )
+        if listed is not None:
             self._followers[group] = MembershipFollower(replica, self._replicas[META_GROUP])
         if self._started:
             replica.start()

@@ -45,6 +45,8 @@ async def test_a_machine_that_no_archiver_saw_blocks_no_restore(world: World, tm
     await asyncio.sleep(1)
     await remove_machine(world, "notes")
     await Archiver(world, place, once=True).start().task
+    ((gap,),) = (each.gaps for each in world.hosts[0].archives.statuses())
+    assert (gap.machine, gap.start < moment.time < gap.end) == ("notes", True)
     with pytest.warns(UserWarning, match="notes was added and removed before an archiver copied it"):
         machines = Archive(place).write_backup(tmp_path / "backup", moment)
     assert [each.before == "" for each in machines] == [False, True]

@@ -9,7 +9,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from raftlog.admin.archive_values import ArchiveGap, ArchiveHealth
+from raftlog.admin.archive_values import ArchiveGap, ArchiveHealth, LogWanted
 from raftlog.archive.errors import ArchiveDamaged, StoreFailed
 from raftlog.archive.moments import time_text
 from raftlog.archive.stored.catalog import GroupFiles
@@ -20,6 +20,7 @@ from raftlog.archive.stored.format import (
     MARKS,
     GroupMark,
     Mark,
+    SnapshotInfo,
     numbered,
     numbers_in,
 )
@@ -69,6 +70,8 @@ class Shift:
         self._groups: dict[GroupId, _Group] = {}
         self._resting: dict[GroupId, GroupMark] = {}
         """Those that have ended, are left out, or are not followed yet."""
+        self._stored: set[GroupId] = set()
+        """The groups with files in the archive, if its marks are lost."""
         self._number = 0
         self.mark = Mark()
         """The one that was written last."""
@@ -104,7 +107,7 @@ class Shift:
     def complete_since(self) -> float | None:
         """All that was acknowledged before then can be restored. None: there is no such time yet."""
         times = [each.entries.complete_since for each in self._groups.values()]
-        if not self._has_all_bases or None in times:
+        if not self._has_all_bases or None in times or self._unseen():
             return None
         return min(each for each in times if each is not None)
 
@@ -145,6 +148,8 @@ class Shift:
     # -- groups
 
     async def _follow_list(self, tasks: asyncio.TaskGroup) -> None:
+        for group in self._unseen():
+            self._resting[group] = await self._unmarked(group)
         listed = self._listed()
         for group, mark in list(self._resting.items()):
             if listed and group not in listed and not mark.ended:
@@ -169,6 +174,12 @@ class Shift:
                 continue
             self._start(group, mark, tasks)
 
+    def _unseen(self) -> list[GroupId]:
+        """Return the removed groups that no mark has: most were added and removed while no archiver ran."""
+        last, listed = self.mark.last_group, self._listed()
+        added = () if last is None else map(GroupId, range(last + 1, self._context.last_group + 1))
+        return sorted({*added, *self._stored} - {*listed, *self._groups, *self._resting}) if listed else []
+
     def _start(self, group: GroupId, mark: GroupMark, tasks: asyncio.TaskGroup) -> None:
         entries = EntryArchiver(self._context, group, mark.name, self._resting.pop(group, mark))
         self._groups[group] = _Group(
@@ -187,7 +198,8 @@ class Shift:
         index, time = next(((each.last, each.last_time) for each in found.entries[-1:]), (0, 0))
         is_new = self.mark.last_group is not None and group > self.mark.last_group
         since = self.mark.groups[META_GROUP].complete_until if is_new else 0
-        return GroupMark(name=await self._name_of(group), index=index, time=time, since=since)
+        name = await (self._name_of(group) if group in self._listed() else self._name_of_removed(found))
+        return GroupMark(name=name, index=index, time=time, since=since)
 
     async def _name_of(self, group: GroupId) -> str:
         *others, last = self._context.members
@@ -195,6 +207,20 @@ class Shift:
             with suppress(*NODE_ERRORS):
                 return (await self._context.nodes.read_class(address, group)).name
         return (await self._context.nodes.read_class(last, group)).name
+
+    async def _name_of_removed(self, found: GroupFiles) -> str:
+        """Nodes remember the names of the last removed groups until they restart."""
+        context, files = self._context, self._context.files
+        for snapshot in found.snapshots[-1:]:
+            with suppress(ArchiveDamaged):
+                name = files.snapshot_name(found.group, snapshot)
+                return str((await context.offload(files.read_json, name, SnapshotInfo)).name)
+        wanted = LogWanted(files.identity.cluster_id, found.group, first=1, linearizable=False)
+        for address in context.members:
+            with suppress(*NODE_ERRORS):
+                if name := (await context.nodes.read_log(address, wanted, _RETRY_SECONDS)).name:
+                    return name
+        return f"group-{found.group}"
 
     def _is_left_out(self, group: GroupId, name: str) -> bool:
         is_forgotten = any(each.machine == name and each.end == FOREVER for each in self._context.forgotten)
@@ -259,6 +285,9 @@ class Shift:
             self._number = max(
                 each for name in await offload(files.store.names, MARKS) for each in numbers_in(name)[:1]
             )
+        if not self.mark.groups:
+            folders = {name.split("/")[1] for name in await offload(files.store.names, "groups/")}
+            self._stored = {GroupId(int(each)) for each in folders if each.isdecimal()}
         self._resting = {group: replace(each, left_out=False) for group, each in self.mark.groups.items()}
 
     def _mark_of(self, group: _Group) -> GroupMark:
@@ -295,7 +324,7 @@ class Shift:
                 scrubbed=self._scrubber.last,
                 damaged=tuple(sorted(context.damaged)),
             )
-            if groups.keys() >= {META_GROUP, *self._listed()}:
+            if groups.keys() >= {META_GROUP, *self._listed(), *self._unseen()}:
                 mark = replace(mark, last_group=self._context.last_group)
             if self._thinned is not None:
                 mark = replace(mark, thinned_until=self._thinned.until, kept=self._thinned.kept)

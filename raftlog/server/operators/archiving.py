@@ -147,6 +147,7 @@ def _read_ended(log: EndedLog, first: Index) -> LogRead:
         birth=b"",
         leads=False,
         ended_at=log.ended_at,
+        name=log.name,
     )
 
 
