@@ -12,9 +12,13 @@ from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreacha
 from raftlog.admin.messages import ArchiveStatus, read_start
 from raftlog.core.ids import META_GROUP
 from raftlog.operations.groups import GroupView, group_views, merge_sentences, name_machines
+from raftlog.times import time_text
 
 LAGS = 10.0
 """Seconds from which on an archive is among the problems."""
+UNCONFIRMED = 1800.0
+"""Seconds after its last confirmation from which on an archive is among the problems."""
+_SHOWN_GAPS = 3
 
 Answers = Mapping[str, StatusReply | Unreachable | Refused]
 """The answer of each node, or why there is none, by its address."""
@@ -106,9 +110,10 @@ def remarks(answers: Answers, *, if_unreachable: str = "") -> Iterator[str]:
     """Sentences on single nodes, and on what is under way; `if_unreachable` follows each that a node is not reached."""
     yield from _different_releases(answers)
     yield from _different_runtimes(answers)
-    yield from (
-        archive_sentence(each) for each in known_archives(answers) if each.lag_seconds > LAGS or each.trouble
-    )
+    for archive in known_archives(answers):
+        if archive.lag_seconds > LAGS or archive.trouble or archive.confirmed_seconds > UNCONFIRMED:
+            yield archive_sentence(archive)
+        yield from gap_sentences(archive)
     views = group_views(answers.values())
     yield from merge_sentences({view.name: _of_group(view, views[0]) for view in views}, len(views))
     for answer in answers.values():
@@ -128,11 +133,25 @@ def known_archives(answers: Answers) -> list[ArchiveStatus]:
 
 
 def archive_sentence(archive: ArchiveStatus) -> str:
-    """How far an archive is."""
+    """Say how far an archive is, and when an archiver last confirmed that it is restorable."""
     others = f" ({archive.standing_by} standing by)" if archive.standing_by else ""
     state = f"written from {archive.host}{others}" if archive.host else "no archiver runs"
     trouble = f": {archive.trouble}" if archive.trouble else ""
-    return f"archive {archive.place}: {archive.lag_seconds:,.1f} s behind, {state}{trouble}"
+    is_confirmed = archive.HasField("confirmed_seconds")
+    confirmed = f"confirmed {archive.confirmed_seconds:,.0f} s ago" if is_confirmed else "never confirmed"
+    return f"archive {archive.place}: {archive.lag_seconds:,.1f} s behind, {confirmed}, {state}{trouble}"
+
+
+def gap_sentences(archive: ArchiveStatus) -> Iterator[str]:
+    """Name the newest gaps of an archive, and count the others."""
+    gaps = sorted(archive.gaps, key=lambda each: (each.end, each.group))
+    if older := len(gaps[:-_SHOWN_GAPS]):
+        yield f"archive {archive.place} has earlier gaps ({older}): `raftlog status --json` lists them"
+    for gap in gaps[-_SHOWN_GAPS:]:
+        yield (
+            f"archive {archive.place} has a gap: {gap.machine} cannot be restored from {time_text(gap.start)} "
+            f"to {time_text(gap.end, up=True)}"
+        )
 
 
 def release_of(node: StatusReply) -> str:

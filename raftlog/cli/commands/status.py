@@ -32,6 +32,7 @@ from raftlog.operations.status import (
     verdict,
 )
 from raftlog.text import printable
+from raftlog.times import time_text
 
 _REFRESH_SECONDS = 0.5
 _POLL_SECONDS = 0.1
@@ -144,6 +145,16 @@ def as_document(answers: Answers) -> dict[str, object]:
             "host": each.host or None,
             "standing_by": each.standing_by,
             "trouble": each.trouble or None,
+            "confirmed_seconds": each.confirmed_seconds if each.HasField("confirmed_seconds") else None,
+            "gaps": [
+                {
+                    "machine": gap.machine,
+                    "group": gap.group,
+                    "from": time_text(gap.start),
+                    "until": time_text(gap.end, up=True),
+                }
+                for gap in each.gaps
+            ],
         }
         for each in known_archives(answers)
     ]

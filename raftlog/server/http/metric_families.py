@@ -143,8 +143,20 @@ def families(now: ServerMeasures) -> Iterator[Metric]:
         yield _gauge(name, text, (label,), {(key,): each for key, each in values.items()})
     yield _machines(now.node)
     text = "Seconds of acknowledged commands that an archive may lack; it grows while no archiver runs."
-    lags = {(f"{each.archive:016x}", each.place): each.lag_seconds for each in now.archives}
-    yield _gauge("archive_lag_seconds", text, ("archive", "place"), lags)
+    archives, labels = (
+        {(f"{each.archive:016x}", each.place): each for each in now.archives},
+        ("archive", "place"),
+    )
+    yield _gauge(
+        "archive_lag_seconds", text, labels, {key: each.lag_seconds for key, each in archives.items()}
+    )
+    text = "Seconds since an archiver last confirmed that an archive's latest moment is restorable."
+    ages = {
+        key: each.confirmed_seconds for key, each in archives.items() if each.confirmed_seconds is not None
+    }
+    yield _gauge("archive_unconfirmed_seconds", text, labels, ages)
+    text = "Ranges of moments that an archive's retention rules keep, but that cannot be restored."
+    yield _gauge("archive_gaps", text, labels, {key: len(each.gaps) for key, each in archives.items()})
     groups = () if now.node is None else now.node.groups
     for name, text, of_group in _OF_GROUP:
         yield _gauge(name, text, ("group",), {_label(group): of_group(group) for group in groups})

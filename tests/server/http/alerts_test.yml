@@ -165,3 +165,17 @@ tests:
         eval_time: 3m
         exp_samples:
           - {labels: '{place="/a"}', value: 1}
+
+  - name: an archive is up to date but unconfirmed, and another has a gap
+    interval: 15s
+    input_series:
+      - {series: 'raftlog_archive_unconfirmed_seconds{job="raftlog", instance="n1", archive="1", place="/a"}', values: '1800+15x20'}
+      - {series: 'raftlog_archive_unconfirmed_seconds{job="raftlog", instance="n1", archive="2", place="/b"}', values: '30x20'}
+      - {series: 'raftlog_archive_gaps{job="raftlog", instance="n1", archive="1", place="/a"}', values: '0x20'}
+      - {series: 'raftlog_archive_gaps{job="raftlog", instance="n1", archive="2", place="/b"}', values: '1x20'}
+    promql_expr_test:
+      - expr: count by (alertname, place) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="RaftlogArchiveUnconfirmed", place="/a"}', value: 1}
+          - {labels: '{alertname="RaftlogArchiveHasGaps", place="/b"}', value: 1}

@@ -176,6 +176,24 @@ groups:
           summary: "The archive {{ $labels.place }} of {{ $labels.job }} lacks the last {{ $value | humanizeDuration }}."
           description: "`raftlog status` says whether an archiver runs, and what stops it; see `raftlog docs archive`."
 
+      - alert: RaftlogArchiveUnconfirmed
+        expr: min by (job, archive, place) (raftlog_archive_unconfirmed_seconds) > 1800
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive {{ $labels.place }} of {{ $labels.job }} was last found restorable {{ $value | humanizeDuration }} ago."
+          description: "`raftlog status` says what stops the archiver, and `raftlog archive verify` names missing files."
+
+      - alert: RaftlogArchiveHasGaps
+        expr: max by (job, archive, place) (raftlog_archive_gaps) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive {{ $labels.place }} of {{ $labels.job }} cannot restore some moments that it should have."
+          description: "`raftlog status` names the state machines and the times; see `raftlog docs archive`."
+
       - alert: RaftlogCertificateEnds
         expr: raftlog_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         labels:
