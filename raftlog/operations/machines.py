@@ -12,9 +12,11 @@ from raftlog.core.ids import GroupId
 from raftlog.core.membership import Member
 from raftlog.machine.naming import MachineFlag, default_name
 from raftlog.operations.members import ChangeNotDone, ChangeUnknown, Members, Unled
+from raftlog.operations.status import archive_sentence, known_archives
 
 T = TypeVar("T")
 _POLL_SECONDS = 0.05
+_ARCHIVE_POLL_SECONDS = 0.25
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,6 +108,27 @@ async def remove_machine(members: Members, name: str, *, timeout: float) -> Grou
     if late := await _wait_for_all(members, lambda reply: not _runs(reply, found.group), timeout):
         raise ChangeUnknown(f"{found.name} is removed, and still runs on {late}: see `raftlog status`")
     return found.group
+
+
+async def wait_for_archives(members: Members, name: str, *, timeout: float) -> list[str]:
+    """Before a state machine is removed, wait until every archive has all that was acknowledged before this call.
+
+    Archives without a running archiver are not waited for. Return a warning for each archive that is still behind.
+    """
+    loop = asyncio.get_running_loop()
+    begun = loop.time()
+    while True:
+        asked = loop.time()
+        archives = known_archives(await members.operator.statuses(members.known))
+        behind = [each for each in archives if each.lag_seconds > asked - begun]
+        if not any(each.host for each in behind) or loop.time() >= begun + timeout:
+            break
+        await asyncio.sleep(_ARCHIVE_POLL_SECONDS)
+    return [
+        f"{archive_sentence(each)}. It will lack the writes to {name} of the last {each.lag_seconds:,.0f} s, unless an "
+        "archiver copies them before a node restarts"
+        for each in behind
+    ]
 
 
 async def _check_on_all(

@@ -7,7 +7,9 @@ import pytest
 from raftlog import Archive, ArchiveError
 from raftlog.archive.writing.snapshots import SnapshotArchiver
 from raftlog.operations.backup.checking import check_backup
-from tests.archive.world import SECOND, Archiver, archiving, now
+from raftlog.operations.machines import wait_for_archives
+from raftlog.operations.members import Members
+from tests.archive.world import SECOND, ArchiveNodes, Archiver, archiving, counted, now
 from tests.groups.machines import Notes, Purse, add_machine, remove_machine
 from tests.simulation.cluster import add, client_of, cluster_test
 from tests.simulation.world import World
@@ -105,3 +107,15 @@ async def test_a_single_run_ends_although_snapshots_keep_coming_due(
     async with asyncio.timeout(20):
         mark = await Archiver(world, tmp_path, once=True, snapshot_every=SECOND).start().task
     assert mark.groups[0].snapshot
+
+
+@cluster_test()
+async def test_a_removal_waits_for_running_archivers_and_warns_of_others(world: World, tmp_path) -> None:
+    members = Members(ArchiveNodes(world), [f"{host.name}:2" for host in world.hosts])
+    async with archiving(world, tmp_path):
+        await add(world, 1)
+        assert await wait_for_archives(members, "tally", timeout=10) == []
+        assert counted(Archive(tmp_path), "latest") == 1
+    await asyncio.sleep(20)
+    (warning,) = await wait_for_archives(members, "tally", timeout=10)
+    assert "no archiver runs. It will lack the writes to tally of the last 2" in warning

@@ -10,7 +10,7 @@ from rich.text import Text
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.terminal import busy, remark
 from raftlog.machine.naming import MachineFlag
-from raftlog.operations.machines import add_machine, list_machines, remove_machine
+from raftlog.operations.machines import add_machine, list_machines, remove_machine, wait_for_archives
 from raftlog.operations.members import Members
 from raftlog.text import printable
 
@@ -67,17 +67,29 @@ def add(invocation: Invocation, machine: str) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.pass_obj
 def remove(invocation: Invocation, name: str, yes: bool) -> None:
-    """Remove a machine, and delete its state and its log on all nodes. The cluster's first machine stays."""
+    """Remove a machine, and delete its state and its log on all nodes. The cluster's first machine stays.
+
+    The command first waits for running archivers to catch up, and says what an archive that is behind will lack.
+    """
+    if not yes and (invocation.json or not sys.stdin.isatty()):
+        raise click.UsageError(f"this deletes all data of {name!r} on all nodes: confirm it with --yes")
+    warnings = invocation.run(
+        lambda operator, addresses: wait_for_archives(
+            Members(operator, addresses), name, timeout=invocation.timeout
+        )
+    )
+    for warning in warnings:
+        remark(warning)
     if not yes:
-        if invocation.json or not sys.stdin.isatty():
-            raise click.UsageError(f"this deletes all data of {name!r} on all nodes: confirm it with --yes")
         click.confirm(f"Delete all data of {name!r} on all nodes?", abort=True, err=True)
     group = invocation.run(
         lambda operator, addresses: remove_machine(
             Members(operator, addresses), name, timeout=invocation.timeout
         )
     )
-    invocation.report({"name": name, "group": group}, f"{name} is removed")
+    invocation.report(
+        {"name": name, "group": group, **({"warnings": warnings} if warnings else {})}, f"{name} is removed"
+    )
 
 
 add_connection_flags(command)
