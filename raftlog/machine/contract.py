@@ -377,8 +377,8 @@ class StateMachine(ABC):
 
             self.last_ticket = max(self.last_ticket, context.log_time)
 
-        A backup of an earlier release gets the call when the feature level rises. An exception is logged, and changes
-        made before it stand.
+        A backup of an earlier release gets the call when the feature level rises, right after the first election, so a
+        few commands may come first. An exception is logged, and changes made before it stand.
         """
 
     def check(self, body: bytes, *, query: bool = False) -> str | None:

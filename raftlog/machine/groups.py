@@ -80,3 +80,8 @@ class Groups(Machine):
 
     def _change(self, **fields: object) -> None:
         self.listed = msgspec.structs.replace(self.listed, changes=self.listed.changes + 1, **fields)
+
+
+def may_have_had(listed: GroupList, name: str) -> bool:
+    """Whether a removed state machine may have had this name. A full list of removed names has forgotten some."""
+    return name in listed.removed_names or len(listed.removed_names) >= _MOST_REMOVED_NAMES

@@ -11,7 +11,7 @@ from raftlog.core.versions import Versions
 from raftlog.machine.calls import CallFailed, call_error, decode_result, encode_call
 from raftlog.machine.contract import GROUPS, StateMachine
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine
-from raftlog.machine.groups import FirstMachine, Groups, MachineNotChanged
+from raftlog.machine.groups import FirstMachine, Groups, MachineNotChanged, may_have_had
 from raftlog.machine.naming import name_objection
 from raftlog.machine.result import Refusal, Result
 from raftlog.node.answer import future_of_callback
@@ -52,7 +52,7 @@ async def add_machines(first: Replica, first_name: str, machines: Sequence[NewMa
     bodies = []
     for name, spec, machine in machines:
         # A restored cluster does not know which names were added after its backup.
-        replaces = cluster.new_history_at > 0 or name in first.applier.group_list.removed_names
+        replaces = cluster.new_history_at > 0 or may_have_had(first.applier.group_list, name)
         membership = _first_membership(cluster, machine.version, replaces=replaces)
         bodies.append(encode_call(Groups.add, name, spec, machine.name, membership, described))
     return await _propose(first, *bodies)

@@ -69,6 +69,9 @@ from raftlog.text import describe_error
 R = TypeVar("R")
 
 _BAD_COMMAND = Kind.BAD_COMMAND
+_YOUNG_HISTORY = 1_000
+"""Entries after a restore within which a rise of the feature level still calls `StateMachine.begin_history`. A later
+rise is the upgrade of a cluster that an earlier release restored, and must not fence its clients."""
 _DIGEST_AND_CHECKSUM = struct.Struct("<QQ")
 _kind = attrgetter("kind")
 _encode_results = msgspec.msgpack.Encoder().encode
@@ -374,7 +377,10 @@ class Applier:
         if entry.kind is not EntryKind.MEMBERSHIP:
             return False
         membership = decode_membership(entry.payload)
-        return membership.new_history_at > 0 and membership.versions.level >= BEGINS_HISTORY
+        first = membership.new_history_at
+        return (
+            0 < first <= entry.index < first + _YOUNG_HISTORY and membership.versions.level >= BEGINS_HISTORY
+        )
 
     def _finish(self, entry: Entry, results: list[Result]) -> None:
         seed = xxhash.xxh3_64_intdigest(_DIGEST_AND_CHECKSUM.pack(self.digest, entry.checksum))
