@@ -136,6 +136,11 @@ class Group(msgspec.Struct, array_like=True):
         self._end_joining()
         return Code.NONE
 
+    def remove_all(self) -> None:
+        """Remove every member. The consumers join again, and resume at the committed offsets."""
+        self.members = {}
+        self._end_joining()
+
     def go_on(self, generation: int) -> None:
         """Begin the generation after this one without the members that have not joined in time."""
         if self.phase is Phase.JOINING and self.generation == generation:

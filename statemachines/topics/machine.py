@@ -14,6 +14,7 @@ from statemachines.topics.compaction_process import CompactionProcess
 from statemachines.topics.content import Folder
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.groups import Committed, Group, Joining, Phase, Reader, Standing
+from statemachines.topics.ids import IdSource
 from statemachines.topics.link_state import Advance, Link, Links, LinkState, LinkStatus
 from statemachines.topics.partition import Partition
 from statemachines.topics.reading import Source, read_sources
@@ -47,7 +48,8 @@ class Topics(Machine):
         self._brokers: dict[int, Broker] = {}
         self._topics: dict[str, Topic] = {}
         self._groups: dict[str, Group] = {}
-        self._transactions = Transactions(self._topics, self._groups)
+        self._ids = IdSource()
+        self._transactions = Transactions(self._topics, self._groups, self._ids)
         self._links = Links(self._topics)
         self._deleted = 0
         """The highest id of a producer that may have written to a topic that was deleted."""
@@ -81,7 +83,8 @@ class Topics(Machine):
         """Make a topic."""
         refuse_later(settings, self._active_version)
         self.may_create(name, partitions, settings)
-        topic = self._topics[name] = Topic(settings, context.identity if self._active_version >= 3 else 0)
+        born = self._ids.generate(context) if self._active_version >= 3 else 0
+        topic = self._topics[name] = Topic(settings, born)
         self._add_partitions(topic, partitions, context)
 
     @command(errors=[TopicsError])
@@ -162,7 +165,7 @@ class Topics(Machine):
     @command
     def new_producer(self, context: Context) -> int:
         """An id for an idempotent producer, higher than all before."""
-        return context.identity
+        return self._ids.generate(context)
 
     @command(errors=[TopicsError])
     def append(self, context: Context, topic: str, partition: int, batch: bytes) -> int:
@@ -510,6 +513,7 @@ class Topics(Machine):
         """See `StateMachine.capture`."""
         brokers, transactions = list(self._brokers.values()), list(self._transactions.by_id.values())
         head = snapshot.Head(brokers, [], self._groups, transactions, self._deleted, self._links.saved())
+        head.last_id = self._ids.last
         return snapshot.capture(head, self._topics)
 
     def state_parts(self, view: snapshot.View, detail: str) -> Iterable[tuple[str, Iterable[bytes]]]:
@@ -537,7 +541,8 @@ class Topics(Machine):
     def _restore(self, head: snapshot.Head, fill: snapshot.Fill) -> None:
         self._brokers = {broker.node: broker for broker in head.brokers}
         self._groups, self._deleted = head.groups, head.deleted
-        self._transactions = Transactions(self._topics, self._groups, head.transactions)
+        self._ids = IdSource(head.last_id)
+        self._transactions = Transactions(self._topics, self._groups, self._ids, head.transactions)
         self._links = Links(self._topics, head.links)
         for name, settings, partitions in head.topics:
             topic = self._topics[name] = Topic(settings, head.born.get(name, 0))
@@ -569,6 +574,16 @@ class Topics(Machine):
             group.used += gap
         self._transactions.shift_times(gap)
         self._links.note_new_leader()
+
+    def begin_history(self, context: Context) -> None:
+        """Skip the ids of a lost history, and fence the transactional producers and group members of the backup."""
+        self._ids.begin_history(context)
+        self._transactions.fence_all(context)
+        # A member would commit offsets of lost records, and its group would skip the new records at these offsets.
+        for group in self._groups.values():
+            if group.members:
+                group.remove_all()
+                group.used = context.log_time
 
     def reach_version(self, version: int) -> None:
         """See `FollowsVersion`."""

@@ -31,6 +31,8 @@ class Head(msgspec.Struct, array_like=True):
     links: SavedLinks | None = None
     born: dict[str, int] = {}
     """See `Topic.born`."""
+    last_id: int = 0
+    """See `IdSource.last`."""
 
 
 View: TypeAlias = tuple[bytes, list[tuple[Segment, Extent]]]
@@ -47,7 +49,7 @@ def capture(head: Head, topics: Mapping[str, Topic]) -> View:
         head.topics.append((name, topic.settings, [state for state, _ in captured]))
         head.born[name] = topic.born
         segments += chain.from_iterable(extents for _, extents in captured)
-    return msgspec.msgpack.encode(head), segments
+    return _encode(head), segments
 
 
 def write(view: View) -> Iterator[bytes]:
@@ -88,7 +90,7 @@ def common_head(view: View) -> bytes:
     head.topics = [
         (name, settings, [each.common() for each in parts]) for name, settings, parts in head.topics
     ]
-    return msgspec.msgpack.encode(head)
+    return _encode(head)
 
 
 def common_parts(view: View) -> Iterator[tuple[str, Iterable[bytes]]]:
@@ -144,6 +146,12 @@ def _with_length(content: bytes) -> Iterator[bytes]:
     yield len(content).to_bytes(8, "big")
     for at in range(0, len(content), _PIECE):
         yield content[at : at + _PIECE]
+
+
+def _encode(head: Head) -> bytes:
+    """Omit a `last_id` of 0: replicas compare these bytes, and nodes of 0.2.0 do not write the field."""
+    fields = msgspec.structs.astuple(head)
+    return msgspec.msgpack.encode(fields if head.last_id else fields[:-1])
 
 
 def _decode(head: bytes) -> Head:

@@ -15,7 +15,7 @@ class Topic:
     def __init__(self, settings: dict[str, str], born: int = 0) -> None:
         self.settings = settings
         self.born = born
-        """The identity of the command that made it, which tells it from others of its name; 0 before version 3."""
+        """An id from `IdSource` that distinguishes the topic from others of its name; 0 before version 3."""
         self.partitions: list[Partition] = []
 
     def setting(self, name: str) -> int:

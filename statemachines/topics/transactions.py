@@ -13,6 +13,7 @@ from raftlog import Context
 from statemachines.topics.batch import Batch, marker
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.groups import Committed, Group
+from statemachines.topics.ids import IdSource
 from statemachines.topics.topic import Topic
 
 LONGEST_TIMEOUT_MS = 900_000
@@ -98,11 +99,16 @@ class Transactions:
     """
 
     def __init__(
-        self, topics: Mapping[str, Topic], groups: dict[str, Group], known: Iterable[Transaction] = ()
+        self,
+        topics: Mapping[str, Topic],
+        groups: dict[str, Group],
+        ids: IdSource,
+        known: Iterable[Transaction] = (),
     ) -> None:
-        """`topics` and `groups` are the machine's."""
+        """`topics`, `groups` and `ids` are the machine's."""
         self._topics = topics
         self._groups = groups
+        self._ids = ids
         self.by_id = {each.id: each for each in known}
         """In the order in which they last changed."""
         self.by_producer = {each.producer: each for each in self.by_id.values()}
@@ -128,7 +134,8 @@ class Transactions:
         ended: list[Place] = []
         if found is None:
             self._make_room()
-            found = self.by_producer[context.identity] = Transaction(claim.id, context.identity, timeout_ms)
+            producer = self._ids.generate(context)
+            found = self.by_producer[producer] = Transaction(claim.id, producer, timeout_ms)
         elif claim.producer >= 0 and given == found.previous:  # its answer was lost, or it had timed out
             return Ended(found.producer, found.epoch)
         elif claim.producer >= 0 and given != (found.producer, found.epoch):
@@ -201,6 +208,18 @@ class Transactions:
         self._next_epoch(context, found)
         return Ended(found.producer, found.epoch, ended)
 
+    def fence_all(self, context: Context) -> None:
+        """Abort the open transactions of a backup, and give each transactional id a producer id that no client has.
+
+        A producer that went on could commit a transaction whose first records were lost. A higher epoch would not fence
+        it, because the lost history may have reached any epoch.
+        """
+        for found in list(self.open.values()):
+            self._close(context, found, commit=False)
+        for found in self.by_id.values():
+            self._replace_producer(context, found)
+            found.previous, found.needs_adding = None, False
+
     def unused(self, now: int) -> Iterator[Transaction]:
         """The ids that are kept no longer at that log time."""
         for each in self.by_id.values():
@@ -265,8 +284,12 @@ class Transactions:
         found.previous, found.needs_adding = (found.producer, found.epoch), False
         found.epoch += 1
         if found.epoch > _LAST_EPOCH:
-            self.by_producer[context.identity] = self.by_producer.pop(found.producer)
-            found.producer, found.epoch = context.identity, 0
+            self._replace_producer(context, found)
+
+    def _replace_producer(self, context: Context, found: Transaction) -> None:
+        del self.by_producer[found.producer]
+        found.producer, found.epoch = self._ids.generate(context), 0
+        self.by_producer[found.producer] = found
 
     def _set_state(self, context: Context, found: Transaction, state: State) -> None:
         found.state, found.changed = state, context.log_time
