@@ -6,7 +6,8 @@
   `FollowsVersion`.
 - To start a cluster on this machine: `LocalCluster`.
 - To look at a cluster's past: `Archive`, `Past`, `ArchiveError` (`raftlog docs history`).
-- To receive the events of machines: `Event`, `Subscription`, `Position`, `NOW`, `Compacted` (`raftlog docs events`).
+- To receive the events of machines: `Event`, `Subscription`, `Position`, `NOW`, `Compacted`, `HistoryChanged`
+  (`raftlog docs events`).
 - To test a machine: `check_machine`, and after a change `check_upgrade`.
 - To print text from users: `printable`. To read their files: `decode_text`, `read_lines`, `SqlScript`.
 - To parse durations and sizes as our flags do: `parse_duration`, `parse_size`, and the flag type `Seconds`.
@@ -68,6 +69,7 @@ if TYPE_CHECKING:
         BlockingClient,
         Client,
         Compacted,
+        HistoryChanged,
         Level,
         Ok,
         Outcome,
@@ -102,6 +104,7 @@ else:  # what a machine's class needs is there at once; importing all the rest t
             "Client": "raftlog.client",
             "IncompleteCheckWarning": "raftlog.machine.checking.endless",
             "Compacted": "raftlog.client",
+            "HistoryChanged": "raftlog.client",
             "ConsolePage": "raftlog.server.http.console.page",
             "Database": "raftlog.machine.sql.database",
             "FrontEndNode": "raftlog.server.http.front_end",
@@ -163,6 +166,7 @@ __all__ = [
     "ExplainsCommands",
     "FollowsVersion",
     "FrontEndNode",
+    "HistoryChanged",
     "IncompleteCheckWarning",
     "Invocation",
     "KeepsFiles",

@@ -6,7 +6,7 @@ from raftlog.client.client import Client
 from raftlog.client.limits import ClientLimits
 from raftlog.client.outcome import Failed, Ok, Outcome, Unknown
 from raftlog.client.pipeline import Pipeline
-from raftlog.client.subscription import Batch, Compacted, Subscription, SubscriptionRefused
+from raftlog.client.subscription import Batch, Compacted, HistoryChanged, Subscription, SubscriptionRefused
 from raftlog.client.until import disconnected
 from raftlog.transport.clients.levels import Level
 
@@ -19,6 +19,7 @@ __all__ = [
     "ClientLimits",
     "Compacted",
     "Failed",
+    "HistoryChanged",
     "Level",
     "Limits",
     "Ok",

@@ -20,7 +20,7 @@ from raftlog.event_loop import USE_BLOCKING_CLIENT, require_asyncio
 from raftlog.machine.calls import CallError
 from raftlog.machine.defaults import lenient_decoder
 from raftlog.machine.directory import event_name
-from raftlog.machine.event import BEGINNING, NOW, Emitted, Event, Now, Position
+from raftlog.machine.event import BEGINNING, NOW, Emitted, Event, Now, Position, history_of
 from raftlog.portable import Portable
 from raftlog.transport.clients.client_frames import encode_rows
 from raftlog.transport.clients.event_frames import (
@@ -52,6 +52,23 @@ class Compacted(Portable, Exception):
             " read the state anew, and subscribe from there"
         )
         self.first = first
+
+
+class HistoryChanged(Compacted):
+    """A position is from before a restore, or of a state machine that was removed, so its events may be undone.
+
+    Discard what you made of the events, read the state anew and subscribe from there (`raftlog docs events`). `first`
+    is the first position that is kept of the present history.
+    """
+
+    def __init__(self, asked: Position, first: Position) -> None:
+        super().__init__(asked, first)
+        if asked.history.partition("-")[0] == first.history.partition("-")[0]:
+            origin = "another state machine, such as a removed one of the same name"
+        else:
+            origin = "another cluster, such as the one before a restore"
+        advice = "read the state anew, and subscribe from there"
+        self.args = (f"position {asked} is from {origin}; the events here begin at {first}: {advice}",)
 
 
 class SubscriptionRefused(Exception):
@@ -118,6 +135,8 @@ class Subscription(Generic[E]):
         """None once it is known where the subscription begins."""
         self._position = self._at = self._next = BEGINNING if start is NOW else start
         """The position from which the next frame goes on."""
+        self._history = self._position.history
+        """The history of all positions; empty until a node has answered, unless the start has one."""
         self._received: deque[Emitted] = deque()
         self._link: Link | None = None
         self._abandon = abandon
@@ -144,7 +163,7 @@ class Subscription(Generic[E]):
             raise RuntimeError(
                 "a subscription from NOW has a position once it is entered: write `async with`"
             )
-        return position
+        return position.in_history(self._history)
 
     def __del__(self) -> None:
         """Close the connection of a loop that was left without `close`: `async for ... break` is all it takes."""
@@ -179,7 +198,7 @@ class Subscription(Generic[E]):
         """The next event; ends when the subscription or its client is closed, or `until` has happened.
 
         Raises:
-            Compacted: the events that come next are gone.
+            Compacted: the events that come next are gone; `HistoryChanged`: the start is from another history.
             SubscriptionRefused: no node will serve this.
             ValueError: an event is not what its class says: client and machine do not fit.
             CallFailed: as on entering, if it was not entered.
@@ -202,10 +221,10 @@ class Subscription(Generic[E]):
         if not self._received:
             await self._receive()
         events = tuple(self._decoders[row.kind](row.body) for row in self._received)
-        places = tuple(row.position for row in self._received)
+        places = tuple(row.position.in_history(self._history) for row in self._received)
         self._received.clear()
         self._position = self._next
-        return Batch(events, places, self._position)
+        return Batch(events, places, self.position)
 
     async def close(self) -> None:
         """End the subscription. A task that waits for an event gets none."""
@@ -235,6 +254,7 @@ class Subscription(Generic[E]):
                 return  # type: ignore[unreachable] # it was closed meanwhile
             raise
         self._position = self._at = self._next = start
+        self._history = start.history
         self._find_end = None
 
     async def _receive(self) -> None:
@@ -282,6 +302,8 @@ class Subscription(Generic[E]):
             return False
         if frame.refusal and not (frame.gone or frame.elsewhere):
             raise SubscriptionRefused(frame.refusal)
+        if (frame.gone or not frame.refusal) and not await self._check_history(frame):
+            return False
         if self._follows and self._address in frame.members:
             self._addresses.set_members(frame.members, self._address)
             self._nodes = frozenset(frame.members)
@@ -291,7 +313,9 @@ class Subscription(Generic[E]):
             rows = []
         first = rows[0].position if rows else frame.next
         if frame.refusal or not self._next <= first <= frame.next:
-            await self._leave(frame.next if frame.gone else None)
+            await self._leave(
+                frame.next.in_history(history_of(frame.cluster_id, frame.group)) if frame.gone else None
+            )
             return False
         self._cluster_id, self._group = frame.cluster_id, frame.group  # positions mean nothing in another
         self._failed.clear()
@@ -301,6 +325,28 @@ class Subscription(Generic[E]):
         if not rows:
             self._position = frame.next
         return True
+
+    async def _check_history(self, frame: EventsFrame) -> bool:
+        """Whether a frame is of the history of the start. If not, ask where its history begins, for the error.
+
+        Raises:
+            HistoryChanged: the frame is of another history, and shows where that begins.
+        """
+        history = history_of(frame.cluster_id, frame.group)
+        if self._history == history or not self._history:
+            # A node that lacks the events does not bind the subscription: the next node may be of another cluster.
+            self._history = self._history if frame.gone else history
+            return True
+        # Stay with this history: a node of the right one would now deliver all events again.
+        self._cluster_id, self._group = frame.cluster_id, frame.group
+        asked, self._next = self._next, BEGINNING
+        link, self._link = self._link, None
+        if link is not None:
+            await link.close()
+        if frame.gone or asked == BEGINNING:
+            first = frame.next if frame.gone else BEGINNING
+            raise HistoryChanged(self.position, first.in_history(history))
+        return False
 
     async def _dial(self) -> Link | None:
         self._address, pause = self._addresses.next()
@@ -343,4 +389,4 @@ class Subscription(Generic[E]):
             kept = [each for each in self._failed.values() if each is not None]
             self._failed.clear()
             if kept:
-                raise Compacted(self._next, min(kept))
+                raise Compacted(self._next.in_history(self._history), min(kept))

@@ -1,12 +1,13 @@
 """Events that state machines emit to subscribers while they apply commands, each with its position in one stream."""
 
+import re
 from collections.abc import Mapping, Sequence
 from enum import Enum
 from typing import Any, Final, Self
 
 import msgspec
 
-from raftlog.core.ids import Index
+from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.machine.wire import (
     MachineRefused,
     encode_result,
@@ -35,10 +36,13 @@ class Event(msgspec.Struct, array_like=True):
     """
 
 
-class Position(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
+class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=True):
     """A place in a group's event stream: a subscription that starts here gets everything at or after it.
 
     Written `17.0.2`; `17` is the beginning of what entry 17 emits. Equal on all replicas.
+
+    A position that a client returns also has its `history`, and is written `17.0.2@8c1f0a52e9b7d634-0`. Save it as text
+    or with pickle. The history is not a field, so comparisons, msgspec's encodings and `replace` ignore it.
     """
 
     index: Index
@@ -48,8 +52,31 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, gc=Fals
     n: int = 0
     """Number of the event among those of its command, from 0."""
 
+    @property
+    def history(self) -> str:
+        """The cluster and the state machine whose stream has this position. Empty if unknown: any stream accepts it."""
+        history: str = vars(self).get("history", "")
+        return history
+
+    def in_history(self, history: str) -> Self:
+        """Return an equal position with this `history`."""
+        position = type(self)(self.index, self.ordinal, self.n)
+        if history:
+            vars(position)["history"] = history
+        return position
+
     def __str__(self) -> str:
-        return f"{self.index}.{self.ordinal}.{self.n}"
+        place = f"{self.index}.{self.ordinal}.{self.n}"
+        return f"{place}@{self.history}" if self.history else place
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.index, self.ordinal, self.n), vars(self) or None
+
+    def __copy__(self) -> Self:
+        return self
+
+    def __deepcopy__(self, memo: object) -> Self:
+        return self
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -58,11 +85,26 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, gc=Fals
         Raises:
             ValueError: it stands for none.
         """
-        parts = text.split(".")
+        place, at_sign, history = text.partition("@")
+        parts = place.split(".")
         if not 1 <= len(parts) <= 3 or not all(part.isascii() and part.isdigit() for part in parts):
             raise ValueError(f"{text!r} is no position: write an entry's index, such as 17, or 17.0.2")
-        return cls(*map(int, parts))
+        if at_sign and not _HISTORY.fullmatch(history):
+            raise ValueError(
+                f"{text!r} is no position: copy it whole, with the history, as in 17.0.2@8c1f0a52e9b7d634-0"
+            )
+        return cls(*map(int, parts)).in_history(history)
 
+
+def history_of(cluster: ClusterId, group: GroupId) -> str:
+    """Return the `Position.history` of a group's stream; empty if the cluster is unknown.
+
+    A restore makes a cluster with a new id, and a cluster never uses a group's id again.
+    """
+    return f"{cluster:016x}-{group}" if cluster else ""
+
+
+_HISTORY = re.compile(r"[0-9a-f]{16}-(0|[1-9][0-9]*)")
 
 BEGINNING = Position(1)
 """Before the first event there can be."""

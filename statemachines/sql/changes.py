@@ -9,7 +9,7 @@ Without an event loop: `for change in blocking_client.follow(lambda client: Chan
 
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Self, cast
 
 from raftlog import Client
@@ -30,12 +30,14 @@ class Change:
     """A row that was inserted, updated or deleted."""
 
     position: int
-    """Later changes have higher ones."""
+    """Later changes of the same `history` have higher ones."""
     table: str
     before: Row | None
     """By the names of the columns; None: the row was inserted."""
     after: Row | None
     """None: it was deleted."""
+    history: str = field(default="", compare=False, repr=False)
+    """See `Position.history`. After a restore it is another, and the positions since the backup are used again."""
 
 
 class Changes:
@@ -53,6 +55,8 @@ class Changes:
         self._position: int | None = None
         """Everything up to here was read; None: it has not begun."""
         self._given = self._confirmed = 0
+        self._history: str | None = None
+        """The history that these positions belong to; None until a node has answered."""
 
     def __aiter__(self) -> Self:
         return self
@@ -62,10 +66,11 @@ class Changes:
 
         Raises:
             ChangesLost: the subscriber was away for too long.
-            SqlError: there is no such table, or someone has ended the subscriber.
+            SqlError: there is no such table, someone has ended the subscriber, or the database was replaced.
             CallFailed, CallUnknown: no node answers. Ask again.
         """
         if self._position is None:
+            await self._ask_history()
             self._position = self._given = self._confirmed = await self._client.call(
                 Sql.follow, self._name, list(self._tables)
             )
@@ -73,8 +78,11 @@ class Changes:
             await self.confirm()
         while not self._ready:
             patient = self._client.options(deadline=WAIT_SECONDS + self._client.deadline)
-            page = await patient.call(Sql.changes, self._name, self._position)
-            self._ready.extend([await self._read_long(page)] if page.is_long else _changes(page))
+            page, at = await patient.call_with_position(Sql.changes, self._name, self._position)
+            self._check_history(at.history)
+            if page.is_long:
+                await self._read_long_values(page)
+            self._ready.extend(_changes(page, at.history))
             self._position = max(self._position, page.position)
         change = self._ready.popleft()
         self._given = change.position
@@ -83,17 +91,31 @@ class Changes:
     async def confirm(self) -> None:
         """Say that all changes given so far are done, so that nobody gets them again."""
         if self._given > self._confirmed:
+            # In another database, the position would confirm changes that nobody has received.
+            await self._ask_history()
             await self._client.call(Sql.confirm, self._name, self._given)
             self._confirmed = self._given
 
-    async def _read_long(self, page: ChangesPage) -> Change:
-        """The only change of a page, with its texts and blobs, which come in pieces."""
+    async def _ask_history(self) -> None:
+        _, at = await self._client.call_with_position(Sql.select, [Statement("select 1")])
+        self._check_history(at.history)
+
+    def _check_history(self, history: str) -> None:
+        if self._history not in (None, history):
+            raise SqlError(
+                f"the database that {self._name} followed was removed or restored: read the tables, and follow "
+                "them with a new Changes",
+                0,
+            )
+        self._history = history
+
+    async def _read_long_values(self, page: ChangesPage) -> None:
+        """Fill in the texts and blobs of a page's only change, which come in pieces."""
         row = page.rows[0]
         for at, kind in enumerate(row[3:]):
             if isinstance(kind, str):
                 content = b"".join([piece async for piece in self._pieces(cast(int, row[0]), at)])
                 row[3 + at] = _text(content) if kind == "text" else Blob(content)
-        return next(_changes(page))
 
     async def _pieces(self, position: int, column: int) -> AsyncIterator[bytes]:
         sql = f"select substr(cast(c{column} as blob), ?, {_PIECE}) from raftlog_changes where position = ?"
@@ -109,13 +131,13 @@ class Changes:
             start += _PIECE
 
 
-def _changes(page: ChangesPage) -> Iterator[Change]:
+def _changes(page: ChangesPage, history: str) -> Iterator[Change]:
     for position, layout, kind, *values in page.rows:
         table = page.tables[cast(int, layout)]
         count = len(table.columns)
         before = None if kind == INSERT else _row(table.columns, values[:count])
         after = None if kind == DELETE else _row(table.columns, values[count:])
-        yield Change(cast(int, position), table.name, before, after)
+        yield Change(cast(int, position), table.name, before, after, history)
 
 
 def _row(columns: Sequence[str], values: Sequence[Value]) -> Row:

@@ -1,10 +1,13 @@
 """Events that machines emit: their positions, which are the same on all replicas, and their bounds."""
 
+import copy
+import pickle  # noqa: TID251 - users do
 from typing import Any
 
 import msgspec
 import pytest
 
+from raftlog import check_machine
 from raftlog.core.entry import EntryKind
 from raftlog.machine import event as events
 from raftlog.machine.applying.applier import Applier
@@ -208,3 +211,35 @@ def test_positions_are_ordered_and_readable() -> None:
     for text in ("", "x", "1.2.3.4", "-1", "1..2", "\u00b2"):
         with pytest.raises(ValueError, match="is no position"):
             Position.parse(text)
+
+
+def test_position_with_a_history_is_the_same_value_as_in_earlier_releases() -> None:
+    text, plain = "17.0.2@8c1f0a52e9b7d634-3", Position(17, 0, 2)
+    position = Position.parse(text)
+    assert (position, hash(position), repr(position)) == (plain, hash(plain), repr(plain))
+    assert Position(17) < position < Position(18)
+    assert msgspec.structs.astuple(position) == (17, 0, 2)
+    assert msgspec.json.encode(position) == b"[17,0,2]"
+    copies = position, copy.copy(position), copy.deepcopy(position), pickle.loads(pickle.dumps(position))  # noqa: S301
+    assert {str(each) for each in copies} == {text}
+    assert str(pickle.loads(pickle.dumps(plain))) == "17.0.2"  # noqa: S301
+
+
+@pytest.mark.parametrize("history", ["", "8c1f0a52e9b7d634", "8c1f0a52e9b7d634-", "8c1f-0"])
+def test_position_with_a_truncated_history_is_rejected(history: str) -> None:
+    with pytest.raises(ValueError, match="copy it whole"):
+        Position.parse(f"17.0.2@{history}")
+
+
+def test_state_machine_may_store_positions() -> None:
+    class Bookmark(Machine):
+        at: Position = Position(1)
+
+        @command
+        def note(self, at: Position) -> Position:
+            self.at = at
+            return at
+
+    check_machine(
+        Bookmark, [encode_call(Bookmark.note, Position.parse("17.0.2@8c1f0a52e9b7d634-3"))], hash_seeds=()
+    )

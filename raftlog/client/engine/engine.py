@@ -19,7 +19,7 @@ from raftlog.client.engine.retry_queue import RetryQueue
 from raftlog.client.engine.session import SessionKeeper
 from raftlog.core.ids import META_GROUP, ClusterId, Index
 from raftlog.machine.contract import SESSIONS
-from raftlog.machine.event import BEGINNING, Position
+from raftlog.machine.event import BEGINNING, Position, history_of
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.transport.clients.client_frames import (
@@ -158,7 +158,8 @@ class Engine:
 
         def on_result(result: Result) -> None:
             if not answer.done():
-                answer.set_result((result, self._position))
+                history = history_of(self.cluster_id, self._frames.group)
+                answer.set_result((result, self._position.in_history(history)))
 
         call = PendingCall(
             body, level, machine, version, self._loop.time() + timeout, len(body), on_result=on_result

@@ -1,12 +1,13 @@
 """A machine's events over HTTP, as server-sent events: `GET /events`."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 
 import msgspec
 from aiohttp import web
 
 from raftlog.client import Compacted, Subscription, SubscriptionRefused
+from raftlog.core.versions import BEGINS_HISTORY
 from raftlog.machine.calls import CallFailed
 from raftlog.machine.event import BEGINNING, Event, Now, Position, parse_start
 from raftlog.server.access import AccessRole, Scope
@@ -36,10 +37,12 @@ def event_routes(machines: HttpMachines) -> Sequence[Route]:
         check_role()
         calls, wanted = found.client, _kinds(request, {kind.__name__: kind for kind in found.kind.emits})
         start = _start(request)
+        # A browser that reconnects may reach a node of an earlier release, which rejects an id with a history.
+        show = str if machines.level >= BEGINS_HISTORY else _without_history
         events = calls.subscribe(*wanted, start=start, prefix=request.query.get("prefix", ""))
         async with AsyncExitStack() as stack:
             try:
-                text = await _next(await stack.enter_async_context(events))
+                text = await _next(await stack.enter_async_context(events), show)
             except CallFailed as failed:
                 raise HttpRefused(503, str(failed)) from None
             except SubscriptionRefused as refused:
@@ -52,7 +55,7 @@ def event_routes(machines: HttpMachines) -> Sequence[Route]:
                 while text:
                     check_role()
                     await response.write(text)
-                    text = b"" if text.startswith(_GONE) else await _next(events)
+                    text = b"" if text.startswith(_GONE) else await _next(events, show)
         return response
 
     return also_by_name(Route("GET", "/events", AccessRole.READ, stream, takes_limited_roles=True))
@@ -61,8 +64,8 @@ def event_routes(machines: HttpMachines) -> Sequence[Route]:
 _GONE = b"event: gone\n"
 
 
-async def _next(events: Subscription[Event]) -> bytes:
-    """What has arrived, as text of the stream; empty at its end.
+async def _next(events: Subscription[Event], show: Callable[[Position], str]) -> bytes:
+    """What has arrived, as text of the stream; empty at its end. `show` formats positions.
 
     Raises:
         SubscriptionRefused: no node will serve this.
@@ -73,18 +76,22 @@ async def _next(events: Subscription[Event]) -> bytes:
         return b""
     except Compacted as gone:
         return (
-            _GONE + b"data: " + msgspec.json.encode({"first": str(gone.first), "error": str(gone)}) + b"\n\n"
+            _GONE + b"data: " + msgspec.json.encode({"first": show(gone.first), "error": str(gone)}) + b"\n\n"
         )
     rows = [
         b"event: %b\nid: %b\ndata: %b\n\n"
-        % (type(event).__name__.encode(), _after(place), msgspec.json.encode(_fields(event)))
+        % (type(event).__name__.encode(), show(_after(place)).encode(), msgspec.json.encode(_fields(event)))
         for event, place in zip(batch.events, batch.places, strict=True)
     ]
-    return b"".join((*rows, b"id: %b\n\n" % str(batch.position).encode()))
+    return b"".join((*rows, b"id: %b\n\n" % show(batch.position).encode()))
 
 
-def _after(place: Position) -> bytes:
-    return str(msgspec.structs.replace(place, n=place.n + 1)).encode()
+def _after(place: Position) -> Position:
+    return Position(place.index, place.ordinal, place.n + 1).in_history(place.history)
+
+
+def _without_history(position: Position) -> str:
+    return str(position.in_history(""))
 
 
 def _fields(event: Event) -> dict[str, object]:

@@ -47,6 +47,12 @@ class HttpMachines:
         node = self._node()
         return [] if node is None else running_machines(node)
 
+    @property
+    def level(self) -> int:
+        """The cluster's feature level; 0 while the node belongs to no cluster."""
+        node = self._node()
+        return 0 if node is None else node.status().membership.versions.level
+
     def replica(self, name: str) -> StateMachine | None:
         """This node's instance of a machine."""
         node, groups = self._node(), [each.group for each in self.running if each.name == name]

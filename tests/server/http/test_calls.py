@@ -128,6 +128,10 @@ async def test_an_event_stream_resumes_after_the_last_event_id(tmp_path):
         first, second = await read(2)
         assert [first[1], second[1]] == [{"item": "tea", "left": 8}, {"item": "tea", "left": 7}]
         assert await read(1, **{"Last-Event-ID": first[0]}) == [second]
+        place, _ = first[0].split("@")
+        assert await read(1, **{"Last-Event-ID": place}) == [second]
+        [(_, gone)] = await read(1, **{"Last-Event-ID": f"{place}@{1:016x}-0"})
+        assert "is from another cluster" in gone["error"]
         async with session.get(f"{url}/events?from=now&kind=Sold") as answer:
             await call("take", item="cups")
             await answer.content.readuntil(b"data: ")

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftlog import AnswerLater, Context, Kind, encode_call
+from raftlog import AnswerLater, Context, Kind, Position, encode_call
 from statemachines.sql import Sql, SqlError, Statement, following
 from statemachines.sql.changes import Change, Changes
 from tests.statemachines.sql.local import LocalClient, connect
@@ -27,6 +27,9 @@ class AsyncClient:
 
     async def call(self, method: Any, *args: Any) -> Any:
         return self._client.call(method, *args)
+
+    async def call_with_position(self, method: Any, *args: Any) -> tuple[Any, Position]:
+        return self._client.call(method, *args), Position(1)
 
 
 def step(stream: Changes) -> Change | None:
