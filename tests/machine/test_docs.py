@@ -10,7 +10,7 @@ from tests.docs.pages import python_blocks
 
 
 @pytest.mark.parametrize(
-    "page, blocks_there, tests_there", [("machines", 13, 7), ("sql", 5, 4), ("timers", 2, 2)]
+    "page, blocks_there, tests_there", [("machines", 14, 7), ("sql", 5, 4), ("timers", 2, 2)]
 )
 def test_every_block_runs(
     page: str, blocks_there: int, tests_there: int, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
