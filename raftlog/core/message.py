@@ -46,13 +46,15 @@ class VoteRequest(Envelope, frozen=True, kw_only=True):
 
     last: EntryId
     transfer: bool = False
-    """The leader of `term - 1` asked for this election: a promise made to it does not prevent the vote."""
+    """The leader of `term - 1` asked for this election or sends this request: a promise to that leader is void."""
 
 
 class VoteResponse(Envelope, frozen=True, kw_only=True):
     """The vote of `term`. A grant leaves only after it is durable."""
 
     granted: bool
+    wall: Micros = 0
+    """The sender's wall clock; 0: not reported."""
 
 
 class AppendRequest(Envelope, frozen=True, kw_only=True):
@@ -112,6 +114,8 @@ class Heartbeat(Envelope, frozen=True, kw_only=True):
     """
     for_reads: bool = False
     """It only confirms reads, and has no digests. Earlier releases answer it like any other."""
+    wall: Micros = 0
+    """The sender's wall clock; 0: not reported."""
 
 
 class HeartbeatAck(Envelope, frozen=True, kw_only=True):
@@ -139,6 +143,8 @@ class HeartbeatAck(Envelope, frozen=True, kw_only=True):
     """It will have no digest after this entry, which the leader asked for, but can make another now; 0: not so."""
     for_reads: bool = False
     """It answers such a heartbeat, and says nothing but the round."""
+    wall: Micros = 0
+    """The sender's wall clock; 0: not reported."""
 
 
 class ReadIndexRequest(Envelope, frozen=True, kw_only=True):

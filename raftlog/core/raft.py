@@ -106,10 +106,15 @@ class Raft:
         state.now, state.wall, state.wall_at = max(now, state.now), wall, max(now, state.now)
         self._transition(self.role.tick())
 
-    def step(self, message: Message, now: Micros) -> None:
-        """A message from another node of the group has arrived. It may be old, repeated or out of order."""
+    def step(self, message: Message, now: Micros, wall: Micros | None = None) -> None:
+        """A message from another node of the group has arrived. It may be old, repeated or out of order.
+
+        Pass `wall` with a `Heartbeat` or `VoteRequest`: the response reports the wall clock, and followers rarely tick.
+        """
         state = self.state
         self._at(now)
+        if wall is not None:
+            state.wall, state.wall_at = wall, state.now
         if message.group != state.group or message.to != state.node or message.sender == state.node:
             state.refuse(message, f"addressed to node {message.to:016x} of group {message.group}")
             return

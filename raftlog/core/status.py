@@ -4,7 +4,7 @@ import msgspec
 
 from raftlog.core.digests import Difference, Finding, Origin
 from raftlog.core.durable import TermRun
-from raftlog.core.ids import GroupId, Index, NodeId, Term
+from raftlog.core.ids import GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import Membership
 from raftlog.core.versions import Versions
 
@@ -27,6 +27,14 @@ class PeerStatus(msgspec.Struct, frozen=True):
     """What it can do; None: it has not reported it yet."""
     silent: bool = False
     """The leader has not heard from it for an election timeout."""
+
+
+class ClockOffset(msgspec.Struct, frozen=True):
+    """The difference between log time and one member's wall clock."""
+
+    node: NodeId
+    log_ahead: Micros
+    """Log time minus the wall clock; negative if log time is behind."""
 
 
 class StatesCompared(msgspec.Struct, frozen=True):
@@ -91,3 +99,5 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     """Why this release cannot follow the group any further; empty: it can."""
     peers: tuple[PeerStatus, ...]
     """The followers; empty unless it leads."""
+    clock_offsets: tuple[ClockOffset, ...] = ()
+    """For the leader and each follower in contact that reports its clock; empty unless this node leads."""

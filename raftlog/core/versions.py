@@ -14,7 +14,7 @@ clients are told that they lost something with a session (`KEEPS_TIME`). SQL scr
 has transactions that clients keep open (`TRANSACTIONS`). Level 6: a cluster may have many groups (`MANY_GROUPS`),
 and machines have timers (`HAS_TIMERS`). Level 7: in `Sql`, dropping a table runs the foreign key actions of the tables
 that refer to it, and commands may hold defaults that their annotations forbid (`FILLS_DEFAULTS`). State machines
-skip the ids of a lost history (`BEGINS_HISTORY`).
+skip the ids of a lost history (`BEGINS_HISTORY`). Nodes report their wall clocks to each other (`REPORTS_CLOCK`).
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a higher
 level. Code that uses it first checks `Membership.versions`.
@@ -43,7 +43,8 @@ SEEDS_BY_TIME = 4
 """The level from which on random numbers of commands depend on log time, too."""
 FILLS_DEFAULTS = 7
 """The level from which on a command may contain a default that its annotation forbids, as in `x: int = None`."""
-
+REPORTS_CLOCK = 7
+"""A node that can do this level reports its wall clock in votes and heartbeats. Earlier releases ignore the field."""
 BEGINS_HISTORY = 7
 """The level from which on `StateMachine.begin_history` is called."""
 

@@ -9,7 +9,7 @@ from raftlog.core.digests import Origin
 from raftlog.core.durable import Recovered
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import GroupId, Index, Micros, NodeId
-from raftlog.core.message import AppendRequest, Heartbeat, Message, TimeoutNow
+from raftlog.core.message import AppendRequest, Heartbeat, Message, TimeoutNow, VoteRequest
 from raftlog.core.raft import Raft
 from raftlog.core.ready import (
     NoStateRight,
@@ -196,7 +196,9 @@ class Replica(ReplicaView):
         """Hand a message to the core; returns whether a turn has something to do then."""
         if self._failpoints.armed and self._failpoints.fails("replica.before_step"):
             return False
-        self.raft.step(message, self.context.clock.monotonic())
+        clock = self.context.clock
+        wall = clock.wall() if type(message) is Heartbeat or type(message) is VoteRequest else None
+        self.raft.step(message, clock.monotonic(), wall)
         if self.apply_queue.lost is not None and self.raft.state.hole is None:
             self.apply_queue.on_entry_readable(
                 self.apply_queue.lost

@@ -1072,6 +1072,7 @@ class GroupStatus(_message.Message):
     FINDINGS_FIELD_NUMBER: _builtins.int
     PREFERRED_FIELD_NUMBER: _builtins.int
     CAN_FIELD_NUMBER: _builtins.int
+    CLOCK_OFFSETS_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     role: _builtins.str
     term: _builtins.int
@@ -1122,6 +1123,10 @@ class GroupStatus(_message.Message):
     def can(self) -> Global___Can:
         """what this node can do in this group; absent: it is of a release that does not say"""
 
+    @_builtins.property
+    def clock_offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClockOffset]:
+        """from the leader: for itself and the followers that report their clocks"""
+
     def __init__(
         self,
         *,
@@ -1153,14 +1158,40 @@ class GroupStatus(_message.Message):
         findings: _abc.Iterable[Global___StateFinding] | None = ...,
         preferred: _builtins.int = ...,
         can: Global___Can | None = ...,
+        clock_offsets: _abc.Iterable[Global___ClockOffset] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["can", b"can", "does", b"does"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "can", b"can", "code", b"code", "committed", b"committed", "decided_index", b"decided_index", "digest", b"digest", "does", b"does", "durable", b"durable", "findings", b"findings", "first", b"first", "group", b"group", "last", b"last", "leader", b"leader", "learners", b"learners", "lineage", b"lineage", "machine", b"machine", "members", b"members", "membership_index", b"membership_index", "name", b"name", "outgoing", b"outgoing", "outsider", b"outsider", "peers", b"peers", "preferred", b"preferred", "role", b"role", "snapshot", b"snapshot", "term", b"term", "vote", b"vote", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "can", b"can", "clock_offsets", b"clock_offsets", "code", b"code", "committed", b"committed", "decided_index", b"decided_index", "digest", b"digest", "does", b"does", "durable", b"durable", "findings", b"findings", "first", b"first", "group", b"group", "last", b"last", "leader", b"leader", "learners", b"learners", "lineage", b"lineage", "machine", b"machine", "members", b"members", "membership_index", b"membership_index", "name", b"name", "outgoing", b"outgoing", "outsider", b"outsider", "peers", b"peers", "preferred", b"preferred", "role", b"role", "snapshot", b"snapshot", "term", b"term", "vote", b"vote", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GroupStatus: _TypeAlias = GroupStatus  # noqa: Y015
+
+@_typing.final
+class ClockOffset(_message.Message):
+    """The difference between log time and one member's wall clock."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: _builtins.int
+    LOG_AHEAD_FIELD_NUMBER: _builtins.int
+    node: _builtins.int
+    log_ahead: _builtins.int
+    """microseconds; negative: log time is behind"""
+    def __init__(
+        self,
+        *,
+        node: _builtins.int = ...,
+        log_ahead: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["log_ahead", b"log_ahead", "node", b"node"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClockOffset: _TypeAlias = ClockOffset  # noqa: Y015
 
 @_typing.final
 class StateFinding(_message.Message):

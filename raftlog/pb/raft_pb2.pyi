@@ -545,15 +545,19 @@ class VoteResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     GRANTED_FIELD_NUMBER: _builtins.int
+    WALL_FIELD_NUMBER: _builtins.int
     granted: _builtins.bool
+    wall: _builtins.int
+    """the sender's wall clock, in microseconds since the Unix epoch; 0: not reported"""
     def __init__(
         self,
         *,
         granted: _builtins.bool = ...,
+        wall: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["granted", b"granted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["granted", b"granted", "wall", b"wall"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -741,6 +745,7 @@ class Heartbeat(_message.Message):
     VERDICT_FIELD_NUMBER: _builtins.int
     MATCH_FIELD_NUMBER: _builtins.int
     FOR_READS_FIELD_NUMBER: _builtins.int
+    WALL_FIELD_NUMBER: _builtins.int
     round: _builtins.int
     commit: _builtins.int
     vote_span: _builtins.int
@@ -749,6 +754,8 @@ class Heartbeat(_message.Message):
     """after which entry whole states are compared; 0: the leader lacks nothing"""
     for_reads: _builtins.bool
     """it only confirms reads; a receiver that does not know this field answers in full"""
+    wall: _builtins.int
+    """the sender's wall clock, in microseconds since the Unix epoch; 0: not reported"""
     @_builtins.property
     def compare(self) -> Global___Checkpoint:
         """of the leader's own state machine"""
@@ -782,10 +789,11 @@ class Heartbeat(_message.Message):
         verdict: Global___StateVerdict | None = ...,
         match: Global___EntryId | None = ...,
         for_reads: _builtins.bool = ...,
+        wall: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["compare", b"compare", "match", b"match", "origin", b"origin", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "compare", b"compare", "decided", b"decided", "for_reads", b"for_reads", "match", b"match", "origin", b"origin", "round", b"round", "verdict", b"verdict", "vote_span", b"vote_span", "wants_state_digest", b"wants_state_digest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "compare", b"compare", "decided", b"decided", "for_reads", b"for_reads", "match", b"match", "origin", b"origin", "round", b"round", "verdict", b"verdict", "vote_span", b"vote_span", "wall", b"wall", "wants_state_digest", b"wants_state_digest"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -939,6 +947,7 @@ class HeartbeatAck(_message.Message):
     STATE_DIGEST_FIELD_NUMBER: _builtins.int
     PASSED_OVER_FIELD_NUMBER: _builtins.int
     FOR_READS_FIELD_NUMBER: _builtins.int
+    WALL_FIELD_NUMBER: _builtins.int
     round: _builtins.int
     applied: _builtins.int
     digest: _builtins.int
@@ -952,6 +961,8 @@ class HeartbeatAck(_message.Message):
     """it will have no digest after this entry, which the leader asked for, but can make another"""
     for_reads: _builtins.bool
     """it answers such a heartbeat, and has nothing but the round"""
+    wall: _builtins.int
+    """the sender's wall clock, in microseconds since the Unix epoch; 0: not reported"""
     @_builtins.property
     def checkpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___Checkpoint]: ...
     @_builtins.property
@@ -981,10 +992,11 @@ class HeartbeatAck(_message.Message):
         state_digest: Global___StateDigest | None = ...,
         passed_over: _builtins.int = ...,
         for_reads: _builtins.bool = ...,
+        wall: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "origin", b"origin", "state_digest", b"state_digest", "versions", b"versions", "wants", b"wants"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "applied", b"applied", "checkpoints", b"checkpoints", "digest", b"digest", "for_reads", b"for_reads", "full", b"full", "origin", b"origin", "passed_over", b"passed_over", "round", b"round", "state_digest", b"state_digest", "unfit", b"unfit", "versions", b"versions", "wants", b"wants"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "applied", b"applied", "checkpoints", b"checkpoints", "digest", b"digest", "for_reads", b"for_reads", "full", b"full", "origin", b"origin", "passed_over", b"passed_over", "round", b"round", "state_digest", b"state_digest", "unfit", b"unfit", "versions", b"versions", "wall", b"wall", "wants", b"wants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__wants: _TypeAlias = _typing.Literal["wants"]  # noqa: Y015
     _WhichOneofArgType__wants: _TypeAlias = _typing.Literal["_wants", b"_wants"]  # noqa: Y015

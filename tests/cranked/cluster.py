@@ -18,7 +18,7 @@ from raftlog.core.durable import HardState, SnapshotMeta, empty_log
 from raftlog.core.entry import Entry
 from raftlog.core.ids import NOTHING, Boot, GroupId, Index, Micros, NodeId, RequestId
 from raftlog.core.membership import Membership, MembershipAt
-from raftlog.core.message import Message
+from raftlog.core.message import Heartbeat, Message, VoteRequest
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Event, Fetch, Missing, Read, ReadRefused, ReadReleased, Ready, RoleChanged
 from raftlog.core.settings import MAX_VOTE_SPAN, Settings
@@ -195,7 +195,8 @@ class Cluster:
             return
         self.record("message", message_text(message))
         with self.input(message.to) as core:
-            core.step(message, self.now)
+            reads_wall = isinstance(message, Heartbeat | VoteRequest)
+            core.step(message, self.now, self.now + WALL + server.wall_ahead if reads_wall else None)
 
     # -- time
 

@@ -79,13 +79,14 @@ async def test_a_session_outlives_its_leader_and_expires_under_the_next(world: W
 
 @cluster_test()
 async def test_sessions_expire_after_a_leadership_transfer(world: World) -> None:
-    """As in every restart of all nodes, one by one. As a follower it had no reason to look at the wall clock."""
+    """As in every restart of all nodes, one by one. The target must read the wall clock anew: it may have been set."""
 
     old = await wait_for_leader(world)
     target = next(host for host in world.hosts if host is not old)
     await target.crash()
     await target.start()
     await asyncio.sleep(60)
+    world.clock.skew_wall(3_600_000_000)
     assert isinstance(await node_of(old).transfer(META_GROUP, target.id), Leads)
     await open_session(target)
     behind = node_of(target).clock.wall() - log_time(target)

@@ -193,6 +193,11 @@ class ReadIndex:
         progress.promised_at = max(progress.promised_at, self._heartbeats.at(round))
         self.release()
 
+    def sent_at(self, round: int) -> Micros | None:
+        """Return when a heartbeat round was sent; None if that is longer ago than a lease lasts."""
+        sent = self._heartbeats.at(round)
+        return None if sent == LONG_AGO else sent
+
     def end_lease(self) -> None:
         """End the lease for the rest of the term: `TimeoutNow` lets voters set their promises aside.
 

@@ -87,6 +87,7 @@ class Candidate(Role):
     def __init__(self, state: State, *, transfer: bool) -> None:
         super().__init__(state)
         self._transfer = transfer
+        self._began = state.now
         self._election_deadline = state.election_deadline()
         self._asks_time = state.wall_at < state.now
         """Whether it needs the wall clock first: a leader stamps entries by it, and it may never have been set here."""
@@ -122,6 +123,7 @@ class Candidate(Role):
         """Count votes."""
         match message:
             case VoteResponse():
+                self.state.record_clock(message.sender, message.wall, asked=self._began)
                 self._ballots.setdefault(message.sender, message.granted)
                 return self._count()
             case VoteRequest():

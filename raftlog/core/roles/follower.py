@@ -209,6 +209,7 @@ class Follower(Role):
             head = state.envelope(message.sender)
             state.send(HeartbeatAck(**head, round=message.round, applied=0, digest=0, for_reads=True))
             return
+        state.record_clock(message.sender, message.wall, asked=state.now)
         same_code = message.origin.code == state.origin.code
         other_code = same_code and message.origin != state.origin and not state.restoring
         if message.verdict is not None:
@@ -373,6 +374,7 @@ def acknowledgement(state: State, message: Heartbeat) -> HeartbeatAck:
         origin=state.origin,
         state_digest=whole if whole is not None and whole.index == message.wants_state_digest else None,
         passed_over=state.passed_over if state.passed_over == message.wants_state_digest else 0,
+        wall=state.reported_wall,
     )
 
 

@@ -8,7 +8,7 @@ from raftlog.core.digests import Difference, StateDigest, may_compare
 from raftlog.core.entry import NEW_HISTORY, Entry, EntryKind
 from raftlog.core.ids import EntryId, Index, Micros, NodeId, RequestId
 from raftlog.core.leadership.comparison import DigestComparison
-from raftlog.core.leadership.log_clock import LogClock
+from raftlog.core.leadership.log_clock import ClockDiscipline
 from raftlog.core.leadership.progress import Mode, Progress
 from raftlog.core.leadership.read_index import ReadIndex, ReadRequest
 from raftlog.core.leadership.reconfiguration import Reconfiguration
@@ -44,13 +44,13 @@ from raftlog.core.ready import (
     StatesDiffer,
     TransferAnswer,
 )
-from raftlog.core.roles.role import Follow, Role, Transition
+from raftlog.core.roles.role import Campaign, Follow, Role, Transition
 from raftlog.core.roles.voting import answer_vote
 from raftlog.core.settings import next_common_beat
 from raftlog.core.state import State
 from raftlog.core.state.disk_health import DiskLag
 from raftlog.core.state.fencing import fence_state
-from raftlog.core.status import PeerStatus, StatesCompared
+from raftlog.core.status import ClockOffset, PeerStatus, StatesCompared
 
 MOST_PULSES = 7
 """Pulses in a row, after which a whole heartbeat is due: with that, time has its effects on the rest of the group."""
@@ -87,7 +87,7 @@ class Leader(Role):
         """At the last heartbeat, and no entry was created since."""
         self._pulses_left = 0
         self._read_index = ReadIndex(state, self.progress, self._term_committed)
-        self._clock = LogClock(state.wall - state.wall_at, state.now, state.log_time)
+        self._discipline = ClockDiscipline(state)
         self._unapplied: deque[tuple[Index, int]] = deque()
         self._unapplied_bytes = 0
         self._disk_lag = DiskLag()
@@ -142,6 +142,10 @@ class Leader(Role):
         if (target := self._transfer.target_with_space()) is not None:
             self._send_timeout_now(target)
             return Follow(None, f"its disk is full, and node {target:016x} has space")
+        if (lag := self._discipline.adjust(state)) and self._may_begin_next_term():
+            # Voters may set their promises aside: the only lease that rests on them ends with this role.
+            state.clocks.stepped_at = state.now
+            return Campaign(f"log time is {lag / 1e6:.1f} s behind the clocks of a quorum", transfer=True)
         self._transfer.tick()
         self._end_pause()
         if state.now >= self._heartbeat_due:
@@ -152,6 +156,12 @@ class Leader(Role):
                 self.states.proceed()
             self._transfer.start_by_priority(term_committed=self._term_committed())
         return None
+
+    def _may_begin_next_term(self) -> bool:
+        """Whether this leader can expect to be elected again at once, without interrupting a transfer or a change."""
+        state = self.state
+        is_settled = state.committed >= max(self.term_start, state.memberships[-1].index)
+        return is_settled and self._transfer.pending is None and state.may_campaign and not state.unfit
 
     def _yield_to_faster_disk(self, reason: str) -> Transition:
         """Step down in favour of the best voter. If it does not take over, the others elect a leader in time."""
@@ -212,6 +222,7 @@ class Leader(Role):
                 wants_state_digest=self.states.tally.lacks(peer),
                 verdict=self.states.tally.verdict(peer),
                 match=self._last_acknowledged(progress),
+                wall=state.reported_wall,
             )
             state.send(heartbeat)
         self._transfer.proceed()
@@ -305,6 +316,18 @@ class Leader(Role):
         return self._reconfiguration.peers
 
     @property
+    def clock_offsets(self) -> tuple[ClockOffset, ...]:
+        """See `Status.clock_offsets`."""
+        state = self.state
+        known = {
+            peer: offset
+            for peer, offset in state.clocks.offsets.items()
+            if peer in self.progress and self._in_contact(peer)
+        }
+        known[state.node] = state.wall_offset
+        return tuple(ClockOffset(node, self.log_time - state.now - known[node]) for node in sorted(known))
+
+    @property
     def differs(self) -> tuple[Difference, ...]:
         """The followers whose state differs."""
         return (*self.comparison.differences, *self.states.tally.differences)
@@ -374,6 +397,8 @@ class Leader(Role):
         if not is_late and (progress.versions, progress.origin) != release:
             progress.versions, progress.origin = release
             self._continue_change()
+        if not is_late and (sent := self._read_index.sent_at(message.round)) is not None:
+            self.state.record_clock(message.sender, message.wall, asked=sent)
         self._read_index.record_round(message.round, progress)
         progress.applied, progress.digest, progress.unfit = message.applied, message.digest, message.unfit
         if progress.set_full(message.full):
@@ -467,11 +492,11 @@ class Leader(Role):
     @property
     def log_time(self) -> Micros:
         """The log time of an entry that is created now."""
-        return self._clock.at(self.state.now)
+        return self._discipline.clock.at(self.state.now)
 
     def log_time_at(self, now: Micros) -> Micros:
         """See `Role.log_time_at`."""
-        return self._clock.at(now)
+        return self._discipline.clock.at(now)
 
     def _create(self, kind: EntryKind, payload: bytes) -> Entry:
         entry = self.state.create(kind, payload, self.log_time)

@@ -20,7 +20,7 @@ from raftlog.core.ready import (
     TransferAnswer,
 )
 from raftlog.core.state import State
-from raftlog.core.status import PeerStatus, StatesCompared, Status
+from raftlog.core.status import ClockOffset, PeerStatus, StatesCompared, Status
 
 
 class Follow(msgspec.Struct, frozen=True):
@@ -144,6 +144,11 @@ class Role:
         return None
 
     @property
+    def clock_offsets(self) -> tuple[ClockOffset, ...]:
+        """See `Status.clock_offsets`."""
+        return ()
+
+    @property
     def departing_members(self) -> tuple[Member, ...]:
         """Removed members that have yet to learn of their removal."""
         return ()
@@ -208,6 +213,7 @@ class Role:
             versions=state.versions,
             lacks=state.lacks,
             peers=self.peers,
+            clock_offsets=self.clock_offsets,
         )
 
     # -- effects

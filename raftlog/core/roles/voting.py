@@ -48,7 +48,9 @@ def answer_vote(state: State, message: VoteRequest, *, leading: bool) -> bool:
     granted = state.vote in (None, message.sender) and not leading and _would_vote(state, message)
     if granted:
         state.give_vote(message.sender)
-    state.send_after_sync(VoteResponse(**state.envelope(message.sender), granted=granted))
+    state.send_after_sync(
+        VoteResponse(**state.envelope(message.sender), granted=granted, wall=state.reported_wall)
+    )
     return granted
 
 

@@ -22,7 +22,8 @@ from raftlog.core.state.disk_health import DiskHealth
 from raftlog.core.state.fence import Fence
 from raftlog.core.state.log import Log
 from raftlog.core.state.outbox import Outbox
-from raftlog.core.versions import FIRST_RELEASE, MANY_GROUPS, Versions
+from raftlog.core.state.wall_clocks import WallClocks
+from raftlog.core.versions import FIRST_RELEASE, MANY_GROUPS, REPORTS_CLOCK, Versions
 
 
 class State:
@@ -68,6 +69,7 @@ class State:
         self.now = now
         self.wall: Micros = 0
         self.wall_at: Micros = now
+        self.clocks = WallClocks(node)
         self.term: Term = recovered.hard_state.term
         self.vote: NodeId | None = recovered.hard_state.vote
         self.log = Log(base, recovered.runs, recovered.last, max_bytes=settings.max_recent)
@@ -198,6 +200,21 @@ class State:
     def _can_lead(self) -> bool:
         """Whether it can do what a leader must."""
         return self.may_lead and self.log_intact and self.fence.allows_leading
+
+    @property
+    def wall_offset(self) -> Micros:
+        """This node's wall clock minus its monotonic clock, when the wall clock was last read."""
+        return self.wall - self.wall_at
+
+    @property
+    def reported_wall(self) -> Micros:
+        """The wall clock to report to other nodes; 0: none."""
+        reports = self.wall and self.versions.level >= REPORTS_CLOCK
+        return max(0, self.now + self.wall_offset) if reports else 0
+
+    def record_clock(self, node: NodeId, wall: Micros, *, asked: Micros) -> None:
+        """Record the wall clock that a node has read between `asked` and now."""
+        self.clocks.record(node, wall, own=self.wall_offset, asked=asked, now=self.now)
 
     @property
     def slow(self) -> bool:

@@ -8,7 +8,7 @@ from jepsen_like.sim.core.context import CoreContext
 from jepsen_like.sim.core.environment.network import LinkState
 from jepsen_like.sim.core.nodes.host import PerformReady, Process
 from jepsen_like.sim.notation import KIND_NAMES, message_text, node_text
-from raftlog.core.message import Message
+from raftlog.core.message import Heartbeat, Message, VoteRequest
 
 
 class BrokenNetwork(AssertionError):
@@ -77,7 +77,8 @@ class Delivery:
             self._describe(message, "arrive", flight)
         self._received[process.view.role.name, type(message)] += 1
         checks.before_message(process, message, now)
-        process.core.step(message, host.clock.monotonic(now))
+        wall = host.clock.wall(now) if isinstance(message, Heartbeat | VoteRequest) else None
+        process.core.step(message, host.clock.monotonic(now), wall)
         if self._turn_goes_on(process, message):
             checks.safety.observe(host.id)
             process.crowded = True

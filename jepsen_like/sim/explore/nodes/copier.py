@@ -19,6 +19,7 @@ too early for the next read confirmation; log times, which stand still.
 
 from collections import deque
 from collections.abc import Callable, Hashable
+from copy import copy
 from random import Random
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -26,7 +27,7 @@ from raftlog.core.digests import Digests
 from raftlog.core.ids import Micros, NodeId
 from raftlog.core.leadership.catchup import CatchUp
 from raftlog.core.leadership.comparison import DigestComparison, PeerDigests
-from raftlog.core.leadership.log_clock import LogClock
+from raftlog.core.leadership.log_clock import ClockDiscipline
 from raftlog.core.leadership.progress import LONG_AGO, Progress
 from raftlog.core.leadership.read_index import HeartbeatTimes, ReadIndex, UnconfirmedReads
 from raftlog.core.leadership.reconfiguration import Reconfiguration
@@ -45,6 +46,7 @@ from raftlog.core.state.disk_health import DiskHealth, DiskLag
 from raftlog.core.state.fence import Fence
 from raftlog.core.state.log import Log
 from raftlog.core.state.outbox import Outbox
+from raftlog.core.state.wall_clocks import WallClocks
 
 HOUR: Final[Micros] = 3_600_000_000
 NOW: Final[Micros] = 10_000 * HOUR
@@ -154,6 +156,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
             "_unwritten_base _was_member _written applied applying calls committed digest fetching group"
             " hole impaired installing lacks leaving log_time may_lead node now origin removed restoring settings"
             " passed_over slot snapshot state_digest synced term versions vote votes_refused_until wall wall_at",
+            clocks=_PART,
             disk=_PART,
             digests=_PART,
             fence=_PART,
@@ -205,14 +208,20 @@ PLANS: Final[dict[type, CopyPlan]] = {
             state=_ITS_CORE,
             _reads=_ORDERED,
         ),
+        CopyPlan(WallClocks, "_node stepped_at", offsets=_LOOKUP),
         CopyPlan(PreCandidate, "leader _election_deadline", state=_ITS_CORE, _ballots=_LOOKUP),
         CopyPlan(
-            Candidate, "leader _asks_time _election_deadline _transfer", state=_ITS_CORE, _ballots=_LOOKUP
+            Candidate,
+            "leader _asks_time _election_deadline _transfer",
+            state=_ITS_CORE,
+            _began=_STATELESS,
+            _ballots=_LOOKUP,
         ),
         CopyPlan(
             Leader,
-            "leader _wanted_after _clock _heartbeat_due _idle _pulses_left _round _unapplied_bytes term_start",
+            "leader _wanted_after _heartbeat_due _idle _pulses_left _round _unapplied_bytes term_start",
             state=_ITS_CORE,
+            _discipline=(copy, lambda _: None),  # log time stands still
             _reconfiguration=_PART,
             _replication=_PART,
             _thrift=_PART,
@@ -329,7 +338,7 @@ def reset_times(core: Raft) -> None:
         case Candidate():
             role._election_deadline, role._asks_time = NOW + ELECTION_TIMEOUT, False
         case Leader():
-            role._heartbeat_due, role._clock = NOW + HEARTBEAT, LogClock(WALL_OFFSET, NOW, state.log_time)
+            role._heartbeat_due, role._discipline = NOW + HEARTBEAT, ClockDiscipline(state)
             role._disk_lag._since = NOW
             role.states._begun_at = NOW
             thrift = role._thrift

@@ -48,7 +48,7 @@ class _Incarnation:
     unsynced: bool = False
     """It is a candidate, and its own vote is still being written."""
     called: Term | None = None
-    """The term whose leader has just asked it to take over."""
+    """The term whose leader has just asked it to take over, or in which it leads while it ticks."""
     met: dict[NodeId, Micros] = field(default_factory=dict)
     """Since when it has known each voter."""
     writing: deque[Micros] = field(default_factory=deque)
@@ -65,6 +65,7 @@ class Elections:
     - E9: a node whose pre-vote is refused from a higher term enters that term.
     - E11: a node that hears the leader of an earlier term tells it the present one.
     - E14: a node campaigns only after a majority has granted its pre-vote, or once when its leader asks it to.
+      A leader may also campaign in the next term, to step log time forward.
     - E19: a node begins another election, unless told to, only after its own vote in the last one is on disk.
     - E21: a node that hears the leader of its term follows it.
     - E23: hearers of one heartbeat draw different election timeouts, or all would campaign at one moment.
@@ -210,6 +211,8 @@ class Elections:
         """A node is about to do what is due."""
         running = self._running[node]
         running.unsynced = running.view.role.name == "candidate" and not running.view.state.vote_is_durable
+        if running.view.role.name == "leader":
+            running.called = running.view.state.term
 
     def after_input(self, node: NodeId, now: Micros) -> None:
         """A node has processed an input, and nothing of what follows has reached its disk.
@@ -224,9 +227,12 @@ class Elections:
         """Time has passed at a node, and it has done what was due."""
         running = self._running[node]
         role, state = running.view.role, running.view.state
+        was_leader = running.role.name == "leader"
         if running.unsynced and role is not running.role and role.name in ("pre-candidate", "candidate"):
             raise violation("E19", node, f"begins anew in term {state.term}, durable is {state.synced}")
         self._check_role(node, now)
+        if was_leader:
+            running.called = None
         if running.role.name == "leader":
             self._check_contact(node, running, now)
             self._check_progress(node, running, now)
