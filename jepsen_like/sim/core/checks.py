@@ -9,6 +9,7 @@ from jepsen_like.sim.invariants.rules.answers import Answers
 from jepsen_like.sim.invariants.rules.bounds import Bounds
 from jepsen_like.sim.invariants.rules.disk_space import DiskSpace
 from jepsen_like.sim.invariants.rules.elections import Elections
+from jepsen_like.sim.invariants.rules.log_time import LogTimeRate
 from jepsen_like.sim.invariants.rules.promises import Promises
 from jepsen_like.sim.invariants.rules.read_rounds import ReadRounds
 from jepsen_like.sim.invariants.rules.requested_changes import RequestedChanges
@@ -36,6 +37,8 @@ class Checks:
         self.requested_changes = RequestedChanges(self.safety.log)
         self.disk_space = DiskSpace(RESERVE, settings.election_timeout)
         self.read_rounds = ReadRounds()
+        self._hosts = hosts
+        self._log_time = LogTimeRate()
         self._answers = Answers()
         self._bounds = Bounds(settings)
 
@@ -66,6 +69,7 @@ class Checks:
         self.safety.observe(node)
         self.elections.after_input(node, now)
         self.promises.after_input(node, now)
+        self._log_time.after_input(node, self._hosts[node].running.view)
 
     def message_made(self, process: Process, message: Message, now: Micros) -> None:
         """A core asks for a message to be sent."""

@@ -8,7 +8,6 @@ from jepsen_like.sim.core.nodes.host import Host
 from jepsen_like.sim.faults import NEXT_RELEASE
 from jepsen_like.sim.nemesis.links import between
 from jepsen_like.sim.nemesis.quorums import halves, smallest_quorum
-from raftlog.core.versions import FIRST_RELEASE
 from raftlog.testing.network import NetworkConditions
 
 
@@ -25,7 +24,7 @@ def heal(context: CoreContext, cluster: Cluster) -> list[Host]:
     for host in rest:
         if host.process is not None and random.random() < 0.5:
             cluster.crash(host, power=True)
-    upgrading = any(membership.versions != FIRST_RELEASE for membership in cluster.possible_memberships)
+    upgrading = any(membership.versions == NEXT_RELEASE for membership in cluster.possible_memberships)
     for host in healed:
         if upgrading and host.versions != NEXT_RELEASE:
             # A node of the earlier release applies nothing from the upgrade on: an operator has to upgrade it.

@@ -4,6 +4,7 @@ from jepsen_like.sim.core.clients.client import Client
 from jepsen_like.sim.core.clients.clients import Clients
 from jepsen_like.sim.core.clients.oracle import Oracle
 from jepsen_like.sim.core.context import CoreContext
+from jepsen_like.sim.core.environment.clock import WALL
 from jepsen_like.sim.core.healing import heal
 from jepsen_like.sim.core.nodes.cluster import Cluster
 from jepsen_like.sim.core.nodes.host import Host
@@ -11,7 +12,10 @@ from jepsen_like.sim.faults import NEXT_RELEASE, MemberChange
 from jepsen_like.sim.nemesis.quorums import raises_priority, rank
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.ids import Micros, Term
+from raftlog.core.leadership.log_clock import LARGE_LAG
 from raftlog.core.leadership.transfer import FIT_TIMEOUTS
+from raftlog.core.state.wall_clocks import TOLERANCE
+from raftlog.core.versions import REPORTS_CLOCK
 
 OPERATIONS = 10
 """Operations that must succeed through each healed member."""
@@ -21,6 +25,11 @@ GROWTH_FACTOR = 5
 """How many times longer a membership change may take while logs grow."""
 IDLE_HEARTBEATS = 10
 """Heartbeat intervals for which an idle cluster is watched."""
+HOUR: Micros = 3_600_000_000
+CLOCK_SPAN: Micros = 10_000_000
+"""The interval at which log time is compared with the true time, after the clocks are corrected."""
+SPANS_FOR_LARGE_LAG, SPANS_FOR_SMALL_LAG = 3, 33
+"""How many `CLOCK_SPAN`s may pass until log time steps forward. Small steps are five minutes apart."""
 
 
 class Recovery:
@@ -47,6 +56,8 @@ class Recovery:
         self._completes_changes(span)
         self._serves_clients(span)
         self._reaches_equal_states(span)
+        if self._cluster.committed_membership.membership.versions.level >= REPORTS_CLOCK:
+            self._log_time_follows_clocks(span)
         self._elects_preferred_leader(FIT_TIMEOUTS * self._timeout + span)
         leader, term = self._elects_leader(0)
         self._is_idle(leader, term)
@@ -198,6 +209,38 @@ class Recovery:
         if unanswered:
             return f"reads at {', '.join(unanswered)} are never answered"
         return ""
+
+    # -- log time
+
+    def _log_time_follows_clocks(self, span: Micros) -> None:
+        """Correct all clocks: log time must reach the true time if it is behind, and approach it if it is ahead.
+
+        In two runs of three, all clocks turn out to have been off by an hour.
+        """
+        epoch = WALL + self._plan.random("true time").choice((-HOUR, 0, HOUR))
+        for host in self._context.hosts.values():
+            host.clock.set_wall(epoch + self._timeline.now - host.clock.wall(self._timeline.now))
+
+        def error_after(wait: Micros) -> Micros:
+            self._timeline.run_until(self._timeline.now + wait)
+            leader, _ = self._elects_leader(span)
+            log_time = leader.running.view.role.log_time_at(leader.clock.monotonic(self._timeline.now))
+            assert log_time is not None, "a leader has a log time"
+            return log_time - epoch - self._timeline.now
+
+        before = error = error_after(self._timeout)
+        for _ in range(SPANS_FOR_LARGE_LAG if before < -2 * LARGE_LAG else SPANS_FOR_SMALL_LAG):
+            error = error_after(CLOCK_SPAN)
+            if error > max(0, before - CLOCK_SPAN // 11):
+                raise Violation(
+                    "log-time", f"log time was {before} us ahead of all clocks, and is {error} us ahead"
+                )
+            if error >= -TOLERANCE:
+                self._context.counts["event/log-time-stepped"] += before < -TOLERANCE
+                self._context.counts["event/log-time-slowed"] += before > 0
+                self._reaches_equal_states(span)
+                return
+        raise Violation("log-time", f"log time stays {-error} us behind all clocks")
 
     # -- an idle cluster
 

@@ -10,6 +10,7 @@ from jepsen_like.sim.core.nodes.disks import Disks
 from jepsen_like.sim.core.nodes.host import NEVER, Host, PerformReady, Process
 from jepsen_like.sim.core.nodes.snapshots import Snapshots
 from jepsen_like.sim.event_text import event_text
+from jepsen_like.sim.faults import NEXT_RELEASE
 from jepsen_like.sim.image import Write
 from jepsen_like.sim.ready import ReadyPerformer
 from jepsen_like.sim.trace import Kind
@@ -29,7 +30,6 @@ from raftlog.core.ready import (
     TransferEnded,
     Unfenced,
 )
-from raftlog.core.versions import FIRST_RELEASE
 
 
 class Driver:
@@ -161,7 +161,7 @@ def _count(context: CoreContext, host: Host, event: Event) -> None:
                 context.checks.requested_changes.committed(index, membership)
             kind = "joint" if membership.joint else "membership"
             counts[f"event/{kind}-{'decided' if committed else 'in-force'}"] += 1
-            if committed and membership.versions != FIRST_RELEASE:
+            if committed and membership.versions == NEXT_RELEASE:
                 counts["event/level-risen"] += 1
         case LeftGroup():
             counts["event/left-group"] += 1

@@ -9,6 +9,7 @@ from jepsen_like.sim.core.clients.requests import Answer, Done, Request
 from jepsen_like.sim.core.environment.clock import Act, Clock
 from jepsen_like.sim.core.environment.store import SimulatedDisk
 from jepsen_like.sim.core.registers import Registers
+from jepsen_like.sim.faults import WallJump
 from jepsen_like.sim.image import Image, Snapshot
 from jepsen_like.sim.invariants.view import View
 from jepsen_like.sim.notation import node_text
@@ -18,7 +19,7 @@ from raftlog.core.ids import NOTHING, EntryId, Index, Micros, NodeId, RequestId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.raft import Raft
 from raftlog.core.ready import IndexRange
-from raftlog.core.versions import FIRST_RELEASE, Versions
+from raftlog.core.versions import FIRST_RELEASE, LEVEL, Versions
 
 Postponed: TypeAlias = tuple[Act, tuple[Any, ...]]
 """A call: the function and its arguments."""
@@ -138,7 +139,10 @@ def first_membership(plan: Plan) -> Membership:
     ids = [NodeId(number) for number in range(1, plan.voters + plan.learners + 1)]
     priorities = dict(zip(ids, plan.priorities, strict=False))
     members = tuple(Member(id, f"n{id}", "", "", priority=priorities.get(id, 0)) for id in ids)
-    return Membership(tuple(ids[: plan.voters]), (), tuple(ids[plan.voters :]), members)
+    # Log time follows a clock that is set only in the current release.
+    sets_clocks = any(isinstance(fault, WallJump) for fault in plan.faults)
+    versions = Versions(LEVEL) if sets_clocks else FIRST_RELEASE
+    return Membership(tuple(ids[: plan.voters]), (), tuple(ids[plan.voters :]), members, versions=versions)
 
 
 def hosts_of(plan: Plan) -> Mapping[NodeId, Host]:
@@ -150,5 +154,5 @@ def hosts_of(plan: Plan) -> Mapping[NodeId, Host]:
         clock = Clock(
             plan.started + random.randrange(1_000_000), wall_ahead=random.randrange(-500_000, 500_000)
         )
-        hosts[node] = Host(node, node_text(node), clock, SimulatedDisk(image))
+        hosts[node] = Host(node, node_text(node), clock, SimulatedDisk(image), versions=membership.versions)
     return hosts
