@@ -4,6 +4,7 @@
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import timedelta
 from typing import Protocol
 
 import msgspec
@@ -19,6 +20,8 @@ LAGS = 10.0
 UNCONFIRMED = 1800.0
 """Seconds after its last confirmation from which on an archive is among the problems."""
 _SHOWN_GAPS = 3
+MAX_CLOCK_OFFSET = 2.0
+"""Seconds by which log time may differ from a node's clock without a warning."""
 
 Answers = Mapping[str, StatusReply | Unreachable | Refused]
 """The answer of each node, or why there is none, by its address."""
@@ -188,6 +191,7 @@ def _of_group(view: GroupView, first: GroupView) -> Iterator[str]:
     yield from _waiting_versions(view)
     yield from _change_under_way(view)
     yield from _silent_voters(view)
+    yield from _clock_warnings(view)
     for node in view.absent:
         if not any(f"(group {view.group})" in each for each in node.impairments):  # else it says why
             yield f"{node.name} has yet to start what the cluster lists"
@@ -248,6 +252,32 @@ def _silent_voters(view: GroupView) -> Iterator[str]:
                     f"the leader {leader.name} does not hear {node.name}, which answers here: until it does, there is "
                     "one voter less; check addresses and certificates, and what the logs of both say"
                 )
+
+
+def _clock_offsets(view: GroupView) -> dict[int, float]:
+    """Return log time minus each member's wall clock in seconds, by node id, as the group's leader measures it."""
+    offsets = () if view.leader is None else view.leader.status.clock_offsets
+    return {each.node: round(each.log_ahead / 1e6, 3) for each in offsets}
+
+
+def _clock_warnings(view: GroupView) -> Iterator[str]:
+    """Warn of clocks that differ from log time. If a majority differs in one direction, log time is what is wrong."""
+    offsets = _clock_offsets(view)
+    for sign, direction in (1, "ahead of"), (-1, "behind"):
+        differing = {node: sign * each for node, each in offsets.items() if sign * each > MAX_CLOCK_OFFSET}
+        if not differing:
+            continue
+        voters = [node for node in view.newest.voters if node in offsets]
+        if 2 * sum(node in differing for node in voters) <= len(voters):
+            advice = "synchronize the clocks of the hosts"
+        elif sign > 0:
+            advice = "dates and archived moments are off by as much; log time runs a tenth slower until it is right"
+        else:
+            advice = "dates and archived moments are off by as much until log time steps forward"
+        clocks = ", ".join(
+            f"{view.name_of(node)} by {timedelta(seconds=round(each))}" for node, each in differing.items()
+        )
+        yield f"warning: log time is {direction} the clock of {clocks}: {advice} (`raftlog docs clocks`)"
 
 
 def as_values(answers: Answers) -> Iterator[dict[str, object]]:
@@ -312,6 +342,7 @@ def _replica_values(node: StatusReply, views: Sequence[GroupView]) -> dict[int, 
             "durable": group.durable,
             "snapshot": group.snapshot,
             "lag": view.lag(group),
+            "log_time_offset_seconds": _clock_offsets(view).get(node.node_id),
             "digest": f"{group.digest:016x}",
             "machine": group.machine,
             "level_in_force": group.does.level or 1,

@@ -10,8 +10,8 @@ from rich.console import Console
 from raftlog.admin import Forbidden, GroupStatus, StatusReply, Unreachable
 from raftlog.cli.commands.status import as_table
 from raftlog.cluster import FORMAT, ClusterFile, NodeEntry, free_ports
-from raftlog.operations.status import Answers, remarks, verdict
-from raftlog.pb.admin_pb2 import Can
+from raftlog.operations.status import Answers, as_values, remarks, verdict
+from raftlog.pb.admin_pb2 import Can, ClockOffset, Member
 from raftlog.server.runtime import runtime
 from tests.cli.running import raftlog
 
@@ -150,3 +150,37 @@ def test_status_says_whether_the_release_or_the_class_makes_code_differ(build: s
     follower.name, follower.build, follower.groups[0].code = "n2", build, 2
     [remark] = [each for each in remarks({"a:1": leader, "b:1": follower}) if "compared" in each]
     assert remark.startswith(f"n2 and the leader n1 run {cause}")
+
+
+@pytest.mark.parametrize(
+    "seconds, warning",
+    [
+        ((0, 1, -2), ""),
+        ((0, -3600, 0), "behind the clock of n2 by 1:00:00: synchronize the clocks"),
+        ((90, 0, 0), "ahead of the clock of n1 by 0:01:30: synchronize the clocks"),
+        ((5, 6, 0), "ahead of the clock of n1 by 0:00:05, n2 by 0:00:06: dates and archived moments are off"),
+    ],
+)
+def test_status_warns_when_log_time_differs_from_a_clock(seconds: tuple[int, ...], warning: str) -> None:
+    nodes = 1, 2, 3
+    offsets = [ClockOffset(node=node, log_ahead=seconds[node - 1] * 1_000_000) for node in nodes]
+    answers = {
+        f"n{node}:1": StatusReply(
+            node_id=node,
+            name=f"n{node}",
+            groups=[
+                GroupStatus(
+                    role="leader" if node == 1 else "follower",
+                    leader=1,
+                    voters=nodes,
+                    members=[Member(id=each, name=f"n{each}") for each in nodes],
+                    clock_offsets=offsets if node == 1 else (),
+                )
+            ],
+        )
+        for node in nodes
+    }
+    found = list(remarks(answers))
+    assert len(found) == bool(warning)
+    assert all(each.startswith(f"warning: log time is {warning}") for each in found)
+    assert tuple(row["log_time_offset_seconds"] for row in as_values(answers)) == seconds

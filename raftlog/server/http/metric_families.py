@@ -196,6 +196,7 @@ def _differences(groups: Sequence[GroupMeasures]) -> Metric:
 def _members(groups: Sequence[GroupMeasures], connected: frozenset[NodeId]) -> Iterator[Metric]:
     lag: dict[tuple[str, ...], float] = {}
     full: dict[tuple[str, ...], float] = {}
+    offsets: dict[tuple[str, ...], float] = {}
     reached: dict[tuple[str, ...], float] = {}
     quorum: dict[tuple[str, ...], float] = {}
     for each in groups:
@@ -204,6 +205,9 @@ def _members(groups: Sequence[GroupMeasures], connected: frozenset[NodeId]) -> I
             if peer.id in names:
                 lag[*_label(each), names[peer.id]] = status.last - peer.match
                 full[*_label(each), names[peer.id]] = peer.full
+        for clock in status.clock_offsets:
+            if clock.node in names:
+                offsets[*_label(each), names[clock.node]] = clock.log_ahead / 1e6
         for node, name in names.items():
             if node != status.node:
                 reached[*_label(each), name] = node in connected
@@ -213,6 +217,8 @@ def _members(groups: Sequence[GroupMeasures], connected: frozenset[NodeId]) -> I
     yield _gauge("follower_lag_entries", text, labels, lag)
     text = "1 while a follower's disk has no space for commands; told by the leader."
     yield _gauge("follower_disk_full", text, labels, full)
+    text = "Log time minus the member's wall clock; reported by the leader."
+    yield _gauge("log_time_offset_seconds", text, labels, offsets)
     yield _gauge("member_connected", "1 while this node can send to the member.", labels, reached)
     text = "1 while this node and the members that it can send to are a quorum."
     yield _gauge("quorum_connected", text, ("group",), quorum)

@@ -64,6 +64,21 @@ tests:
               description: Look at the network and the firewalls between this node and the others.
       - {eval_time: 14m, alertname: RaftlogFollowerLags, exp_alerts: []}
 
+  - name: a wrong clock, and log time that was behind for a minute
+    interval: 15s
+    input_series:
+      - {series: 'raftlog_log_time_offset_seconds{job="raftlog", instance="n1", group="0", member="n1"}', values: '-60x4 0x60'}
+      - {series: 'raftlog_log_time_offset_seconds{job="raftlog", instance="n1", group="0", member="n2"}', values: '-90x64'}
+      - {series: 'raftlog_log_time_offset_seconds{job="raftlog", instance="n3", group="1", member="n2"}', values: '-90x64'}
+    alert_rule_test:
+      - eval_time: 11m
+        alertname: RaftlogClockDiffers
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftlog, member: n2}
+            exp_annotations:
+              summary: Log time of raftlog and the clock of n2 differ by 1m 30s.
+              description: "`raftlog status` says which of them is wrong; see `raftlog docs clocks`."
+
   - name: a full disk, and one that fills up
     interval: 15s
     input_series:

@@ -94,6 +94,16 @@ groups:
           summary: "{{ $labels.member }} of {{ $labels.job }} is {{ $value }} entries behind its leader."
           description: "Its disk or network is slower than the others'. If it falls further back, it is sent a snapshot."
 
+      - alert: RaftlogClockDiffers
+        # A node is named once, not for each group. Log time that is behind corrects itself within this time.
+        expr: max by (job, member) (abs(raftlog_log_time_offset_seconds)) > 2
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Log time of {{ $labels.job }} and the clock of {{ $labels.member }} differ by {{ $value | humanizeDuration }}."
+          description: "`raftlog status` says which of them is wrong; see `raftlog docs clocks`."
+
       # -- disks and state
 
       - alert: RaftlogDiskFull
