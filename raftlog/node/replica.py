@@ -171,6 +171,8 @@ class Replica(ReplicaView):
         """The core knows that its state is not here yet."""
         self._leadership = self.raft.leadership
         """That of the last turn."""
+        self.watchers: dict[asyncio.Future[None], tuple[Index, NodeId | None]] = {}
+        """Each future is resolved once the applied index or the leader differs from its value. Owners remove theirs."""
 
     def start(self) -> None:
         """Restore its state, and take a first turn."""
@@ -295,7 +297,14 @@ class Replica(ReplicaView):
                 self.apply_queue.events.wake_readers()
         if full:
             self._end_full_turn(now)
+        if self.watchers:
+            self._wake_watchers((self.applied, raft.leader))
         return full
+
+    def _wake_watchers(self, present: tuple[Index, NodeId | None] | None) -> None:
+        for watcher, seen in self.watchers.items():
+            if seen != present and not watcher.done():
+                watcher.set_result(None)
 
     def _report_origin(self, now: Micros) -> None:
         if (origin := self.apply_queue.origin) is not self._origin:
@@ -363,6 +372,7 @@ class Replica(ReplicaView):
 
     def close(self, reason: str = "this node is shutting down") -> None:
         """Answer all callers that still wait."""
+        self._wake_watchers(None)
         self.apply_queue.close()
         self.proposals.close(reason)
         self.transfer.close()

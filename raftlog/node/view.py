@@ -1,5 +1,6 @@
 """`NodeView`: the part of `Node` that only reads, for the server's services, operators and metrics."""
 
+import asyncio
 from collections.abc import Iterator, Sequence
 from operator import attrgetter
 
@@ -70,6 +71,15 @@ class NodeView:
     def applied(self, group: GroupId) -> Index:
         """The index up to which local state reflects the group's log."""
         return self._replicas[group].applied
+
+    async def wait_for_change(self, group: GroupId) -> None:
+        """Wait until the group applies an entry, gets or loses a leader, or is closed."""
+        replica, changed = self._replicas[group], asyncio.get_running_loop().create_future()
+        replica.watchers[changed] = replica.applied, replica.raft.leader
+        try:
+            await changed
+        finally:
+            del replica.watchers[changed]
 
     def position(self, group: GroupId) -> Position:
         """Where in the group's event stream the state stands that queries see now."""

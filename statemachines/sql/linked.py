@@ -39,6 +39,12 @@ from statemachines.sql.values import MOST_BYTES, Blob, Value
 UNAVAILABLE = "__debezium_unavailable_value"
 """In the place of a value that is too long for a record."""
 _LONGEST_VALUE = 1 << 20
+_CHANGED_SOURCES = """
+    select name from raftlog_layouts where id in (select layout from raftlog_changes where position > ?) order by id
+"""
+_SOURCES_SUMMARY = """
+    select (select count(*) from raftlog_subscribers where not lost), ifnull(max(opened), 0) from raftlog_link_sources
+"""
 
 
 class SourcePage(msgspec.Struct, array_like=True):
@@ -51,6 +57,17 @@ class SourcePage(msgspec.Struct, array_like=True):
     """None: the source was given up, since it was too far behind."""
     commits: list[Commit] = []
     """Those of these records, in order."""
+
+
+class SourceActivity(msgspec.Struct, frozen=True, array_like=True):
+    """Which sources have new records."""
+
+    last: int = 0
+    """The position of the newest record."""
+    changed: list[str] | None = None
+    """The ids of these sources. None means unknown: the records are too many, or were removed."""
+    sources: tuple[int, int] = (0, 0)
+    """Changes whenever a source is opened, closed or given up."""
 
 
 class LinkedTables(FollowedTables):
@@ -118,6 +135,16 @@ class LinkedTables(FollowedTables):
             if not found or found[-1].position < cast(int, row[0]):
                 found.append(commits.commit_of(db, cast(int, row[0])))
         return SourcePage(source, kept_changes(db)[1], page, found)
+
+    @query
+    def source_activity(self, after: int) -> SourceActivity:
+        """Return the sources that have records after a position. The cost does not depend on the quiet sources."""
+        if not has_links(db := self.db):
+            return SourceActivity()
+        first, last = kept_changes(db)
+        is_known = first - 1 <= after <= last <= after + AT_ONCE
+        changed = [name for (name,) in db.execute(_CHANGED_SOURCES, (after,))] if is_known else None
+        return SourceActivity(last, changed, db.execute(_SOURCES_SUMMARY).fetchone())
 
     @query
     def source_commit(self, entry: int) -> Commit | None:

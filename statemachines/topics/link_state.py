@@ -213,6 +213,14 @@ class Links:
         if (state := self.by_name.get(name)) is not None and state.id == id:
             state.status = status
 
+    def inputs(self) -> dict[str, int]:
+        """Return the sum of the last stable offsets of the topic that each `FillLink` reads, by link id."""
+        return {
+            state.id: sum(part.stable for part in self._topics[state.link.topic].partitions)
+            for state in self.by_name.values()
+            if isinstance(state.link, FillLink)
+        }
+
     def note_append(self, entry: int) -> None:
         """An entry of the log has appended records."""
         self._appended = entry

@@ -396,6 +396,11 @@ class Topics(Machine):
         """The links of a topic; None: all."""
         return [each for each in self._links.by_name.values() if topic in (None, each.link.topic)]
 
+    @query
+    def link_inputs(self) -> dict[str, int]:
+        """For the id of each link that fills a table, a number that grows when its topic has more to read."""
+        return self._links.inputs()
+
     # -- consumer groups
 
     @command

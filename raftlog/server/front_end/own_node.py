@@ -19,7 +19,7 @@ from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.node import Node
 from raftlog.node.answer import future_of_callback
-from raftlog.node.applying.events import EventsGone
+from raftlog.node.applying.events import EventFilter, EventsGone
 from raftlog.server.access import AccessRole, Permit, Scope
 from raftlog.server.address import Address
 from raftlog.server.context import ServerContext
@@ -33,6 +33,8 @@ CALLER: ContextVar[Permit | None] = ContextVar("client of a front end", default=
 """Decides the calls that are made for the present connection. None: all are allowed."""
 
 _NO_CLUSTER = "this node belongs to no cluster yet"
+_ABSENT_SECONDS = 0.25
+"""How long `wait_for_change` waits for a group that does not run here."""
 
 
 class OwnNode:
@@ -118,13 +120,30 @@ class OwnNode:
         node = self._running(group)
         return 0 if node is None else node.applied(self._group)
 
+    async def wait_for_change(self, group: int) -> None:
+        """Wait until `applied` or `leader` changes. It may return earlier, so call it in a loop."""
+        if (node := self._running(group)) is None:
+            await asyncio.sleep(_ABSENT_SECONDS)
+        else:
+            await node.wait_for_change(self._group)
+
+    def feature_level(self, group: int) -> int:
+        """The feature level that all members of the group support; 0 if the group does not run here."""
+        node = self._running(group)
+        return 0 if node is None else node.replica(self._group).membership.versions.level
+
     def restored_at(self, group: int) -> Index:
         """The last entry of the backup from which the cluster was restored; 0: it was not."""
         node = self._running(group)
         return 0 if node is None else node.restored_at(self._group)
 
-    async def events(self, group: int, start: Position) -> tuple[Sequence[Emitted], Position]:
-        """Some events from a position on, and where the next ones begin. It does not wait for new ones.
+    async def events(
+        self, group: int, start: Position, *, wait: float = 0.0, kinds: tuple[str, ...] = ()
+    ) -> tuple[Sequence[Emitted], Position]:
+        """Some events from a position on, and where the next ones begin.
+
+        If nothing is new, wait up to `wait` seconds for an event whose class is named in `kinds` (empty: any event).
+        The result is then empty, and its position skips only events of other classes.
 
         Raises:
             Compacted: this node does not have them.
@@ -136,6 +155,8 @@ class OwnNode:
         found = await stream.read(start)
         if isinstance(found, EventsGone):
             raise Compacted(start, found.first)
+        if found is None and wait:
+            return (), max(start, await stream.wait_for_events(start, EventFilter(kinds=kinds), wait))
         return ((), start) if found is None else (found.rows, found.end)
 
     def set_gauge(self, name: str, text: str, label: str, values: Mapping[str, float]) -> None:

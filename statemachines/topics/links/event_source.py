@@ -44,8 +44,12 @@ class EventSource(Worker[EventsLink, Cursor]):
             self.report(
                 LinkStatus("running", lag, cursor.delivered, cursor.shortened, warning=cursor.warning)
             )
+            if position == cursor.position and not lag:
+                await self.other.wait_for_change(applied)
             try:
-                events, position = await self.other.node.events(0, start)
+                events, position = await self.other.node.events(
+                    0, start, wait=_STORE_SECONDS, kinds=tuple(self._decoders)
+                )
             except Compacted as gone:
                 raise CannotGoOn(
                     f"this node has no events from {start} to {gone.first}: have another one lead the topics "
@@ -56,8 +60,6 @@ class EventSource(Worker[EventsLink, Cursor]):
                 await self._deliver(wanted, position)
                 stored_at = self.clock()
             await asyncio.sleep(0)
-            if position == start:
-                await self.other.wait_for_entry(applied, _STORE_SECONDS)
 
     def _wanted_kinds(self) -> dict[str, msgspec.msgpack.Decoder[Any]]:
         machine = self.other.node.machine_class

@@ -2,7 +2,8 @@
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -17,12 +18,14 @@ from statemachines.topics.links.event_source import EventSource
 from statemachines.topics.links.schemas import BadSchema
 from statemachines.topics.links.table_sink import TableSink
 from statemachines.topics.links.table_source import TableSource
+from statemachines.topics.links.watchers import TableWatcher, TopicWatcher, Watcher
 from statemachines.topics.links.worker import CannotGoOn, Deposed, End, Worker
 from statemachines.topics.machine import Topics
 
 _ROUND_SECONDS = 0.25
-_CLEAN_ROUNDS = 40
-"""Rounds after which databases are asked for ends of links that are gone."""
+"""The minimum time between two rounds. A round runs only after the topics or a worker's status have changed."""
+_SWEEP_SECONDS = 30.0
+"""How often the leader asks each database for ends of removed links, which a late command can open again."""
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.25, 10.0
 """Seconds between a worker's failure and the next one's start."""
 _GAUGES: dict[str, tuple[str, Callable[[LinkStatus], float]]] = {
@@ -48,17 +51,47 @@ class LinkRunner:
         self._workers: dict[str, asyncio.Task[None]] = {}
         self._statuses: dict[str, LinkStatus] = {}
         """Both by the ids of their links."""
-        self._rounds_to_clean = 0
+        self._watchers: dict[int, Watcher] = {}
+        """By `OwnNode.machine_id`."""
+        self._tasks = asyncio.TaskGroup()
+        self._round_due = asyncio.Event()
+        self._sweep_due = asyncio.Event()
+        self._leads = False
 
     async def run(self) -> None:
         """Work until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with self._tasks:
+            self._tasks.create_task(self._watch_topics(), name="links: topics")
+            self._tasks.create_task(self._sweep(), name="links: unused ends")
             while True:
-                with suppress(CallError, MachineError, TimeoutError):  # the next round tries again
-                    await self._take_round(tasks)
+                self._round_due.clear()
+                try:
+                    await self._take_round()
+                except (CallError, MachineError, TimeoutError):
+                    self._round_due.set()
                 await asyncio.sleep(_ROUND_SECONDS)
+                await self._round_due.wait()
 
-    async def _take_round(self, tasks: asyncio.TaskGroup) -> None:
+    async def _watch_topics(self) -> None:
+        seen = None
+        while True:
+            if seen == (present := (self._node.applied(0), self._node.leader(0))):
+                await self._node.wait_for_change(0)
+            else:
+                seen = present
+                self._round_due.set()
+                await asyncio.sleep(_ROUND_SECONDS)  # busy topics must not wake this task for every entry
+
+    async def _sweep(self) -> None:
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_SWEEP_SECONDS if self._leads else None):
+                    await self._sweep_due.wait()
+            self._sweep_due.clear()
+            if self._leads:
+                await self._close_unused_ends()
+
+    async def _take_round(self) -> None:
         states = await self._topics.call(Topics.links)
         for name, (text, value) in _GAUGES.items():
             self._node.set_gauge(name, text, "link", {each.link.name: value(each.status) for each in states})
@@ -69,28 +102,36 @@ class LinkRunner:
             "; ".join(f"the link {each.link.name} has stopped: {each.status.error}" for each in failed),
         )
         due = {each.id: each for each in states if leads}
-        for id in self._workers.keys() - due.keys():
+        if leads != self._leads:
+            self._leads = leads
+            self._sweep_due.set()
+        for id in sorted(self._workers.keys() - due.keys()):
             self._workers.pop(id).cancel()
             del self._statuses[id]
-            self._rounds_to_clean = 0
+            self._sweep_due.set()
         for id, state in due.items():
             if id not in self._workers:
                 self._statuses[id] = state.status
-                self._workers[id] = tasks.create_task(self._keep_working(id), name=f"link {state.link.name}")
+                self._workers[id] = self._tasks.create_task(
+                    self._keep_working(id), name=f"link {state.link.name}"
+                )
             elif self._statuses[id] != state.status:
                 await self._topics.call(Topics.note_link, state.link.name, id, self._statuses[id])
-        if leads and self._rounds_to_clean <= 0:
-            self._rounds_to_clean = _CLEAN_ROUNDS
-            await self._close_unused_ends()
-        self._rounds_to_clean -= 1
 
     async def _close_unused_ends(self) -> None:
         """Have databases forget links that were removed, or that a restored backup has at their end only."""
-        for node in self._node.machines().values():
-            if _is_database(node) and (ends := await End(node).call(Sql.link_ends, self._node.machine_name)):
-                await self._topics.catch_up()  # an end is made after its link, so that link is known then
-                for id in sorted(set(ends) - {each.id for each in await self._topics.call(Topics.links)}):
-                    await End(node).call(Sql.close_link_end, id)
+        for database in map(End, filter(_is_database, self._node.machines().values())):
+            with suppress(CallError, MachineError, TimeoutError):  # the next sweep tries again
+                ends = set(await database.call(Sql.link_ends, self._node.machine_name))
+                if ends - self._workers.keys():
+                    await self._topics.catch_up()  # an end is made after its link, so that link is known then
+                    for id in sorted(ends - {each.id for each in await self._topics.call(Topics.links)}):
+                        await database.call(Sql.close_link_end, id)
+
+    def _set_status(self, id: str, status: LinkStatus) -> None:
+        if self._statuses.get(id, status) != status:
+            self._statuses[id] = status
+            self._round_due.set()
 
     async def _keep_working(self, id: str) -> None:
         pause, clock = _FIRST_PAUSE, asyncio.get_running_loop().time
@@ -103,7 +144,7 @@ class LinkRunner:
                 before = self._statuses[id]
                 if state == "failed" and before.error != reason:
                     self._node.log("a link cannot go on", link=id, reason=reason)
-                self._statuses[id] = msgspec.structs.replace(before, state=state, error=reason)
+                self._set_status(id, msgspec.structs.replace(before, state=state, error=reason))
                 is_lasting = state == "failed" and clock() - began < _LONGEST_PAUSE
                 pause = min(2 * pause, _LONGEST_PAUSE) if is_lasting else _FIRST_PAUSE
             await asyncio.sleep(pause)
@@ -112,13 +153,23 @@ class LinkRunner:
         await self._topics.catch_up()
         for state in await self._topics.call(Topics.links):
             if state.id == id:
-                await self._worker(state).run()
+                worker = self._worker(state)
+                with self._subscription(worker):
+                    await worker.run()
+
+    def _subscription(self, worker: Worker[Any, Any]) -> AbstractContextManager[None]:
+        """Have the watcher of the worker's source wake the worker. Event streams wake their readers themselves."""
+        if isinstance(worker, EventSource):
+            return nullcontext()
+        kind, end = (
+            (TableWatcher, worker.other) if isinstance(worker, TableSource) else (TopicWatcher, self._topics)
+        )
+        if (machine := end.node.machine_id) not in self._watchers:
+            self._watchers[machine] = kind(end, self._tasks)
+        return self._watchers[machine].subscribed(worker.state.id, worker.wake_up)
 
     def _worker(self, state: LinkState) -> Worker[Any, Any]:
-        def report(status: LinkStatus) -> None:
-            self._statuses[state.id] = status
-
-        link, machines = state.link, self._node.machines()
+        link, machines, report = state.link, self._node.machines(), partial(self._set_status, state.id)
         if (other := machines.get(link.machine)) is None:
             raise CannotGoOn(f"the leader runs no machine {link.machine!r}, only: {', '.join(machines)}")
         if isinstance(link, EventsLink):

@@ -56,7 +56,7 @@ class TableSink(Worker[FillLink, Cursor]):
         await self._resume()
         while True:
             await self._report_refusals()
-            applied, bounds = self.topics.applied, await self.bounds(self.link.topic)
+            bounds = await self.bounds(self.link.topic)
             behind = {at: each.stable - self._offsets.next.get(at, 0) for at, each in enumerate(bounds)}
             self._report(sum(max(0, each) for each in behind.values()))
             due = [at for at, count in behind.items() if count > 0]
@@ -65,7 +65,7 @@ class TableSink(Worker[FillLink, Cursor]):
             for at in due:
                 await self._fill_from(at, bounds[at].start)
             if not due:
-                await self.topics.wait_for_entry(applied)
+                await self.sleep()
 
     async def _resume(self) -> None:
         """Take up the database's position. After a restore it goes back to where the topic then ended."""

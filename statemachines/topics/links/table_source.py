@@ -17,11 +17,9 @@ from statemachines.topics.link_state import LinkStatus, TableLink
 from statemachines.topics.links.envelope import CONNECTOR, EPOCH, Layout, Origin, change
 from statemachines.topics.links.messages import Message
 from statemachines.topics.links.repairs import Correction, missing_rows, undone_changes
-from statemachines.topics.links.worker import Shipment, Worker
+from statemachines.topics.links.worker import UNSTORED_POSITIONS, Shipment, Worker
 
 _CONFIRM_SECONDS = 30.0
-_UNSTORED = 10_000
-"""Positions with nothing for this link that it passes before it says so."""
 
 
 class Cursor(msgspec.Struct, frozen=True):
@@ -55,6 +53,8 @@ class TableSource(Worker[TableLink, Cursor]):
     """The time of the records that are being made."""
     _confirmed = (0, -math.inf)
     """The last position that it has confirmed, and when."""
+    _released = -1
+    """`Source.confirmed` before that confirmation."""
 
     async def run(self) -> None:
         """See `Worker.run`."""
@@ -71,8 +71,9 @@ class TableSource(Worker[TableLink, Cursor]):
             await self._follow_restore()
         passed = 0
         while True:
-            cursor, applied = self.cursor, self.other.applied
-            after = max(passed, cursor.copied if cursor.is_copying else cursor.position)
+            cursor = self.cursor
+            stored = cursor.copied if cursor.is_copying else cursor.position
+            after = max(passed, stored)
             page = await self.other.call(Sql.source_page, self.state.id, after, snapshot=cursor.is_copying)
             passed = 0
             if page.changes is None or cursor.position < page.source.confirmed:
@@ -81,16 +82,15 @@ class TableSource(Worker[TableLink, Cursor]):
             self._report(page.last - (cursor.position if cursor.is_copying else min(after, page.last)))
             if page.changes.rows:
                 await self._deliver(page, page.changes)
-            elif (
-                page.changes.position - (cursor.copied if cursor.is_copying else cursor.position) >= _UNSTORED
-            ):
+            elif page.changes.position - stored >= UNSTORED_POSITIONS:
                 await self.advance(self._at(page.changes.position))
             elif cursor.is_copying:
                 await self.other.call(Sql.copy_source, self.state.id)
             else:
                 passed = page.changes.position
                 self._report(0)
-                await self.other.wait_for_entry(applied)
+                await self._rest(page.source)
+                continue
             await self._confirm(page.source)
 
     async def _deliver(self, page: SourcePage, changes: ChangesPage) -> None:
@@ -215,7 +215,17 @@ class TableSource(Worker[TableLink, Cursor]):
         is_due = position - before >= AT_ONCE // 2 or self.clock() - at >= _CONFIRM_SECONDS
         if is_due and position > source.confirmed:
             await self.other.call(Sql.confirm_source, source.id, position, self.link.keep_ms)
-            self._confirmed = position, self.clock()
+            self._confirmed, self._released = (position, self.clock()), source.confirmed
+
+    async def _rest(self, source: Source) -> None:
+        """Sleep until the table changes, or until the database can remove more of what the topic has."""
+        # If the last confirmation released nothing, the changes are still too young to be removed.
+        was_futile = (self._confirmed[0], self._released) == (self.cursor.position, source.confirmed)
+        await self._confirm(source)
+        if self.cursor.position <= source.confirmed:
+            await self.sleep()
+        else:
+            await self.sleep(max(_CONFIRM_SECONDS, self.link.keep_ms / 1000 if was_futile else 0))
 
     def _report(self, lag: int) -> None:
         cursor = self.cursor

@@ -4,6 +4,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Generic, ParamSpec, TypeVar
 
 import msgspec
@@ -26,7 +27,8 @@ CALL_SECONDS = 60.0
 """After which a call is given up, and the worker begins again."""
 COMMAND_BYTES = 1_000_000
 """Of the records or rows in one command."""
-_POLL_SECONDS = 0.025
+UNSTORED_POSITIONS = 10_000
+"""How many changes of other tables a link skips before it stores its position."""
 _READ_BYTES = 256 << 10
 """What is decoded at once: the node does nothing else meanwhile."""
 
@@ -64,12 +66,10 @@ class End:
         """The last entry that queries reflect."""
         return self.node.applied(0)
 
-    async def wait_for_entry(self, after: int, seconds: float = 5.0) -> None:
-        """Wait until a later entry is applied, or for so long."""
-        for _ in range(round(seconds / _POLL_SECONDS)):
-            await asyncio.sleep(_POLL_SECONDS)
-            if self.applied != after:
-                return
+    async def wait_for_change(self, applied: int) -> None:
+        """Wait until an entry after `applied` is applied, or the leader changes."""
+        if self.applied == applied:
+            await self.node.wait_for_change(0)
 
 
 class Worker(ABC, Generic[L, C]):
@@ -93,10 +93,19 @@ class Worker(ABC, Generic[L, C]):
         self.clock = asyncio.get_running_loop().time
         self.room = COMMAND_BYTES
         """Bytes of the records of one advance."""
+        self.wake_up = asyncio.Event()
+        """Set by a `Watcher` when the source may have changed."""
 
     @abstractmethod
     async def run(self) -> None:
         """Work until cancelled."""
+
+    async def sleep(self, seconds: float | None = None) -> None:
+        """Wait until the source may have changed since the last call, or until `seconds` have passed."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self.wake_up.wait()
+        self.wake_up.clear()
 
     async def measure_room(self) -> None:
         """Find out how large batches may be."""

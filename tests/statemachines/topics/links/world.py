@@ -6,6 +6,7 @@ import random
 from contextlib import asynccontextmanager
 
 from raftlog import AnswerBeside, CallFailed, CallUnknown, Context, Kind, decode_result, encode_call
+from raftlog.core.versions import LEVEL
 from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, Statement
 from statemachines.topics import Topics
@@ -25,6 +26,7 @@ class Group:
         self.world, self.machine_name, self.machine = world, name, machine
         self.machine_class = type(machine)
         self.index = self.restored = index
+        self.machine_id, self.changed = name, asyncio.Event()
 
     @property
     def cluster(self):
@@ -38,13 +40,17 @@ class Group:
             except AnswerBeside as beside:
                 return decode_result(method, beside.work())
         self.index += 1
+        self.changed.set()
         self.world.time += 400
-        result = self.machine.apply(body, Context(index=self.index, log_time=self.world.time))
+        result = self.machine.apply(
+            body, Context(index=self.index, log_time=self.world.time, level=self.world.level)
+        )
         assert result.kind in (Kind.OK, Kind.ERROR), result
         return decode_result(method, result)
 
     async def call(self, group, method, *args, **kwargs):
         world = self.world
+        world.calls.append(method)
         if method.call.is_query:
             return self.run(method, *args, **kwargs)
         world.before_command(method)
@@ -76,6 +82,13 @@ class Group:
     def applied(self, group):
         return self.index
 
+    async def wait_for_change(self, group):
+        self.changed.clear()
+        await self.changed.wait()
+
+    def feature_level(self, group):
+        return self.world.level
+
     def restored_at(self, group):
         return self.restored
 
@@ -102,6 +115,7 @@ class World:
         self.random, self.faults, self.late = random.Random(seed), faults, []
         self.cluster, self.time = 1, 1_700_000_000_000_000
         self.before_command = lambda method: None
+        self.level, self.calls = LEVEL, []
         kinds = {"topics": Topics, "sql": Sql, "copy": Sql}
         self.groups = {name: Group(self, name, kind()) for name, kind in kinds.items()}
 
