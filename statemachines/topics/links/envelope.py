@@ -41,6 +41,8 @@ class Origin(msgspec.Struct, omit_defaults=True, gc=False):
     """Why the link has made a change that no statement made: `restore` or `missing`."""
     unavailable: list[str] = []
     """The values that were too long, as `after.photo`."""
+    next_key: list[str] = msgspec.field(name="nextKey", default_factory=list)
+    """In a deletion that precedes a snapshot with another primary key: the fields of that key."""
 
 
 class Envelope(msgspec.Struct, gc=False):
@@ -64,6 +66,7 @@ class Layout:
         self._names = [name.partition(":")[2] for name in names if name.startswith((KEY, VALUE))]
         self._keys = [(at, name[len(KEY) :]) for at, name in enumerate(names) if name.startswith(KEY)]
         self._keys += [(at, "rowid") for at, name in enumerate(names) if name.startswith(ROW_ID)]
+        self.key_names = [name for _, name in self._keys]
 
     def keyed(self, values: Sequence[Value]) -> tuple[bytes, Row]:
         """The key of a row, and the row."""
@@ -103,6 +106,12 @@ def own_envelope(message: Message, db: str, table: str) -> Envelope | None:
         if (origin.connector, origin.db, origin.table.lower()) == (CONNECTOR, db, table.lower())
         else None
     )
+
+
+def key_names(key: bytes) -> list[str]:
+    """Return the field names of a key that `Layout` has made. A hashed key has none."""
+    names = list(msgspec.json.decode(key))
+    return [] if names == ["sha256"] else names
 
 
 def from_json(value: object) -> object:

@@ -4,7 +4,7 @@ Both ways read the topic, with the corrections that it has already. So a worker 
 """
 
 import sqlite3
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
 from contextlib import closing
 from typing import Any, TypeAlias
 
@@ -20,8 +20,14 @@ _MOST_UNDONE_BYTES = 64 << 20
 """Of the records that are taken back: they are in memory. Beyond it a new snapshot is taken."""
 
 
-async def missing_rows(worker: Worker[TableLink, Any], ends: Sequence[int]) -> AsyncIterator[Correction]:
-    """After a snapshot that began at these offsets: the rows that the topic had before, and the snapshot has not."""
+async def missing_rows(
+    worker: Worker[TableLink, Any], ends: Sequence[int], undelivered: AsyncIterable[list[bytes]] | None = None
+) -> AsyncIterator[Correction]:
+    """Yield a deletion for each row that the topic had before a snapshot, and that the snapshot lacks.
+
+    The snapshot began at the offsets `ends`. `undelivered` yields its keys that are not in the topic yet. It is
+    exhausted before the first deletion.
+    """
     bounds = await worker.bounds(worker.link.topic)
     earlier = [(at, bounds[at].start, end) for at, end in enumerate(ends) if bounds[at].start < end]
     if not earlier:
@@ -37,6 +43,9 @@ async def missing_rows(worker: Worker[TableLink, Any], ends: Sequence[int]) -> A
         for at, end in enumerate(ends):
             async for records in worker.scan(at, end, bounds[at].end):
                 _forget(keys, records)
+        if undelivered is not None:
+            async for some in undelivered:
+                keys.executemany("delete from live where key = ?", zip(some))
         find = "select 1 from live where key = ? and part = ? and at = ?"
         for span in earlier if keys.execute("select 1 from live").fetchone() else ():
             async for records in worker.scan(*span):

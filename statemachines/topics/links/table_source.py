@@ -1,9 +1,9 @@
 """`TableSource`: the worker that appends a table's snapshot and changes to a topic."""
 
 import math
-from collections.abc import AsyncIterable
+from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from itertools import takewhile
-from typing import cast
+from typing import Literal, cast
 
 import msgspec
 
@@ -14,7 +14,7 @@ from statemachines.sql.links.commits import Commit
 from statemachines.sql.links.sources import BEGIN, END, READ, Source
 from statemachines.sql.subscribers import AT_ONCE, DELETE, INSERT
 from statemachines.topics.link_state import LinkStatus, TableLink
-from statemachines.topics.links.envelope import CONNECTOR, EPOCH, Layout, Origin, change
+from statemachines.topics.links.envelope import CONNECTOR, EPOCH, Layout, Origin, change, key_names
 from statemachines.topics.links.messages import Message
 from statemachines.topics.links.repairs import Correction, missing_rows, undone_changes
 from statemachines.topics.links.worker import UNSTORED_POSITIONS, Shipment, Worker
@@ -43,6 +43,8 @@ class Cursor(msgspec.Struct, frozen=True):
     delivered: int = 0
     shortened: int = 0
     warning: str = ""
+    deletions: Literal["first", "done", "last"] = "last"
+    """When the rows that the snapshot lacks are deleted. Release 0.2.0 deletes them last."""
 
 
 class TableSource(Worker[TableLink, Cursor]):
@@ -100,6 +102,9 @@ class TableSource(Worker[TableLink, Cursor]):
         rows = list(takewhile(lambda row: row[2] not in (BEGIN, END), changes.rows))
         commits, shipment = iter(page.commits), Shipment(self)
         commit, done, count, shortened = next(commits), 0, 0, 0
+        if self.cursor.deletions == "first" and changes.rows[0][2] != BEGIN:
+            await self._delete_missing_rows(layouts[cast(int, changes.rows[0][1])], commit)
+            return
         for row in rows:
             position = cast(int, row[0])
             while commit.position < position:
@@ -117,10 +122,43 @@ class TableSource(Worker[TableLink, Cursor]):
         if not self.cursor.is_copying:
             await self._begin(position)
             return
-        if changes.rows[0][2] == END:  # a BEGIN here ends a snapshot that will never be complete
+        # A BEGIN here ends a snapshot that will never be complete.
+        if changes.rows[0][2] == END and self.cursor.deletions == "last":
             origin = self._origin(self.cursor.began, commit, reason="missing")
             await self._correct(missing_rows(self, self.cursor.ends), origin)
         await self.advance(self.moved(copied=position, is_copying=False))
+
+    async def _delete_missing_rows(self, layout: Layout, commit: Commit) -> None:
+        """Delete the rows that the topic has and the snapshot lacks, before any row of the snapshot is delivered.
+
+        A later deletion could remove a row of the snapshot from a copy: `{"id": 1}` and `{"id": 1, "shop": 7}` are two
+        keys in the topic, but one row in a table. If the table changed again before the snapshot was complete, delete
+        only the keys with other fields, so that the topic never has live keys of two kinds.
+        """
+        is_complete = False
+
+        async def snapshot_keys() -> AsyncIterator[list[bytes]]:
+            nonlocal is_complete
+            after = self.cursor.began
+            while self.cursor.is_copying:
+                page = await self.other.call(Sql.source_page, self.state.id, after, snapshot=True)
+                if page.changes is None:
+                    return
+                self._report(page.last - self.cursor.position)
+                rows = list(takewhile(lambda row: row[2] == READ, page.changes.rows))
+                yield [layout.keyed(row[3 + layout.width :])[0] for row in rows]
+                if marks := page.changes.rows[len(rows) :]:
+                    is_complete = marks[0][2] == END
+                    return
+                if (after := page.changes.position) >= page.last:
+                    if not page.source.is_copying:
+                        return
+                    await self.other.call(Sql.copy_source, self.state.id)
+
+        missing = missing_rows(self, self.cursor.ends, snapshot_keys())
+        due = (each async for each in missing if is_complete or key_names(each[0]) != layout.key_names)
+        await self._correct(due, self._origin(self.cursor.began, commit, reason="missing"), layout.key_names)
+        await self.advance(self.moved(deletions="done" if is_complete else "last"))
 
     def _messages(self, row: list[Value], layout: Layout, commit: Commit) -> tuple[list[Message], bool]:
         """The records for one of the source's, and whether they have all its values."""
@@ -158,11 +196,8 @@ class TableSource(Worker[TableLink, Cursor]):
     async def _begin(self, position: int, **changes: object) -> None:
         """Go on with the snapshot that begins there."""
         ends = [each.end for each in await self.bounds(self.link.topic)]
-        await self.advance(
-            self.moved(
-                position=position, began=position, copied=position, is_copying=True, ends=ends, **changes
-            )
-        )
+        changes |= {"is_copying": True, "ends": ends, "deletions": "first" if any(ends) else "done"}
+        await self.advance(self.moved(position=position, began=position, copied=position, **changes))
 
     async def _begin_again(self, source: Source, *, is_lost: bool) -> None:
         """Go on with a snapshot: the first one, or a new one since the database lacks the next changes."""
@@ -197,13 +232,14 @@ class TableSource(Worker[TableLink, Cursor]):
         )
         await self.advance(resumed)
 
-    async def _correct(self, corrections: AsyncIterable[Correction], origin: Origin) -> None:
+    async def _correct(self, corrections: AsyncIterable[Correction], origin: Origin, next_key: Sequence[str] = ()) -> None:
         """Append changes of the link's own. The cursor stays: a later worker sees in the topic which are done."""
         shipment, self._now = Shipment(self), self.log_time
         async for key, before, after in corrections:
-            messages = change(
-                key, before, after, msgspec.structs.replace(origin, unavailable=[]), self._now, self.room
-            )
+            own = msgspec.structs.replace(origin, unavailable=[])
+            if next_key and key_names(key) not in ([], next_key):
+                own.next_key = list(next_key)
+            messages = change(key, before, after, own, self._now, self.room)
             if not shipment.has_room(messages):
                 await shipment.send(self.cursor)
             shipment.add(messages)

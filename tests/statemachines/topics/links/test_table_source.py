@@ -150,10 +150,10 @@ async def test_a_table_that_is_altered_rebuilt_or_dropped():
     )
     await world.settle()
     assert [(key["id"], value and value["op"]) for key, value in world.changes()[count:]] == [
-        (1, "r"),
-        (2, "r"),
         (3, "d"),
         (3, None),
+        (1, "r"),
+        (2, "r"),
     ]
     assert world.rows("select * from t", "copy") == world.rows("select * from t")
     world.sql("drop table t")
@@ -202,10 +202,10 @@ async def test_the_database_keeps_nothing_for_good():
     world.follow()
     await world.settle()
     assert [(key["id"], value and value["op"]) for key, value in world.changes()[3:]] == [
-        (1, "r"),
-        (3, "r"),
         (2, "d"),
         (2, None),
+        (1, "r"),
+        (3, "r"),
     ]
 
 
