@@ -94,18 +94,13 @@ def change(
     return [message, *tombstone]
 
 
-def own_envelope(message: Message, db: str, table: str) -> Envelope | None:
-    """The value of a record that a link of this table has written; None for any other."""
+def decode_envelope(message: Message) -> Envelope | None:
+    """Return the value of a record that a link has written, or None for any other record."""
     try:
         found = _decode(message.value or b"")
     except (ValueError, RecursionError):
         return None
-    origin = found.source
-    return (
-        found
-        if (origin.connector, origin.db, origin.table.lower()) == (CONNECTOR, db, table.lower())
-        else None
-    )
+    return found if found.source.connector == CONNECTOR else None
 
 
 def key_names(key: bytes) -> list[str]:

@@ -9,7 +9,7 @@ from contextlib import closing
 from typing import Any, TypeAlias
 
 from statemachines.topics.link_state import TableLink
-from statemachines.topics.links.envelope import EPOCH, Envelope, Row, own_envelope
+from statemachines.topics.links.envelope import EPOCH, Envelope, Row, decode_envelope
 from statemachines.topics.links.messages import Stored
 from statemachines.topics.links.worker import Worker
 from statemachines.topics.machine import Topics
@@ -98,7 +98,9 @@ async def _differences(
 
 
 def _envelope(worker: Worker[TableLink, Any], record: Stored) -> Envelope | None:
-    return own_envelope(record.message, worker.link.machine, worker.link.table)
+    found, link = decode_envelope(record.message), worker.link
+    is_own = found and (found.source.db, found.source.table.lower()) == (link.machine, link.table.lower())
+    return found if is_own else None
 
 
 def _forget(keys: sqlite3.Connection, records: Iterable[Stored]) -> None:

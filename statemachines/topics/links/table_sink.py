@@ -10,9 +10,12 @@ from statemachines.sql import Sql, SqlError
 from statemachines.sql.links.sinks import MOST_WRITES, Delivery, Refusal
 from statemachines.topics.link_state import FillLink, LinkStatus
 from statemachines.topics.links.messages import Message, Stored
+from statemachines.topics.links.ordering import in_source_order
 from statemachines.topics.links.rows import NeedsAlteration, RowWriter, Unfit
 from statemachines.topics.links.schemas import row_check
 from statemachines.topics.links.worker import COMMAND_BYTES, CannotGoOn, Shipment, Worker, decode_cursor
+from statemachines.topics.machine import Topics
+from statemachines.topics.views import Part
 
 _HEADER = b"__connect.errors."
 """Kafka Connect's names for what is known of a refused record."""
@@ -57,15 +60,15 @@ class TableSink(Worker[FillLink, Cursor]):
         while True:
             await self._report_refusals()
             bounds = await self.bounds(self.link.topic)
-            behind = {at: each.stable - self._offsets.next.get(at, 0) for at, each in enumerate(bounds)}
-            self._report(sum(max(0, each) for each in behind.values()))
-            due = [at for at, count in behind.items() if count > 0]
-            if due:
-                await self._load_table()
-            for at in due:
-                await self._fill_from(at, bounds[at].start)
-            if not due:
+            spans = {at: range(self._offsets.next.get(at, 0), each.stable) for at, each in enumerate(bounds)}
+            self._report(spans)
+            if not (due := {at: span for at, span in spans.items() if span}):
                 await self.sleep()
+                continue
+            await self._load_table()
+            async for records, ends in in_source_order(self._read_from, due):
+                await self._fill(records, ends)
+                self._report(due)
 
     async def _resume(self) -> None:
         """Take up the database's position. After a restore it goes back to where the topic then ended."""
@@ -90,7 +93,7 @@ class TableSink(Worker[FillLink, Cursor]):
         warning = before.warning
         if lost := sum(before.next.values()) - sum(offsets.values()):
             warning = f"the table has the rows of up to {lost:,} records that the restored topic lacks"
-        await self._send(Offsets(self.cluster, offsets, before.delivered, warning), ends=ends)
+        await self._send(msgspec.structs.replace(before, next=offsets, warning=warning), ends=ends)
 
     async def _load_table(self) -> None:
         link = self.link
@@ -102,20 +105,23 @@ class TableSink(Worker[FillLink, Cursor]):
             )
         self._writer = RowWriter(link.table, self._table, create=link.create, check=self._check)
 
-    async def _fill_from(self, partition: int, start: int) -> None:
-        """Write the next records of a partition."""
-        offset = self._offsets.next.get(partition, 0)
+    async def _read_from(self, partition: int, offset: int) -> tuple[list[Stored], int]:
+        (bounds,) = await self.topics.call(Topics.read, [Part(self.link.topic, partition, 0, 0)], 0)
+        start = bounds.start
         if 0 < offset < start:
             warning = (
                 f"{start - offset:,} records of partition {partition} were deleted before they were read"
             )
             self._offsets = msgspec.structs.replace(self._offsets, warning=warning)
-        records, end = await self.read(self.link.topic, partition, max(offset, start))
+        return await self.read(self.link.topic, partition, max(offset, start))
+
+    async def _fill(self, records: list[Stored], ends: dict[int, int]) -> None:
+        """Write records, and advance to the offsets `ends` with the last record."""
         done, most = 0, MOST_WRITES
         while done < len(records):
             some = records[done : done + most]
             try:
-                done += await self._write(some, end if done + most >= len(records) else None)
+                done += await self._write(some, ends if done + most >= len(records) else {})
                 most = min(2 * most, MOST_WRITES)
             except SqlError as error:  # such as a deferred constraint: halving finds the record
                 most = max(len(some) // 2, 1)
@@ -123,11 +129,11 @@ class TableSink(Worker[FillLink, Cursor]):
                     if some[0].damage:
                         raise
                     records[done] = some[0]._replace(damage=error.reason)
-        if self._offsets.next.get(partition, 0) < end:
-            await self._send(self._offsets_at(partition, end, 0))
+        if not records:
+            await self._send(self._offsets_at(ends, 0))
 
-    async def _write(self, records: Sequence[Stored], end: int | None) -> int:
-        """Send one command with some of the records, after the last of which comes `end`; returns how many."""
+    async def _write(self, records: Sequence[Stored], ends: dict[int, int]) -> int:
+        """Send one command with the first records, and return their number. `ends` are the offsets after all records."""
         statements, writes, size, count = dict[str, int](), list[Any](), 0, 0
         for record in records:
             try:
@@ -149,9 +155,8 @@ class TableSink(Worker[FillLink, Cursor]):
             count += 1
             if not count % _AT_ONCE:
                 await asyncio.sleep(0)
-        last = records[count - 1]
-        after = end if end is not None and count == len(records) else last.offset + 1
-        offsets = self._offsets_at(last.partition, after, count)
+        after = {each.partition: each.offset + 1 for each in records[:count]}
+        offsets = self._offsets_at(after | ends if count == len(records) else after, count)
         if await self._send(offsets, statements=list(statements), writes=writes):
             await self._report_refusals()
         return count
@@ -175,11 +180,9 @@ class TableSink(Worker[FillLink, Cursor]):
             raise
         return *found, size
 
-    def _offsets_at(self, partition: int, offset: int, count: int) -> Offsets:
+    def _offsets_at(self, offsets: dict[int, int], count: int) -> Offsets:
         before = self._offsets
-        return Offsets(
-            self.cluster, before.next | {partition: offset}, before.delivered + count, before.warning
-        )
+        return msgspec.structs.replace(before, next=before.next | offsets, delivered=before.delivered + count)
 
     async def _send(self, offsets: Offsets, **content: Any) -> int:
         """Have the database take a step to these offsets; returns how many records it has refused."""
@@ -253,6 +256,7 @@ class TableSink(Worker[FillLink, Cursor]):
         why = b"the record is gone" if record is None else b"the record is too large"
         return Message(None, b"", now, [*headers, (b"unavailable", why)])
 
-    def _report(self, lag: int) -> None:
+    def _report(self, spans: dict[int, range]) -> None:
         offsets = self._offsets
+        lag = sum(max(0, span.stop - offsets.next.get(at, 0)) for at, span in spans.items())
         self.report(LinkStatus("running", lag, offsets.delivered, self.cursor.count, warning=offsets.warning))

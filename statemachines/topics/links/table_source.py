@@ -232,7 +232,9 @@ class TableSource(Worker[TableLink, Cursor]):
         )
         await self.advance(resumed)
 
-    async def _correct(self, corrections: AsyncIterable[Correction], origin: Origin, next_key: Sequence[str] = ()) -> None:
+    async def _correct(
+        self, corrections: AsyncIterable[Correction], origin: Origin, next_key: Sequence[str] = ()
+    ) -> None:
         """Append changes of the link's own. The cursor stays: a later worker sees in the topic which are done."""
         shipment, self._now = Shipment(self), self.log_time
         async for key, before, after in corrections:
