@@ -12,7 +12,7 @@ from raftlog import Context, Database, Result, command, query
 from statemachines.sql.errors import SqlError
 from statemachines.sql.following import ChangesPage, FollowedTables, read_page
 from statemachines.sql.links import commits, sinks, sources
-from statemachines.sql.links.columns import TableColumns
+from statemachines.sql.links.columns import TableColumns, unique_keys
 from statemachines.sql.links.commits import Commit
 from statemachines.sql.links.sinks import Delivery, Refusal, Sink
 from statemachines.sql.links.sources import BEGIN, END, READ, Source
@@ -57,6 +57,8 @@ class SourcePage(msgspec.Struct, array_like=True):
     """None: the source was given up, since it was too far behind."""
     commits: list[Commit] = []
     """Those of these records, in order."""
+    unique: list[dict[str, str]] = []
+    """The table's present unique indexes, as columns with their collations."""
 
 
 class SourceActivity(msgspec.Struct, frozen=True, array_like=True):
@@ -134,7 +136,8 @@ class LinkedTables(FollowedTables):
         for row in page.rows:
             if not found or found[-1].position < cast(int, row[0]):
                 found.append(commits.commit_of(db, cast(int, row[0])))
-        return SourcePage(source, kept_changes(db)[1], page, found)
+        unique = unique_keys(db, source.name) if page.rows else []
+        return SourcePage(source, kept_changes(db)[1], page, found, unique)
 
     @query
     def source_activity(self, after: int) -> SourceActivity:

@@ -52,3 +52,15 @@ class TableColumns(msgspec.Struct, frozen=True, array_like=True):
         """A name of the rows' id that no column hides."""
         taken = {each.name.lower() for each in self.columns}
         return next((name for name in ROW_IDS if name not in taken), None)
+
+
+def unique_keys(db: Database, table: str) -> list[dict[str, str]]:
+    """Return the columns and collations of each plain unique index, except the primary key."""
+    select = """
+        select list.name, part.name, part.coll from pragma_index_list(?) list, pragma_index_xinfo(list.name) part
+        where list."unique" and not list.partial and list.origin != 'pk' and part.key order by list.name, part.seqno
+    """
+    indexes = dict[str, dict[str, str]]()
+    for index, column, collation in db.execute(select, (table,)).fetchall():
+        indexes.setdefault(index, {})[column or ""] = collation
+    return [columns for columns in indexes.values() if "" not in columns]

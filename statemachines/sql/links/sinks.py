@@ -2,6 +2,7 @@
 
 import sqlite3
 from collections.abc import Iterator, Sequence
+from functools import cache
 from itertools import groupby
 from operator import attrgetter
 
@@ -11,10 +12,12 @@ from raftlog import Database
 from statemachines.sql.errors import SqlError
 from statemachines.sql.links.columns import TableColumns
 from statemachines.sql.links.tables import LinkError, LinkMoved, has_links
-from statemachines.sql.values import Value, to_sqlite
+from statemachines.sql.values import Value, quoted, to_sqlite
 
 MOST_WRITES = 1 << 12
 """In one command."""
+EXACT_COPIES = 7
+"""The feature level from which on a `Delivery` may use `rules`, `replaces` and `defers`. Below it they are ignored."""
 _ERRORS = (sqlite3.Error, sqlite3.Warning, ValueError, OverflowError)
 
 
@@ -27,6 +30,13 @@ class Sink(msgspec.Struct, frozen=True, array_like=True):
     """The position in the topic, as the link's worker encodes it."""
 
 
+class Rule(msgspec.Struct, frozen=True, array_like=True):
+    """Extra handling for the writes of one statement."""
+
+    eviction: str = ""
+    """If a write fails, run this statement with the same values, and try the write again."""
+
+
 class Write(msgspec.Struct, array_like=True):
     """What a record does to the table."""
 
@@ -35,6 +45,7 @@ class Write(msgspec.Struct, array_like=True):
     statement: str
     """Empty: it is refused, and the only value is the reason."""
     values: list[Value]
+    rule: Rule
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True):
@@ -66,6 +77,12 @@ class Delivery(msgspec.Struct, array_like=True):
     """They are kept for so long all the same, for backups."""
     ends: list[int] = []
     """After a restore: where each partition ended. Refusals of later records are void."""
+    rules: dict[int, Rule] = {}
+    """By the number of the statement."""
+    replaces: bool = False
+    """The alteration creates the table again, with another primary key. The table must be empty."""
+    defers: bool = False
+    """Check foreign keys after the last write, so that a row can refer to a later row."""
 
 
 def require_sink(db: Database, id: str) -> Sink:
@@ -87,11 +104,20 @@ def deliver(db: Database, id: str, delivery: Delivery, now: int) -> int:
     if require_sink(db, id).step != delivery.step:
         raise LinkMoved("another node has gone on with the link")
     _check_table(db, delivery)
-    writes = [Write(part, at, delivery.statements[sql], values) for part, at, sql, values in delivery.writes]
+    if db.level < EXACT_COPIES:
+        delivery = msgspec.structs.replace(delivery, rules={}, replaces=False, defers=False)
+    writes = [
+        Write(part, at, delivery.statements[sql], values, delivery.rules.get(sql, Rule()))
+        for part, at, sql, values in delivery.writes
+    ]
     try:
-        if delivery.alteration:
+        if delivery.defers:
+            db.defer_foreign_keys()
+        if delivery.replaces:
+            _replace_table(db, delivery.table, delivery.alteration)
+        elif delivery.alteration:
             db.execute(delivery.alteration)
-        refused = list(_write(db, writes))
+        refused = list(_write(db, delivery.table, writes))
     except _ERRORS as error:
         raise SqlError(getattr(error.__cause__, "reason", str(error)), 0) from error
     step = delivery.step + 1
@@ -123,14 +149,46 @@ def _check_table(db: Database, delivery: Delivery) -> None:
         raise LinkError(f"the table {delivery.table} cannot be written: {error}") from error
 
 
-def _write(db: Database, writes: Sequence[Write]) -> Iterator[tuple[Write, str]]:
+def _replace_table(db: Database, table: str, definition: str) -> None:
+    """Create an empty table again from another definition, with its indexes and triggers."""
+    problem = f"the source of {table} has a new primary key, but the link cannot recreate the table"
+    remedy = f"drop {table}, and the link creates and fills it again"
+    if db.execute(f"select 1 from {quoted(table)} limit 1").fetchone():
+        raise LinkError(f"{problem}, because it has rows that the topic did not delete: {remedy}")
+    dependents = """
+        select sql from sqlite_schema where tbl_name = ? collate nocase and type in ('index', 'trigger')
+        and sql is not null and name not like 'raftlog~_changes~_%' escape '~' order by rowid
+    """
+    statements = [sql for (sql,) in db.execute(dependents, (table,)).fetchall()]
+    try:
+        for statement in (f"drop table {quoted(table)}", definition, *statements):
+            db.execute(statement)
+    except _ERRORS as error:
+        raise LinkError(f"{problem} ({error}): {remedy}") from error
+
+
+def _write(db: Database, table: str, writes: Sequence[Write]) -> Iterator[tuple[Write, str]]:
     """Run all at once if that works, else one by one; gives those that are refused, with the reason."""
     are_done = _why_failed(db, [each for each in writes if each.statement]) is None
+    # A later record brings an evicted row back, but not the rows that were deleted with it.
+    may_evict = cache(lambda: not _has_delete_actions(db, table))
     for write in writes:
         if not write.statement:
             yield write, str(write.values[0])
         elif not are_done and (reason := _why_failed(db, [write])) is not None:
-            yield write, reason
+            eviction = msgspec.structs.replace(write, statement=write.rule.eviction, rule=Rule())
+            if not (eviction.statement and may_evict()) or _why_failed(db, [eviction, write]) is not None:
+                yield write, reason
+
+
+def _has_delete_actions(db: Database, table: str) -> bool:
+    """Return whether deleting a row of the table can change rows that refer to it."""
+    select = """
+        select 1 from sqlite_schema child, pragma_foreign_key_list(child.name) reference
+        where child.type = 'table' and reference."table" = ? collate nocase
+        and reference.on_delete not in ('NO ACTION', 'RESTRICT')
+    """
+    return bool(db.execute(select, (table,)).fetchall())
 
 
 def _why_failed(db: Database, writes: Sequence[Write]) -> str | None:

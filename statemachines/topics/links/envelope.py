@@ -41,6 +41,8 @@ class Origin(msgspec.Struct, omit_defaults=True, gc=False):
     """Why the link has made a change that no statement made: `restore` or `missing`."""
     unavailable: list[str] = []
     """The values that were too long, as `after.photo`."""
+    unique: list[dict[str, str]] = []
+    """The table's unique indexes, as columns with their collations."""
     next_key: list[str] = msgspec.field(name="nextKey", default_factory=list)
     """In a deletion that precedes a snapshot with another primary key: the fields of that key."""
 

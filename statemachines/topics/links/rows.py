@@ -1,6 +1,7 @@
 """`RowWriter`: turns a record into the statement that it means for a table, or says why it does not fit."""
 
-from collections.abc import Callable, Iterable
+import re
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -9,8 +10,9 @@ import msgspec
 from statemachines.sql import Blob, Value, quoted
 from statemachines.sql.linked import UNAVAILABLE
 from statemachines.sql.links.columns import Column, TableColumns
+from statemachines.sql.links.sinks import Rule
+from statemachines.topics.links.changes import Change, Unfit
 from statemachines.topics.links.envelope import Row, from_json
-from statemachines.topics.links.messages import Message
 
 _ROW_ID = "rowid"
 """The only field of a key that a table without a primary key takes."""
@@ -18,11 +20,10 @@ _INTEGERS = range(-(1 << 63), 1 << 63)
 _AFFINITIES = (("INT", "integer"), *((part, "text") for part in ("CHAR", "CLOB", "TEXT")), ("BLOB", ""))
 _AFFINITIES += tuple((part, "real") for part in ("REAL", "FLOA", "DOUB"))
 """SQLite's rules, in their order: what a declared type contains, and what the column takes; empty: anything."""
+_NAME = r'"(?:[^"]|"")*"'
+_GENERATED = re.compile(rf"create table {_NAME} \((?:{_NAME}|, |primary key \(|\))*", re.IGNORECASE)
+"""Matches the definition of a table that a link has created: it has no types and no other constraints."""
 _decode = msgspec.json.Decoder().decode
-
-
-class Unfit(Exception):
-    """The record does not fit; the text says why."""
 
 
 class NeedsAlteration(Exception):
@@ -33,15 +34,12 @@ class NeedsAlteration(Exception):
         self.statement = statement
 
 
-class _Meaning(NamedTuple):
-    """What a record says."""
+class RowStatement(NamedTuple):
+    """The statement for one record."""
 
-    row: Row | None
-    """None: the key is deleted."""
-    old: Row | None = None
-    """The row before a deletion, where a record has no key."""
-    needs_key: bool = False
-    """It changes a row that is there."""
+    sql: str
+    values: list[Value]
+    rule: Rule = Rule()
 
 
 class RowWriter:
@@ -64,30 +62,55 @@ class RowWriter:
         self._columns = {each.name.lower(): (each, _affinity(each.type)) for each in columns}
         self._keys = tuple(table.keys) if table else ()
         self._upsert = lru_cache(256)(self._make_upsert)
+        self._eviction = lru_cache(256)(self._make_eviction)
+        definition = table.definition if table else ""
+        self.owns_table = create and bool(_GENERATED.fullmatch(definition))
+        """The link has created the table, so the link may change its primary key."""
+        itself = rf"""\breferences\s*["'`\[]?{re.escape(name)}\b"""
+        self.refers_to_itself = bool(re.search(itself, definition, re.IGNORECASE))
 
-    def statement(self, message: Message) -> tuple[str, list[Value]] | None:
-        """The statement with its parameters; None: there is nothing to do.
+    def has_key(self, names: Sequence[str]) -> bool:
+        """Return whether the table identifies its rows by exactly these fields of a key."""
+        return set(map(str.lower, names)) == set(map(str.lower, self._keys or [_ROW_ID]))
+
+    def statement(self, change: Change) -> RowStatement | None:
+        """Return the statement for a change, or None if there is nothing to do.
 
         Raises:
-            Unfit, NeedsAlteration: see there.
+            Unfit: the change does not fit the table.
+            NeedsAlteration: the table or a column must be created first.
         """
-        row, old, needs_key = _meaning(message.value)
+        row = change.row
         if row is not None and self._check is not None and (reason := self._check(row)) is not None:
             raise Unfit(f"the JSON Schema refuses it: {reason}")
         if self._table is None:
             if row is None:
                 return None
-            raise NeedsAlteration(self._definition(message.key, row))
+            raise NeedsAlteration(self.definition(change))
         values = {} if row is None else self._values(row)
-        key = self._key(message.key, values or self._values(_only(old or {}, self._keys)))
-        if needs_key and not key:
+        key = self._key(change, values or self._values(_only(change.old or {}, self._keys)))
+        if not key and (row is None or change.op == "u"):
             names = ", ".join(self._keys) or _ROW_ID
             raise Unfit(f"it changes or deletes a row, and does not say which: its key needs {names}")
         if row is None:
             where = " and ".join(f"{quoted(name)} is ?" for name in key)
-            return f"delete from {self._name} where {where}", list(key.values())
+            return RowStatement(f"delete from {self._name} where {where}", list(key.values()))
         values |= key
-        return self._upsert(tuple(values), tuple(key)), list(values.values())
+        rule = Rule()
+        if key and change.hints.unique and self.has_key(change.key_names):
+            unique = tuple(tuple(each.items()) for each in change.hints.unique)
+            rule = Rule(eviction=self._eviction(tuple(values), tuple(key), unique))
+        return RowStatement(self._upsert(tuple(values), tuple(key)), list(values.values()), rule)
+
+    def definition(self, change: Change) -> str:
+        """Return the `create table` for such changes. Columns have no types, so values stay as they are."""
+        row, fields = change.row or {}, change.key_fields
+        keys = list(fields) if fields is not None else [] if change.key is None else ["key"]
+        keys = [] if keys == [_ROW_ID] and _ROW_ID not in row else keys
+        names = [name for name in keys if name.lower() not in map(str.lower, row)] + list(row)
+        if not names:
+            raise Unfit("it has no fields of which to make a table")
+        return f"create table {self._name} ({_listed(names)}{f', primary key ({_listed(keys)})' if keys else ''})"
 
     def _values(self, row: Row) -> dict[str, Value]:
         """By the table's names of the columns."""
@@ -101,11 +124,11 @@ class RowWriter:
                 values[found[0].name] = _convert(value, *found)
         return values
 
-    def _key(self, key: bytes | None, values: dict[str, Value]) -> dict[str, Value]:
+    def _key(self, change: Change, values: dict[str, Value]) -> dict[str, Value]:
         """The primary key of the record's row, from the row or else from the record's key; empty: it has none."""
         if self._keys and all(name in values for name in self._keys):
             return {name: values[name] for name in self._keys}
-        fields = _key_fields(key)
+        key, fields = change.key, change.key_fields
         if not self._keys:
             row_id = self._table and self._table.row_id
             if row_id and fields is not None and list(fields) == [_ROW_ID]:
@@ -127,51 +150,31 @@ class RowWriter:
         changes = ", ".join(f"{name} = excluded.{name}" for name in map(quoted, others))
         return f"{insert} on conflict ({_listed(keys)}) do {f'update set {changes}' if others else 'nothing'}"
 
-    def _definition(self, key: bytes | None, row: Row) -> str:
-        """A table for such records. Its columns have no types, so that each value stays as it is."""
-        fields = _key_fields(key)
-        keys = list(fields) if fields is not None else [] if key is None else ["key"]
-        keys = [] if keys == [_ROW_ID] and _ROW_ID not in row else keys
-        names = [name for name in keys if name.lower() not in map(str.lower, row)] + list(row)
-        if not names:
-            raise Unfit("it has no fields of which to make a table")
-        return f"create table {self._name} ({_listed(names)}{f', primary key ({_listed(keys)})' if keys else ''})"
+    def _make_eviction(
+        self, names: tuple[str, ...], keys: tuple[str, ...], unique: tuple[tuple[tuple[str, str], ...], ...]
+    ) -> str:
+        """Build the statement that deletes other rows with values that are unique in the source.
 
-
-def _meaning(value: bytes | None) -> _Meaning:
-    if value is None:
-        return _Meaning(None, needs_key=True)
-    try:
-        found = _payload(_decode(value))
-    except (ValueError, RecursionError) as error:
-        raise Unfit(f"its value is no JSON: {error}") from None
-    match found:
-        case {"op": "c" | "r" | "u" as op, "after": dict(row), "source": dict()}:
-            return _Meaning(row, needs_key=op == "u")
-        case {"op": "d", "source": dict()}:
-            return _Meaning(
-                None, old if isinstance(old := found.get("before"), dict) else None, needs_key=True
+        Such a row is stale, and a later record rewrites or deletes it. That happens during a new snapshot, and when
+        compaction has removed the change that freed the value.
+        """
+        new = {name.lower(): f"(select c{at} from raftlog_new)" for at, name in enumerate(names)}
+        conflicts = [
+            " and ".join(
+                f"{quoted(name)} = {new[name.lower()]} collate {quoted(collation)}"
+                for name, collation in index
             )
-        case {"op": str(op), "source": dict(), "ts_ms": _}:
-            raise Unfit(f"it is a change of the kind {op[:20]!r} without a row; c, r, u and d are known")
-        case dict():
-            return _Meaning(found)
-        case _:
-            raise Unfit("its value is no JSON object")
-
-
-def _payload(found: Any) -> Any:
-    """Without the schema that Kafka Connect may have put around it."""
-    return found["payload"] if isinstance(found, dict) and found.keys() == {"schema", "payload"} else found
-
-
-def _key_fields(key: bytes | None) -> Row | None:
-    """None unless it is a JSON object."""
-    try:
-        found = _payload(_decode(key)) if key and key.startswith(b"{") else None
-    except (ValueError, RecursionError):
-        return None
-    return found if isinstance(found, dict) else None
+            for index in unique
+            if index and all(name.lower() in new for name, _ in index)
+        ]
+        if not conflicts:
+            return ""
+        columns = ", ".join(f"? as c{at}" for at in range(len(names)))
+        is_same_row = " and ".join(f"{quoted(name)} is {new[name.lower()]}" for name in keys)
+        return (
+            f"with raftlog_new as (select {columns}) "
+            f"delete from {self._name} where ({' or '.join(conflicts)}) and not ({is_same_row})"
+        )
 
 
 def _scalar_key(key: bytes, affinity: str) -> object:

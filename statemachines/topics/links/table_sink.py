@@ -6,12 +6,13 @@ from typing import Any
 
 import msgspec
 
-from statemachines.sql import Sql, SqlError
-from statemachines.sql.links.sinks import MOST_WRITES, Delivery, Refusal
+from statemachines.sql import Sql, SqlError, Statement, quoted
+from statemachines.sql.links.sinks import EXACT_COPIES, MOST_WRITES, Delivery, Refusal, Rule
 from statemachines.topics.link_state import FillLink, LinkStatus
+from statemachines.topics.links.changes import Change, Unfit, parse_record
 from statemachines.topics.links.messages import Message, Stored
-from statemachines.topics.links.ordering import in_source_order
-from statemachines.topics.links.rows import NeedsAlteration, RowWriter, Unfit
+from statemachines.topics.links.ordering import in_source_order, order_of
+from statemachines.topics.links.rows import NeedsAlteration, RowStatement, RowWriter
 from statemachines.topics.links.schemas import row_check
 from statemachines.topics.links.worker import COMMAND_BYTES, CannotGoOn, Shipment, Worker, decode_cursor
 from statemachines.topics.machine import Topics
@@ -43,6 +44,16 @@ class Offsets(msgspec.Struct, frozen=True):
     """By partition."""
     delivered: int = 0
     warning: str = ""
+    key: list[str] = []
+    """The primary key of the source table, if a link writes the topic."""
+
+
+class _KeyChange(Exception):
+    """The source table has a new primary key, which must be handled before this change."""
+
+    def __init__(self, change: Change) -> None:
+        super().__init__()
+        self.change = change
 
 
 class TableSink(Worker[FillLink, Cursor]):
@@ -50,6 +61,10 @@ class TableSink(Worker[FillLink, Cursor]):
 
     cursor_type = Cursor
     _reported_before: set[tuple[int, int]] | None = None
+    _announced_key: Sequence[str] = ()
+    """The last `Origin.next_key` that was handled."""
+    _deleted_key: bytes | None = None
+    """The key of the previous record, if that was a deletion by a link. Its tombstone comes next."""
 
     async def run(self) -> None:
         """See `Worker.run`."""
@@ -133,52 +148,127 @@ class TableSink(Worker[FillLink, Cursor]):
             await self._send(self._offsets_at(ends, 0))
 
     async def _write(self, records: Sequence[Stored], ends: dict[int, int]) -> int:
-        """Send one command with the first records, and return their number. `ends` are the offsets after all records."""
-        statements, writes, size, count = dict[str, int](), list[Any](), 0, 0
+        """Send the first records in one command, and return their number. `ends` apply after the last record."""
+        statements, writes, size, count = dict[tuple[str, Rule], int](), list[Any](), 0, 0
         for record in records:
             try:
                 write = self._statement(record)
-            except NeedsAlteration as needed:
+            except (NeedsAlteration, _KeyChange) as needed:
                 if count:
                     break
-                await self._send(self._offsets, alteration=needed.statement)
+                if isinstance(needed, _KeyChange):
+                    await self._follow_key(needed.change)
+                else:
+                    await self._send(self._offsets, alteration=needed.statement)
                 await self._load_table()
                 return 0
             if write is not None:
-                sql, values, length = write
-                size += length + (0 if sql in statements else len(sql.encode()))
+                (sql, values, rule), length = write
+                size += length + (0 if (sql, rule) in statements else len((sql + rule.eviction).encode()))
                 if size > COMMAND_BYTES and count:
                     break
-                writes.append(
-                    (record.partition, record.offset, statements.setdefault(sql, len(statements)), values)
-                )
+                number = statements.setdefault((sql, rule), len(statements))
+                writes.append((record.partition, record.offset, number, values))
             count += 1
             if not count % _AT_ONCE:
                 await asyncio.sleep(0)
         after = {each.partition: each.offset + 1 for each in records[:count]}
         offsets = self._offsets_at(after | ends if count == len(records) else after, count)
-        if await self._send(offsets, statements=list(statements), writes=writes):
+        if await self._send(
+            offsets,
+            statements=[sql for sql, _ in statements],
+            writes=writes,
+            rules={number: rule for (_, rule), number in statements.items() if rule != Rule()},
+            defers=self._writer.refers_to_itself,
+        ):
             await self._report_refusals()
         return count
 
-    def _statement(self, record: Stored) -> tuple[str, list[Any], int] | None:
-        """A statement, its values and their bytes in a command. That of a refusal is empty."""
+    def _statement(self, record: Stored) -> tuple[RowStatement, int] | None:
+        """Return a record's statement and the size of its values. A refusal has no SQL, and its reason as value."""
         try:
             if record.damage:
                 raise Unfit(record.damage)
-            if (found := self._writer.statement(record.message)) is None:
+            if (found := self._row_statement(parse_record(record.message))) is None:
                 return None
-            size = len(msgspec.msgpack.encode(found[1])) + 24
-            if size + len(found[0]) > COMMAND_BYTES:
+            size = len(msgspec.msgpack.encode(found.values)) + 24
+            if size + len(found.sql) + len(found.rule.eviction) > COMMAND_BYTES:
                 raise Unfit(f"its row has {size:,} bytes, and a command {COMMAND_BYTES:,} at most")
         except Unfit as unfit:
             reason = str(unfit)[:_LONGEST_REASON]
-            return "", [reason], len(reason.encode()) + 32
+            return RowStatement("", [reason]), len(reason.encode()) + 32
         except NeedsAlteration as needed:
             if len(needed.statement.encode()) > COMMAND_BYTES // 2:
                 return self._statement(record._replace(damage="the names of its fields are too long"))
             raise
-        return *found, size
+        return found, size
+
+    def _row_statement(self, change: Change) -> RowStatement | None:
+        known, names = self._offsets.key, change.key_names
+        if change.hints.next_key and change.hints.next_key != self._announced_key:
+            raise _KeyChange(change)
+        if change.is_own and change.row is not None and names and names != known:
+            raise _KeyChange(change)
+        if change.row is None and known and names and names != known:
+            return None  # the table has no rows under an earlier key, and this deletion could hit a new row
+        is_repeated = not change.op and change.row is None and self._deleted_key == (change.key or b"")
+        self._deleted_key = change.key if change.is_own and change.op == "d" else None
+        try:
+            return self._writer.statement(change)
+        except Unfit:
+            if is_repeated:  # unlike the tombstone, the deletion had the whole row to find it by
+                return None
+            raise
+
+    async def _follow_key(self, change: Change) -> None:
+        """Handle a new primary key of the source, which a deletion announces or the first row of a snapshot has.
+
+        A table that the link has created is recreated with the new key, once the old rows are deleted.
+
+        Raises:
+            CannotGoOn: the user's table has the old key, under which rows of the source could overwrite each other.
+        """
+        writer, table, announced = self._writer, self.link.table, change.hints.next_key
+        old, new = (change.key_names, announced) if announced else (self._offsets.key, change.key_names)
+        is_outdated = self._table is not None and not writer.has_key(new)
+        if is_outdated and not writer.owns_table and writer.has_key(old):
+            if not writer.has_key(newest := await self._newest_key() or new):
+                raise CannotGoOn(
+                    f"the primary key of the source changed from ({', '.join(old)}) to ({', '.join(newest)}): "
+                    f"recreate {table} empty with the new key, and the link fills it again"
+                )
+        elif is_outdated and writer.owns_table and not self._has_exact_copies:
+            raise CannotGoOn(
+                f"the primary key of the source changed to ({', '.join(new)}): upgrade all nodes, or drop {table}"
+            )
+        offsets = msgspec.structs.replace(self._offsets, key=new)
+        if announced:
+            if self._table is not None and not is_outdated and await self._is_empty():
+                await self._send(offsets)  # skips the deletions, which may lack a column of the new key
+            self._announced_key = announced
+        elif is_outdated and writer.owns_table:
+            await self._send(offsets, alteration=writer.definition(change), replaces=True)
+        else:
+            await self._send(offsets)
+
+    @property
+    def _has_exact_copies(self) -> bool:
+        return self.other.node.feature_level(0) >= EXACT_COPIES
+
+    async def _is_empty(self) -> bool:
+        select = Statement(f"select 1 from {quoted(self.link.table)} limit 1")
+        return not (await self.other.call(Sql.select, [select]))[0].rows
+
+    async def _newest_key(self) -> list[str]:
+        """Return the source's primary key according to the last records of the topic; empty if they do not tell."""
+        last = list[Stored]()
+        for at, bounds in enumerate(await self.bounds(self.link.topic)):
+            records, _ = await self.read(self.link.topic, at, max(bounds.start, bounds.stable - 2))
+            last += filter(order_of, records)
+        if not last:
+            return []
+        change = parse_record(max(last, key=order_of).message)
+        return change.hints.next_key or change.key_names
 
     def _offsets_at(self, offsets: dict[int, int], count: int) -> Offsets:
         before = self._offsets

@@ -109,7 +109,7 @@ class TableSource(Worker[TableLink, Cursor]):
             position = cast(int, row[0])
             while commit.position < position:
                 commit = next(commits)
-            messages, is_whole = self._messages(row, layouts[cast(int, row[1])], commit)
+            messages, is_whole = self._messages(row, layouts[cast(int, row[1])], commit, page.unique)
             if not shipment.has_room(messages):
                 await shipment.send(self._at(done, count, shortened))
                 count = shortened = 0
@@ -160,12 +160,16 @@ class TableSource(Worker[TableLink, Cursor]):
         await self._correct(due, self._origin(self.cursor.began, commit, reason="missing"), layout.key_names)
         await self.advance(self.moved(deletions="done" if is_complete else "last"))
 
-    def _messages(self, row: list[Value], layout: Layout, commit: Commit) -> tuple[list[Message], bool]:
+    def _messages(
+        self, row: list[Value], layout: Layout, commit: Commit, unique: list[dict[str, str]]
+    ) -> tuple[list[Message], bool]:
         """The records for one of the source's, and whether they have all its values."""
         position, kind, middle = cast(int, row[0]), row[2], 3 + layout.width
         old_key, before = (b"", None) if kind in (INSERT, READ) else layout.keyed(row[3:middle])
         key, after = (old_key, None) if kind == DELETE else layout.keyed(row[middle:])
         origin = self._origin(position, commit)
+        if after is not None:
+            origin.unique = unique
         if kind == READ:
             origin.row = position - self.cursor.began
             origin.snapshot, origin.position = "true", origin.position - origin.row
