@@ -11,7 +11,7 @@ from raftlog.node.replica import Replica
 from raftlog.testing.transport import SimTransport
 from tests.groups.machines import Notes, Purse, add_machine, leader_in, leaders, remove_machine
 from tests.node.test_disk_health import slow_down_syncs
-from tests.simulation.cluster import add, client_of, cluster_test, node_of, until
+from tests.simulation.cluster import add, client_of, cluster_test, leader_of, node_of, until
 from tests.simulation.world import World
 
 
@@ -103,6 +103,21 @@ async def test_idle_leader_that_is_cut_off_has_no_lease_once_another_leads(
     raft.state.now = world.clock.monotonic()
     assert not leading.has_lease
     await until(lambda: not raft.leads, seconds=0.5)
+
+
+@cluster_test()
+async def test_responses_of_an_earlier_term_extend_no_lease(world: World) -> None:
+    """Rounds are counted anew in each term, so a late response can name a round of the present term."""
+    leader = leader_of(world)
+    raft, others = node_of(leader)._replicas[0].raft, [host for host in world.hosts if host is not leader]
+    world.network.isolate(leader.name, [host.name for host in others])
+    leading, term = raft.role, raft.state.term
+    async with asyncio.timeout(5):
+        while raft.leads and leader_of(world) is leader:
+            for host in others:
+                raft.pulse_answered(host.id, term - 1, leading._round, world.clock.monotonic())
+            await asyncio.sleep(0.05)
+    assert not leading.has_lease
 
 
 @cluster_test()

@@ -10,6 +10,7 @@ from jepsen_like.sim.invariants.history.durability import Disk, Durability
 from jepsen_like.sim.invariants.history.incarnation import Incarnation
 from jepsen_like.sim.invariants.history.leaders import Leaders, Votes
 from jepsen_like.sim.invariants.history.membership_steps import MembershipSteps
+from jepsen_like.sim.invariants.rules.pulse_promises import PulsePromises
 from jepsen_like.sim.invariants.view import View
 from jepsen_like.sim.verdict import violation
 from raftlog.core.digests import UNKNOWN_ORIGIN, Origin
@@ -17,7 +18,7 @@ from raftlog.core.durable import HardState, SnapshotMeta
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import Index, NodeId, RequestId, Term
 from raftlog.core.membership import Membership
-from raftlog.core.message import AppendAccepted, Message, VoteRequest, VoteResponse
+from raftlog.core.message import AppendAccepted, Heartbeat, Message, VoteRequest, VoteResponse
 from raftlog.core.raft import Raft
 
 
@@ -31,6 +32,7 @@ class Checker:
     def __init__(self, *, leases: bool = True) -> None:
         """Without `leases` clocks differ more than those allow for, and leases are not checked."""
         self.log = CommittedLog()
+        self.pulses = PulsePromises()
         self._leaders = Leaders(leases=leases)
         self._replicas = Durability(self.log)
         self._states = AppliedStates()
@@ -226,6 +228,8 @@ class Checker:
         self._replicas.message_made(message)
         if isinstance(message, VoteRequest):
             self.vote_requested(message)
+        elif isinstance(message, Heartbeat):
+            self._check_commit_is_matched(message)
 
     def vote_requested(self, message: VoteRequest) -> None:
         """A node has made a request for votes."""
@@ -245,6 +249,16 @@ class Checker:
                 safety.acknowledged_is_durable(message, disk.durable.last.index)
             case _:
                 pass
+
+    def _check_commit_is_matched(self, message: Heartbeat) -> None:
+        """A heartbeat names no entry, so it may commit only what the follower has acknowledged (R5)."""
+        progress = (self._running[message.sender].view.progress or {}).get(message.to)
+        if progress is not None and message.commit > progress.match_index:
+            raise violation(
+                "R5",
+                message.sender,
+                f"tells n{message.to} to commit {message.commit}, which has acknowledged {progress.match_index}",
+            )
 
     # -- clients
 

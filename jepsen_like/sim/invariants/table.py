@@ -54,6 +54,7 @@ RULES = {
     "M14": "a change of members ends with the members that were asked for",
     "Q1": "a leader that hears no majority confirms no read, and steps down",
     "R2": "a new leader soon has an entry of its own term",
+    "R5": "a heartbeat commits only entries that its follower has acknowledged",
     "R10": "a late rejection does not set a follower's progress back",
     "R14": "a node rejects no append that continues what is committed there",
     "R22": "a leader sends no entry again without a reason",

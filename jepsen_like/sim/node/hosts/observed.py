@@ -1,9 +1,12 @@
 """A real node that reports each decision, write and message to its group's checker as it happens."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from jepsen_like.sim.image import Write
+from jepsen_like.sim.invariants.rules.pulse_promises import counted_round
+from jepsen_like.sim.invariants.view import View
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.integrity import DiskIntegrity
 from jepsen_like.sim.node.hosts.group_observer import GroupObserver
@@ -11,7 +14,7 @@ from jepsen_like.sim.notation import KIND_NAMES
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.change import Change
 from raftlog.core.group_list import NO_GROUPS, GroupList
-from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId
+from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.raft import Raft
 from raftlog.core.ready import ChangeProposal, Ready, TransferAnswer
 from raftlog.machine.applying.applier import Applier
@@ -56,6 +59,7 @@ class ObservedNode(Node):
             on_event=options["on_event"],
             failpoints=self.failpoints,
         )
+        self._pulses.receive = partial(self._receive_pulses, self._pulses.receive)  # type: ignore[method-assign]
 
     @property
     def core(self) -> Raft:
@@ -127,6 +131,33 @@ class ObservedNode(Node):
                 self._context.trace.sending(KIND_NAMES[type(frame)], frame)
                 self._observers[frame.group].sent(frame)
         return super().send(frame, to)
+
+    def _receive_pulses(
+        self, receive: Callable[[NodeId, Pulses], None], peer: NodeId, pulses: Pulses
+    ) -> None:
+        """Receive coalesced heartbeats and their answers, which take no turn, and check the promises behind them."""
+        until = self.clock.monotonic() + pulses.vote_span
+        counted = {
+            group: counted_round(View(self.core_of(group)), peer)
+            for group, _, _ in self._rows(pulses.answers)
+        }
+        receive(peer, pulses)
+        if self._silent:
+            return
+        groups = self._context.groups
+        for group, term, round in self._rows(pulses.beats):
+            groups[group].checker.pulses.heartbeat_received(View(self.core_of(group)), term, round, until)
+        for group, before in counted.items():
+            try:
+                groups[group].checker.pulses.answer_received(View(self.core_of(group)), peer, before)
+            except Violation as problem:
+                self._context.fail_run(groups[group].with_name(problem))
+
+    def _rows(self, numbers: Sequence[int]) -> Iterator[tuple[GroupId, Term, int]]:
+        """The rows of a `Pulses` field for the groups that this node runs."""
+        for group, term, round in zip(numbers[::3], numbers[1::3], numbers[2::3], strict=True):
+            if group in self._replicas:
+                yield GroupId(group), term, round
 
     def _take_turn(self, longest: Micros) -> None:
         super()._take_turn(longest)
