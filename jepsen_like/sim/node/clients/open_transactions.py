@@ -7,7 +7,9 @@ from typing import Any, Literal, TypeVar
 from greenlet import getcurrent, greenlet
 
 from jepsen_like.sim.node.clients.callers import Caller
+from jepsen_like.sim.verdict import Violation
 from raftlog import BlockingCalls, CallUnknown, Level
+from statemachines.sql import Sql
 from statemachines.sql.dbapi.transaction import ClientTransaction
 from statemachines.sql.steps import Step, StepAnswer, Transaction
 
@@ -20,6 +22,8 @@ _MODES: tuple[Literal["deferred", "immediate", "concurrent"], ...] = (
     "immediate",
     "concurrent",
 )
+_REPEATED = 0.1
+"""The share of statements that are sent twice, as after a lost response."""
 
 
 class _Calls(BlockingCalls):
@@ -38,6 +42,8 @@ class _Calls(BlockingCalls):
         """See `Calls.call`."""
         parent = getcurrent().parent
         assert parent is not None, "`_blocking` runs it"
+        if method is Sql.step and self._caller.random.random() < _REPEATED:
+            parent.switch(self._caller.call(method, *args, **kwargs))
         return parent.switch(self._caller.call(method, *args, **kwargs))
 
 
@@ -58,12 +64,15 @@ class OpenTransaction:
         return await _blocking(lambda: self._client.run(step))
 
     async def commit(self) -> None:
-        """Make it lasting."""
+        """Commit the transaction. After an unknown outcome, try again as a careless program would."""
         try:
             await _blocking(self._client.commit)
         except sqlite3.Error as error:
             self.in_doubt = isinstance(error.__cause__, CallUnknown)
-            raise
+            if not self.in_doubt:
+                raise
+            await _blocking(self._client.commit)
+            raise Violation("client", "a commit with an unknown outcome was sent again") from error
 
     async def roll_back(self) -> None:
         """Tell the nodes to forget it."""

@@ -2,8 +2,10 @@
 
 import itertools
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
+from functools import partial
+from typing import TypeAlias, TypeVar
 
 from jepsen_like.check import History
 from jepsen_like.check.specialized.transactional_log import check_transactional_log
@@ -12,30 +14,56 @@ from jepsen_like.sim.stores.records import Records, decode_keys, encode_keys
 from jepsen_like.sim.verdict import Violation
 from raftlog.machine.calls import CallFailed, CallUnknown
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.groups import Committed, Reader
 from statemachines.topics.isolation import committed_batches
-from statemachines.topics.transactions import Claim
-from statemachines.topics.views import Part
+from statemachines.topics.transactions import Claim, Ended
+from statemachines.topics.views import Commit, Part
 
 T = TypeVar("T")
+_Request: TypeAlias = Callable[[Caller], Awaitable[object]]
 
 TOPIC, PARTITIONS = "transactions", 2
-_IDS = ("one", "other")
-"""Fewer than there are clients, so that they fence each other."""
+_SHARED_IDS = ("one", "other")
+"""Fewer than there are clients, so that producers fence each other."""
 _FENCED = (Code.PRODUCER_FENCED, Code.INVALID_PRODUCER_EPOCH)
+_MAX_DELAYED = 4
+
+
+@dataclass(slots=True)
+class _Producer:
+    """One epoch of a transactional id."""
+
+    claim: Claim
+    sequences: list[int] = field(default_factory=lambda: [0] * PARTITIONS)
+    has_aborted: bool = False
+    """After an abort in its epoch, a producer must add each partition and group before it writes there."""
+    written: list[str] = field(default_factory=list)
+    """The values of the open transaction."""
+    partitions: set[int] = field(default_factory=set)
+    """The partitions that the open transaction may have added."""
+    offset: int | None = None
+    """The consumer offset that the open transaction will commit."""
 
 
 @dataclass(slots=True)
 class _Client:
-    claim: Claim | None = None
-    """None: it has to take an id, as after any call without an answer."""
-    sequences: list[int] = field(default_factory=lambda: [0] * PARTITIONS)
-    written: list[str] = field(default_factory=list)
-    """In its open transaction."""
+    group: str
+    producer: _Producer | None = None
+    """None: the client has to take an id, as after any call without an answer."""
     positions: list[int] = field(default_factory=lambda: [0] * PARTITIONS)
+    offset: int | None = None
+    """The consumer offset of the last acknowledged commit."""
+    offsets_in_doubt: set[int | None] = field(default_factory=set)
+    delayed: list[_Request] = field(default_factory=list)
+    """Requests of ended transactions that the network has held up or duplicated."""
 
 
 class Transactions:
-    """Each step is one call, so that faults and snapshots meet open transactions."""
+    """Producers write records and consumer offsets, and commit, abort or time out.
+
+    Each step makes a few calls at most, so that faults and snapshots meet open transactions. Requests of ended
+    transactions arrive late, and must change nothing.
+    """
 
     def __init__(self) -> None:
         self._clients: dict[str, _Client] = {}
@@ -44,27 +72,37 @@ class Transactions:
 
     async def step(self, caller: Caller) -> None:
         """Do the next thing of this client. Raises what a call without an answer does."""
-        client, random = self._clients.setdefault(caller.name, _Client()), caller.random
-        if random.random() < 0.25:
-            await self._read(caller, client, random.randrange(PARTITIONS), random.choice((1, 100_000)))
+        client = self._clients.setdefault(caller.name, _Client(f"transactions of {caller.name}"))
+        random = caller.random
+        if random.random() < 0.2:
+            await self._read(caller, client, random.randrange(PARTITIONS), random.choice((1, 200, 100_000)))
             return
-        claim, client.claim = client.claim, None
+        producer, client.producer = client.producer, None
         try:
-            if claim is None:
-                client.claim = await self._take_id(caller, client, random.choice(_IDS))
-            elif not client.written or random.random() < 0.6:
-                client.claim = await self._append(caller, client, claim, random.randrange(PARTITIONS))
+            if producer is None:
+                producer = await self._take_id(caller, random.choice((*_SHARED_IDS, *[caller.name] * 3)))
+            elif client.delayed and random.random() < 0.25:
+                with suppress(TopicsError):
+                    await random.choice(client.delayed)(caller)
+            elif not producer.written or random.random() < 0.35:
+                await self._append(caller, client, producer, random.randrange(PARTITIONS))
+            elif random.random() < 0.25:
+                await self._send_offset(caller, client, producer)
+            elif random.random() < 0.1:
+                producer = await self._time_out(caller, client, producer)
             else:
-                client.claim = await self._end(caller, client, claim, commit=random.random() < 0.7)
+                producer = await self._end(caller, client, producer, commit=random.random() < 0.65)
         except TopicsError as error:
             if error.code not in _FENCED:
                 raise Violation("client", f"{caller.name} in a transaction: {error.reason}") from error
+        else:
+            client.producer = producer
 
     async def audit(self, caller: Caller) -> None:
         """Abort what is open, and read everything."""
-        reader = _Client()
-        for id in _IDS:
-            await self._take_id(caller, reader, id)
+        reader = _Client("")
+        for each in await caller.call(Records.transactions, only_open=True):
+            await self._take_id(caller, each.id)
         for partition in range(PARTITIONS):
             while await self._read(caller, reader, partition, 100_000):
                 pass
@@ -74,35 +112,90 @@ class Transactions:
         if anomalies := check_transactional_log(self.history).anomalies:
             raise Violation("transactional-log", str(anomalies[0]))
 
-    async def _take_id(self, caller: Caller, client: _Client, id: str) -> Claim:
+    # -- producers
+
+    async def _take_id(self, caller: Caller, id: str) -> _Producer:
         taken = await caller.call(Records.init_transactions, Claim(id, -1, -1), 60_000)
-        client.sequences, client.written = [0] * PARTITIONS, []
-        return Claim(id, taken.producer, taken.epoch)
+        return _Producer(Claim(id, taken.producer, taken.epoch))
 
-    async def _append(self, caller: Caller, client: _Client, claim: Claim, partition: int) -> Claim:
+    async def _append(self, caller: Caller, client: _Client, producer: _Producer, partition: int) -> None:
+        is_new = partition not in producer.partitions
+        producer.partitions.add(partition)
+        if is_new and producer.has_aborted:
+            await caller.call(Records.add_to_transaction, producer.claim, [(TOPIC, partition)], None)
         value = f"{caller.name}.{next(self._numbers)}"
-        sequence = client.sequences[partition]
-        batch = encode_keys([value], 0, 0, (claim.producer, claim.epoch, sequence), transactional=True)
-        await self._record(
-            caller, "append", value, lambda: caller.call(Records.append, TOPIC, partition, batch), partition
-        )
-        client.sequences[partition] += 1
-        client.written.append(value)
-        return claim
+        send = partial(_send_batch, partition, _batch(producer, partition, value))
+        await self._record(caller, "append", value, partial(send, caller), partition)
+        producer.sequences[partition] += 1
+        producer.written.append(value)
+        if caller.random.random() < 0.1:
+            _delay(client, send)
 
-    async def _end(self, caller: Caller, client: _Client, claim: Claim, *, commit: bool) -> Claim:
+    async def _send_offset(self, caller: Caller, client: _Client, producer: _Producer) -> None:
+        count, _, _ = await caller.call(Records.check_producer, producer.claim, [])
+        if producer.has_aborted:
+            await caller.call(Records.add_to_transaction, producer.claim, [], client.group)
+        producer.offset = next(self._numbers)
+        await _commit_offset(producer.claim, count, client.group, producer.offset, caller)
+
+    async def _end(self, caller: Caller, client: _Client, producer: _Producer, *, commit: bool) -> _Producer:
+        claim, random = producer.claim, caller.random
         count, _, _ = await caller.call(Records.check_producer, claim, [])
-        renew = (
-            not commit or caller.random.random() < 0.5
-        )  # after an abort in its epoch it would add partitions
-        ended = await self._record(
-            caller,
-            "commit" if commit else "abort",
-            client.written,
-            lambda: caller.call(Records.end_transaction, claim, count, commit=commit, renew=renew),
-        )
-        client.sequences, client.written = [0] * PARTITIONS if renew else client.sequences, []
-        return Claim(claim.id, ended.producer, ended.epoch)
+        send = partial(_send_end, claim, count, commit=commit, renew=random.random() < 0.2)
+        commits_offset = commit and producer.offset is not None
+        try:
+            ended = await self._record(
+                caller, "commit" if commit else "abort", producer.written, partial(send, caller)
+            )
+        except CallUnknown:
+            if commits_offset:
+                client.offsets_in_doubt.add(producer.offset)
+            raise
+        if commits_offset:
+            client.offset = producer.offset
+        if commit:
+            stray = partial(_commit_offset, claim, count, client.group, next(self._numbers))
+            _delay(client, random.choice((send, stray)))
+        else:
+            partition = random.randrange(PARTITIONS)
+            batch = _batch(producer, partition, f"{caller.name}.late.{next(self._numbers)}")
+            _delay(
+                client, partial(_send_stray_batch, producer, partition, producer.sequences[partition], batch)
+            )
+        await self._check_offset(caller, client)
+        if (ended.producer, ended.epoch) != (claim.producer, claim.epoch):
+            return _Producer(Claim(claim.id, ended.producer, ended.epoch))
+        producer.has_aborted |= not commit
+        producer.written, producer.partitions, producer.offset = [], set(), None
+        return producer
+
+    async def _time_out(self, caller: Caller, client: _Client, producer: _Producer) -> _Producer:
+        """Abort the transaction as its coordinator would, while the producer's commit is held up."""
+        claim = producer.claim
+        count, _, _ = await caller.call(Records.check_producer, claim, [])
+        with suppress(TopicsError):  # another producer has just taken over
+            await caller.call(Records.abort_transaction, claim.id, count)
+
+        async def commit(caller: Caller) -> None:
+            await _send_end(claim, count, caller, commit=True, renew=False)
+            raise Violation(
+                "transactional-log", f"the commit of {producer.written} succeeds after its timeout"
+            )
+
+        _delay(client, commit)
+        taken = await caller.call(Records.init_transactions, claim, 60_000)
+        return _Producer(Claim(claim.id, taken.producer, taken.epoch))
+
+    # -- readers
+
+    async def _check_offset(self, caller: Caller, client: _Client) -> None:
+        committed = await caller.call(Records.committed, client.group)
+        found = committed[0].committed.offset if committed else None
+        if found != client.offset and found not in client.offsets_in_doubt:
+            raise Violation(
+                "transactional-log",
+                f"{caller.name} has committed the offset {client.offset}, and finds {found}",
+            )
 
     async def _read(self, caller: Caller, client: _Client, partition: int, most: int) -> bool:
         """Read on from the client's position; returns whether there was anything."""
@@ -138,3 +231,38 @@ class Transactions:
             raise
         self.history.ok(caller.name, result if key is not None else None, time=caller.nanos)
         return result
+
+
+def _delay(client: _Client, request: _Request) -> None:
+    client.delayed = [*client.delayed[1 - _MAX_DELAYED :], request]
+
+
+def _batch(producer: _Producer, partition: int, value: str) -> bytes:
+    sender = producer.claim.producer, producer.claim.epoch, producer.sequences[partition]
+    return encode_keys([value], 0, 0, sender, transactional=True)
+
+
+async def _send_batch(partition: int, batch: bytes, caller: Caller) -> int:
+    return await caller.call(Records.append, TOPIC, partition, batch)
+
+
+async def _send_stray_batch(
+    producer: _Producer, partition: int, sequence: int, batch: bytes, caller: Caller
+) -> None:
+    """Send a batch of an aborted transaction for the first time: it is rejected, or ignored as a duplicate."""
+    await _send_batch(partition, batch, caller)
+    if producer.sequences[partition] == sequence and partition not in producer.partitions:
+        raise Violation(
+            "transactional-log", f"partition {partition} accepts a late batch of an aborted transaction"
+        )
+
+
+async def _commit_offset(claim: Claim, count: int, group: str, offset: int, caller: Caller) -> None:
+    commit = Commit(TOPIC, 0, Committed(offset, -1, ""))
+    (code,) = await caller.call(Records.commit_in_transaction, claim, count, Reader(group), [commit])
+    if code:
+        raise Violation("client", f"{caller.name} may not commit {offset}: {Code(code).name}")
+
+
+async def _send_end(claim: Claim, count: int, caller: Caller, *, commit: bool, renew: bool) -> Ended:
+    return await caller.call(Records.end_transaction, claim, count, commit=commit, renew=renew)

@@ -112,6 +112,8 @@ class Transactions:
                 read = kind == "r"
                 step = Step(_READ, [key]) if read else Step(_APPEND, [key, element])
                 answers.append(await transaction.run(step))
+                if read:
+                    _check_own_appends(caller, actions[: len(answers)], answers[-1])
             if end == "committed":
                 await transaction.commit()
         except sqlite3.Error as error:
@@ -166,3 +168,14 @@ class Transactions:
         """See `GroupWorkload.check_group`: the transactions are strictly serializable."""
         if anomalies := check_list_append(self.history).anomalies:
             raise Violation("list-append", str(anomalies[0]))
+
+
+def _check_own_appends(caller: Caller, actions: list[Any], answer: StepAnswer) -> None:
+    """The read that ends `actions` has each earlier append of its transaction once, at the end of the list.
+
+    The history cannot show this for a transaction that fails later, as it does when the commit validates the read.
+    """
+    key, seen = actions[-1][1], [row[0] for row in answer.rows]
+    own = [element for kind, into, element in actions if kind != "r" and into == key]
+    if own and (seen[-len(own) :] != own or len(set(seen)) != len(seen)):
+        raise Violation("list-append", f"{caller.name} has appended {own} to {key}, and reads {seen}")
