@@ -9,7 +9,7 @@ from raftlog.core.change import AddLearner, Demote, Describe, Promote, Remove
 from raftlog.core.ready import Proposed
 from raftlog.core.versions import LEVEL
 from raftlog.node.membership.removal import STOPS_AFTER
-from tests.groups.machines import Notes, add_machine, leaders, remove_machine
+from tests.groups.machines import Notes, add_machine, leader_in, leaders, remove_machine
 from tests.simulation.cluster import client_of, cluster_test, leader_of, node_of, until, wait_for_equal_states
 from tests.simulation.world import Host, World, as_member
 
@@ -176,3 +176,39 @@ async def test_removed_voters_stay_while_their_group_has_no_leader(world: World,
         await until_all_stop(old)
         async with client_of(world, "c", new) as client:
             assert await client.call(Notes.note, "led") == 1
+
+
+@cluster_test(non_members=1)
+async def test_old_voter_stays_until_the_new_voter_has_the_group(world: World) -> None:
+    await add_machine(world, "notes", Notes)
+    first, new = node_of(leader_of(world)), world.hosts[3]
+    old = next(host for host in world.founders if host.node is not first)
+    world.load_machine = lambda listed: int("it runs no further group")
+    await join(world, new)
+    await until(lambda: new.id in first.status(0).membership.voters)
+    await asyncio.sleep(1)
+    await change(world, Demote(old.id))
+    await asyncio.sleep(5)
+    assert old.id not in first.status(0).membership.voters
+    assert first.status(1).membership.voters == tuple(host.id for host in world.founders)
+
+
+@cluster_test(non_members=1)
+async def test_leader_that_lags_in_group_0_undoes_no_change(world: World) -> None:
+    await add_machine(world, "notes", Notes)
+    await asyncio.sleep(3)
+    new = world.hosts[3]
+    stale = next(host for host in world.founders if host not in (leader_of(world), leader_in(world, 1)))
+
+    for host in world.founders:
+        context = host.node._replicas[0].context
+        context.send = lambda frame, to, send=context.send: to == stale.id or send(frame, to)
+    await join(world, new, promote_when_ready=False)
+    await until(lambda: new.id in stale.node.status(1).membership.learners)
+    await change(world, Describe(replace(as_member(stale), priority=5)))
+    await until(lambda: leader_in(world, 1) is stale)
+    changed_at = stale.node.status(1).membership_index
+    await asyncio.sleep(3)
+    assert stale.node.status(0).membership.member(new.id) is None
+    assert new.id in stale.node.status(1).membership.learners
+    assert stale.node.status(1).membership_index == changed_at

@@ -192,3 +192,26 @@ async def test_closing_answers_a_stuck_query(runner):
     answer = driver.queue.queries.ask(MACHINE, encode_call(Counter.block))
     driver.queue.close()
     assert answer.result() == FAULT
+
+
+async def test_commands_wait_for_a_running_query(runner):
+    driver = Driver(Counter, runner)
+    answer = driver.queue.queries.ask(MACHINE, encode_call(Counter.block))
+    GATE.arrivals.get()
+    driver.queue.add_entries([Log().entry(sessionless(encode_call(Counter.add, 2)))])
+    assert not driver.queue.busy
+    GATE.open()
+    assert (await answer).kind is Kind.OK
+    assert driver.queue.busy
+
+
+async def test_a_rebuild_waits_for_a_command_that_cannot_be_interrupted(runner):
+    driver = Driver(Counter, runner)
+    assert not driver.start(Log().entry(sessionless(encode_call(Counter.block_and_add, 5))))
+    GATE.arrivals.get()
+    driver.queue.start_over("the test asks for it")
+    assert not driver.queue.retry(driver.clock.now)
+    GATE.open()
+    await driver.queue.wait_until_idle()
+    assert driver.queue.retry(driver.clock.now)
+    assert await driver.apply(Log().entry(sessionless(encode_call(Counter.add, 1)))) == 1

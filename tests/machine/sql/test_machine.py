@@ -394,6 +394,21 @@ def test_a_disk_error_in_a_query_undoes_no_command(tmp_path: Path) -> None:
     restored.restore(state)
 
 
+def test_a_dry_run_after_a_disk_error_undoes_no_command(tmp_path: Path) -> None:
+    log, applier = Log(), Applier(Long, folder=tmp_path)
+    applier.apply(
+        log.entry(*(sessionless(encode_call(Plain.add, f"{number:1000}")) for number in range(100)))
+    )
+    machine, limits = applier.machine, resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (60_000, limits[1]))
+    try:
+        assert applier.query(encode_call(Long.slow)).kind is Kind.FAULT
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    machine.db.begin_trial(machine.db.context)
+    assert len(machine.rows()) == 100
+
+
 class Guests(SqlMachine):
     migrations = ("create table guests (session integer, came text, token blob, left text)",)
 
