@@ -15,7 +15,7 @@ from jepsen_like.sim.campaign.judge import judge
 from jepsen_like.sim.campaign.tally import Tally
 from jepsen_like.sim.campaign.worker_pool import WorkerPool
 from jepsen_like.sim.plan import Plan, Tier
-from jepsen_like.sim.swarm import FIRST_GROUPS_SEED, SPAN, draw
+from jepsen_like.sim.swarm import SPAN, draw
 from jepsen_like.sim.tiers import SIMULATORS, gates
 from jepsen_like.sim.verdict import Run
 from raftlog.core.ids import Micros
@@ -66,9 +66,9 @@ class Options:
     root: Path = Path()
     """The directory from which that function is imported."""
 
-    def plans(self, tier: Tier, most: int, *, groups: bool = False) -> Iterator[Plan]:
-        """The simulator's ordinary plans for the first `most` seeds; with `groups`, of those that have several."""
-        first = self.first_seed + (FIRST_GROUPS_SEED if groups and self.first_seed < FIRST_GROUPS_SEED else 0)
+    def plans(self, tier: Tier, most: int, *, start: int = 0) -> Iterator[Plan]:
+        """The simulator's ordinary plans for `most` seeds from `start` on."""
+        first = self.first_seed + (start if self.first_seed < start else 0)
         for seed in range(first, first + most):
             yield draw(seed, tier, span=self.span)
 
@@ -183,7 +183,7 @@ def _runs(
     A run with a bug proves something only if the same seed passes without it, so that is run first.
     """
     with worker_with(planted, options.places[tier], options.seconds) as worker:
-        for tried, plan in enumerate(options.plans(tier, most, groups=focus.groups), 1):
+        for tried, plan in enumerate(options.plans(tier, most, start=focus.first_seed), 1):
             if focus.admits(plan) and (clean_run := clean.run(plan)).outcome == "passed":
                 yield tried, clean_run, worker.run_one(plan)
 

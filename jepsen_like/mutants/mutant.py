@@ -7,7 +7,9 @@ import msgspec
 
 from jepsen_like.sim.campaign.worker_pool import ENDLESS
 from jepsen_like.sim.faults import name
-from jepsen_like.sim.plan import Plan, Tier
+from jepsen_like.sim.plan import MachineName, Plan, Tier
+from jepsen_like.sim.swarm import FIRST_GROUPS_SEED
+from jepsen_like.sim.swarm.later import FIRST_LATER_SEED
 
 Kind: TypeAlias = Literal["safety", "durability", "liveness", "harness", "checker"]
 """harness: the bug is in the simulator, whose runs must then fail or be invalid. checker: it is in the checkers of
@@ -38,6 +40,15 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The leader keeps at most this many bytes of recent entries in memory."""
     groups: bool = False
     """The plan has further groups, or a slot: seeds are counted from `FIRST_GROUPS_SEED` on."""
+    machine: MachineName | None = None
+    """The state machine of group 0: seeds are counted from `FIRST_LATER_SEED` on."""
+
+    @property
+    def first_seed(self) -> int:
+        """The first seed whose plan can have the features that the bug needs."""
+        if self.groups:
+            return FIRST_GROUPS_SEED
+        return 0 if self.machine is None else FIRST_LATER_SEED
 
     def admits(self, plan: Plan) -> bool:
         """Whether the bug can have an effect in this plan."""
@@ -47,6 +58,7 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             and (not self.voters or plan.voters in self.voters)
             and (not self.learners or plan.learners > 0)
             and (not self.swaps or plan.workload.swaps > 0)
+            and self.machine in (None, plan.machine)
             and (self.window is None or plan.settings.max_recent <= self.window)
         )
 

@@ -107,4 +107,6 @@ def test_a_focus_admits_plans_that_could_show_the_bug() -> None:
     assert not Focus(voters=(3,)).admits(plan)
     assert not Focus(learners=True).admits(plan)
     assert not Focus(window=1_000).admits(plan)
+    assert Focus(machine="key-value").admits(plan)
+    assert not Focus(machine="topics").admits(plan)
     assert Crash(at=1, nodes=(), down=1) not in plan.faults
