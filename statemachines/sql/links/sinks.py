@@ -35,6 +35,8 @@ class Rule(msgspec.Struct, frozen=True, array_like=True):
 
     eviction: str = ""
     """If a write fails, run this statement with the same values, and try the write again."""
+    if_missing: str = ""
+    """Refuse a write that changes no row, with this reason."""
 
 
 class Write(msgspec.Struct, array_like=True):
@@ -196,8 +198,10 @@ def _why_failed(db: Database, writes: Sequence[Write]) -> str | None:
     try:
         with db.part():
             try:
-                for statement, same in groupby(writes, attrgetter("statement")):
-                    db.executemany(statement, (to_sqlite(each.values) for each in same))
+                for (statement, rule), same in groupby(writes, attrgetter("statement", "rule")):
+                    rows = [to_sqlite(each.values) for each in same]
+                    if db.executemany(statement, rows).rowcount < len(rows) and rule.if_missing:
+                        raise SqlError(rule.if_missing, 0)
             except _ERRORS as error:
                 raise SqlError(str(error), 0) from error
     except SqlError as error:

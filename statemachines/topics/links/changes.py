@@ -1,13 +1,22 @@
 """`Change`: what a record of a topic means for a table, whatever its format."""
 
+from decimal import Decimal
 from typing import Any
 
 import msgspec
 
+from statemachines.topics.links.connect_values import (
+    DECIMAL,
+    Unchanged,
+    decode_value,
+    field_schemas,
+    is_placeholder,
+)
 from statemachines.topics.links.envelope import CONNECTOR, Row
 from statemachines.topics.links.messages import Message
 
 _decode = msgspec.json.Decoder().decode
+_decode_exactly = msgspec.json.Decoder(float_hook=Decimal).decode
 
 
 class Unfit(Exception):
@@ -25,9 +34,9 @@ class Change(msgspec.Struct, gc=False):
     """A parsed record."""
 
     op: str
-    """Debezium's `c`, `r`, `u` or `d`. Empty for a plain row or a tombstone."""
+    """Debezium's `c`, `r`, `u`, `d` or `t`. Empty for a plain row or a tombstone."""
     row: Row | None
-    """None for a deletion."""
+    """Decoded by the record's schema. None for a deletion or a truncation."""
     old: Row | None
     """The row before a deletion."""
     key: bytes | None
@@ -36,6 +45,12 @@ class Change(msgspec.Struct, gc=False):
     is_own: bool = False
     """A link has written the record, so a snapshot follows each change of the primary key."""
     hints: _Hints = _Hints()
+    json_row: Row | None = None
+    """`row` as the record has it."""
+    is_untyped: bool = False
+    """Debezium has written the record without a schema."""
+    table: str = ""
+    """The source table of a record that Debezium has written."""
 
     @property
     def key_names(self) -> list[str]:
@@ -54,18 +69,25 @@ def parse_record(message: Message) -> Change:
     if message.value is None:
         return change
     try:
-        found = _payload(_decode(message.value))
-    except (ValueError, RecursionError) as error:
+        found, schema = _unwrap(message.value)
+    except (ValueError, ArithmeticError, RecursionError) as error:
         raise Unfit(f"its value is no JSON: {error}") from None
+    fields = field_schemas(schema)
+    source: Row = {}
     match found:
+        case None if schema is not None:
+            return change
         case {"op": "c" | "r" | "u" as op, "after": dict(row), "source": dict(source)}:
-            change.op, change.row = op, row
+            change.op, change.json_row, fields = op, row, field_schemas(fields.get("after"))
         case {"op": "d", "source": dict(source)}:
-            change.op, change.old = "d", old if isinstance(old := found.get("before"), dict) else None
+            change.op, fields = "d", field_schemas(fields.get("before"))
+            change.old = _decode_row(old, fields) if isinstance(old := found.get("before"), dict) else None
+        case {"op": "t", "source": {"table": str()}}:
+            change.op, source = "t", found["source"]
         case {"op": str(op), "source": dict(), "ts_ms": _}:
-            raise Unfit(f"it is a change of the kind {op[:20]!r} without a row; c, r, u and d are known")
+            raise Unfit(f"it is a change of the kind {op[:20]!r} without a row; c, r, u, d and t are known")
         case dict():
-            change.row, source = found, {}
+            change.json_row = found
         case _:
             raise Unfit("its value is no JSON object")
     if source.get("connector") == CONNECTOR:
@@ -73,17 +95,37 @@ def parse_record(message: Message) -> Change:
             change.is_own, change.hints = True, msgspec.convert(source, _Hints)
         except msgspec.ValidationError as error:
             raise Unfit(f"its source is malformed: {error}") from None
+    elif "connector" in source or change.op == "t":
+        change.is_untyped = not fields and change.op != "t"
+        change.table = ".".join(str(source.get(part) or "") for part in ("db", "schema", "table"))
+    if change.json_row is not None:
+        change.row = _decode_row(change.json_row, fields)
+        if not change.is_own:
+            change.row |= {
+                name: Unchanged() for name, value in change.json_row.items() if is_placeholder(value)
+            }
     return change
 
 
-def _payload(found: Any) -> Any:
-    """Remove the schema that Kafka Connect may have put around a value."""
-    return found["payload"] if isinstance(found, dict) and found.keys() == {"schema", "payload"} else found
+def _unwrap(data: bytes) -> tuple[Any, Any]:
+    """Return a JSON value, and the schema that Kafka Connect has put around it, or else None."""
+    found = _decode(data)
+    if not isinstance(found, dict) or found.keys() != {"schema", "payload"}:
+        return found, None
+    if DECIMAL.encode() in data:  # a decimal can be a JSON number with more digits than a float has
+        found = _decode_exactly(data)
+    return found["payload"], found["schema"] or {}
+
+
+def _decode_row(row: Row, fields: dict[str, Any]) -> Row:
+    return {
+        name: decode_value(value, fields[name]) if name in fields else value for name, value in row.items()
+    }
 
 
 def _key_fields(key: bytes | None) -> Row | None:
     try:
-        found = _payload(_decode(key)) if key and key.startswith(b"{") else None
-    except (ValueError, RecursionError):
+        found, schema = _unwrap(key) if key and key.startswith(b"{") else (None, None)
+    except (ValueError, ArithmeticError, RecursionError):
         return None
-    return found if isinstance(found, dict) else None
+    return _decode_row(found, field_schemas(schema)) if isinstance(found, dict) else None

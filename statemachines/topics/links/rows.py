@@ -2,6 +2,8 @@
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from decimal import Decimal
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -12,6 +14,13 @@ from statemachines.sql.linked import UNAVAILABLE
 from statemachines.sql.links.columns import Column, TableColumns
 from statemachines.sql.links.sinks import Rule
 from statemachines.topics.links.changes import Change, Unfit
+from statemachines.topics.links.connect_values import (
+    Temporal,
+    Unchanged,
+    Undecodable,
+    decode_untyped,
+    parse_decimal,
+)
 from statemachines.topics.links.envelope import Row, from_json
 
 _ROW_ID = "rowid"
@@ -81,20 +90,23 @@ class RowWriter:
             NeedsAlteration: the table or a column must be created first.
         """
         row = change.row
-        if row is not None and self._check is not None and (reason := self._check(row)) is not None:
+        if self._check and change.json_row is not None and (reason := self._check(change.json_row)):
             raise Unfit(f"the JSON Schema refuses it: {reason}")
         if self._table is None:
             if row is None:
                 return None
             raise NeedsAlteration(self.definition(change))
-        values = {} if row is None else self._values(row)
-        key = self._key(change, values or self._values(_only(change.old or {}, self._keys)))
+        if change.op == "t":
+            return RowStatement(f"delete from {self._name}", [])
+        values = {} if row is None else self._values(row, change)
+        key = self._key(change, values or self._values(_only(change.old or {}, self._keys), change))
         if not key and (row is None or change.op == "u"):
             names = ", ".join(self._keys) or _ROW_ID
             raise Unfit(f"it changes or deletes a row, and does not say which: its key needs {names}")
         if row is None:
-            where = " and ".join(f"{quoted(name)} is ?" for name in key)
-            return RowStatement(f"delete from {self._name} where {where}", list(key.values()))
+            return RowStatement(f"delete from {self._name} where {_matching(key)}", list(key.values()))
+        if unchanged := [name for name, value in row.items() if isinstance(value, Unchanged)]:
+            return self._update(values, key, unchanged[0])
         values |= key
         rule = Rule()
         if key and change.hints.unique and self.has_key(change.key_names):
@@ -112,16 +124,28 @@ class RowWriter:
             raise Unfit("it has no fields of which to make a table")
         return f"create table {self._name} ({_listed(names)}{f', primary key ({_listed(keys)})' if keys else ''})"
 
-    def _values(self, row: Row) -> dict[str, Value]:
-        """By the table's names of the columns."""
+    def _update(self, values: dict[str, Value], key: dict[str, Value], unchanged: str) -> RowStatement:
+        """Build the statement that keeps the stored values of columns which the record leaves out."""
+        reason = f"the record leaves out the unchanged value of {unchanged[:100]}, and the table does not have the row"
+        if not key:
+            raise Unfit(reason)
+        changed = {name: value for name, value in values.items() if name not in key} or key
+        assignments = ", ".join(f"{quoted(name)} = ?" for name in changed)
+        sql = f"update {self._name} set {assignments} where {_matching(key)}"
+        return RowStatement(sql, [*changed.values(), *key.values()], Rule(if_missing=reason))
+
+    def _values(self, row: Row, change: Change) -> dict[str, Value]:
+        """Convert fields of a change, and return them by the table's names of the columns."""
         values = {}
         for name, value in row.items():
             if (found := self._columns.get(name.lower())) is None:
                 if self._create:
                     raise NeedsAlteration(f"alter table {self._name} add column {quoted(name)}")
                 raise Unfit(f"the table has no column {name[:100]!r}")
-            if not found[0].is_generated:
-                values[found[0].name] = _convert(value, *found)
+            column, affinity = found
+            if not (column.is_generated or isinstance(value, Unchanged)):
+                decoded = _decode_for(column, value, change) if change.table else value
+                values[column.name] = _convert(decoded, column, affinity)
         return values
 
     def _key(self, change: Change, values: dict[str, Value]) -> dict[str, Value]:
@@ -136,7 +160,7 @@ class RowWriter:
             return {}
         if fields is None and key is not None and len(self._keys) == 1:
             fields = {self._keys[0]: _scalar_key(key, self._columns[self._keys[0].lower()][1])}
-        found = self._values(_only(fields or {}, self._keys)) | _only(values, self._keys)
+        found = self._values(_only(fields or {}, self._keys), change) | _only(values, self._keys)
         return found if len(found) == len(self._keys) else {}
 
     def _make_upsert(self, names: tuple[str, ...], keys: tuple[str, ...]) -> str:
@@ -186,9 +210,36 @@ def _scalar_key(key: bytes, affinity: str) -> object:
         return Blob(key)
 
 
+def _decode_for(column: Column, value: Any, change: Change) -> object:
+    """Decode what only the column's declared type tells about a value from Debezium."""
+    if isinstance(value, str) and column.type.upper().startswith(("NUMERIC", "DEC")):
+        with suppress(ValueError, ArithmeticError):
+            return parse_decimal(value)  # decimal.handling.mode=string; SQLite would round it silently
+    return decode_untyped(value, column.type) if change.is_untyped else value
+
+
+def _convert_decimal(number: Decimal, column: Column, affinity: str) -> Value:
+    """Return a decimal in a form that keeps all its digits."""
+    if affinity == "text":
+        return format(number, "f")
+    if affinity != "real" and _INTEGERS.start <= number < _INTEGERS.stop and number == int(number):
+        return int(number)
+    if Decimal(repr(float(number))) == number:
+        return float(number)
+    if column.type.upper() in ("", "BLOB"):  # any other column converts such text to a float
+        return format(number, "f")
+    raise Unfit(f"{column.name} is of the type {column.type}, which would round {number}: declare it as text")
+
+
 def _convert(value: Any, column: Column, affinity: str) -> Value:
-    """A value of JSON for a column."""
-    if isinstance(value, dict | list):
+    """Convert a decoded value for a column."""
+    if isinstance(value, Undecodable):
+        raise Unfit(f"{column.name} {value.reason}")
+    if isinstance(value, Decimal):
+        value = _convert_decimal(value, column, affinity)
+    elif isinstance(value, Temporal):
+        value = value.number if affinity in ("integer", "real") else value.text
+    elif isinstance(value, dict | list):
         try:
             plain = from_json(value)
         except ValueError:
@@ -223,6 +274,10 @@ def _affinity(declared: str) -> str:
 def _only(row: Row, names: Iterable[str]) -> Row:
     wanted = {name.lower() for name in names}
     return {name: value for name, value in row.items() if name.lower() in wanted}
+
+
+def _matching(key: Iterable[str]) -> str:
+    return " and ".join(f"{quoted(name)} is ?" for name in key)
 
 
 def _listed(names: Iterable[str]) -> str:

@@ -23,6 +23,10 @@ _HEADER = b"__connect.errors."
 _AT_ONCE = 200
 """Records after which the node does other work."""
 _LONGEST_REASON = 1000
+_NO_SCHEMAS = (
+    "Debezium's records have no schemas, so decimals, dates, times and bytes can stay encoded in columns of other "
+    "types: set schemas.enable=true in Kafka Connect"
+)
 
 
 class Cursor(msgspec.Struct, frozen=True):
@@ -46,6 +50,8 @@ class Offsets(msgspec.Struct, frozen=True):
     warning: str = ""
     key: list[str] = []
     """The primary key of the source table, if a link writes the topic."""
+    tables: list[str] = []
+    """The first two source tables that records of Debezium have named."""
 
 
 class _KeyChange(Exception):
@@ -152,7 +158,7 @@ class TableSink(Worker[FillLink, Cursor]):
         statements, writes, size, count = dict[tuple[str, Rule], int](), list[Any](), 0, 0
         for record in records:
             try:
-                write = self._statement(record)
+                write = await self._statement(record)
             except (NeedsAlteration, _KeyChange) as needed:
                 if count:
                     break
@@ -164,7 +170,9 @@ class TableSink(Worker[FillLink, Cursor]):
                 return 0
             if write is not None:
                 (sql, values, rule), length = write
-                size += length + (0 if (sql, rule) in statements else len((sql + rule.eviction).encode()))
+                size += length + (
+                    0 if (sql, rule) in statements else len((sql + rule.eviction + rule.if_missing).encode())
+                )
                 if size > COMMAND_BYTES and count:
                     break
                 number = statements.setdefault((sql, rule), len(statements))
@@ -184,13 +192,18 @@ class TableSink(Worker[FillLink, Cursor]):
             await self._report_refusals()
         return count
 
-    def _statement(self, record: Stored) -> tuple[RowStatement, int] | None:
+    async def _statement(self, record: Stored) -> tuple[RowStatement, int] | None:
         """Return a record's statement and the size of its values. A refusal has no SQL, and its reason as value."""
         try:
             if record.damage:
                 raise Unfit(record.damage)
-            if (found := self._row_statement(parse_record(record.message))) is None:
+            self._note_source(change := parse_record(record.message))
+            if change.op == "t":
+                await self._check_truncation()
+            if (found := self._row_statement(change)) is None:
                 return None
+            if found.rule.if_missing and not self._has_exact_copies:
+                raise Unfit("it leaves out an unchanged value, which works once all nodes are upgraded")
             size = len(msgspec.msgpack.encode(found.values)) + 24
             if size + len(found.sql) + len(found.rule.eviction) > COMMAND_BYTES:
                 raise Unfit(f"its row has {size:,} bytes, and a command {COMMAND_BYTES:,} at most")
@@ -199,9 +212,33 @@ class TableSink(Worker[FillLink, Cursor]):
             return RowStatement("", [reason]), len(reason.encode()) + 32
         except NeedsAlteration as needed:
             if len(needed.statement.encode()) > COMMAND_BYTES // 2:
-                return self._statement(record._replace(damage="the names of its fields are too long"))
+                return await self._statement(record._replace(damage="the names of its fields are too long"))
             raise
         return found, size
+
+    def _note_source(self, change: Change) -> None:
+        """Remember where a record of Debezium comes from. The next command stores that."""
+        tables = self._offsets.tables
+        if change.table and len(tables) < 2 and change.table[:_LONGEST_REASON] not in tables:
+            self._offsets = msgspec.structs.replace(
+                self._offsets, tables=[*tables, change.table[:_LONGEST_REASON]]
+            )
+        if change.is_untyped and not self._offsets.warning:
+            self._offsets = msgspec.structs.replace(self._offsets, warning=_NO_SCHEMAS)
+
+    async def _check_truncation(self) -> None:
+        """Raise `Unfit` if emptying the table could remove rows that the source still has."""
+        target = self.link.machine, self.link.table.lower()
+        links = [each.link for each in await self.topics.call(Topics.links)]
+        if (
+            sum(isinstance(each, FillLink) and (each.machine, each.table.lower()) == target for each in links)
+            > 1
+        ):
+            raise Unfit("it truncates the table, which another link fills too")
+        if len(self._offsets.tables) > 1:
+            raise Unfit("it truncates one of several source tables that share the topic")
+        if len(await self.bounds(self.link.topic)) > 1:
+            raise Unfit("it truncates the table, but has no order relative to the topic's other partitions")
 
     def _row_statement(self, change: Change) -> RowStatement | None:
         known, names = self._offsets.key, change.key_names
