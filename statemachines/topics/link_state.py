@@ -13,6 +13,8 @@ from statemachines.topics.topic import Topic
 KEEP_MS = 3_600_000
 """For how long a database keeps what it has handed over, unless a link says otherwise."""
 MOST_LINKS = 256
+_SCHEMAS_LEVEL = 7
+"""The feature level from which on links have the option `schemas`."""
 _MOST_MARKS = 32
 _NAME = re.compile(r"[^\x00-\x20\x7f-\x9f]{1,600}")
 
@@ -39,6 +41,8 @@ class TableLink(_Link, frozen=True, kw_only=True, tag="table"):
 
     table: str
     keep_ms: int = KEEP_MS
+    schemas: bool | msgspec.UnsetType = msgspec.UNSET
+    """Put Kafka Connect's schemas around keys and values. Ignored below feature level 7."""
 
     @property
     def settings(self) -> dict[str, str]:
@@ -51,6 +55,8 @@ class EventsLink(_Link, frozen=True, kw_only=True, tag="events"):
 
     events: tuple[str, ...] = ()
     """The names of their classes; none: all."""
+    schemas: bool | msgspec.UnsetType = msgspec.UNSET
+    """See `TableLink.schemas`."""
 
 
 class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
@@ -72,6 +78,13 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
 
 
 Link = TableLink | EventsLink | FillLink
+
+
+def as_stored(link: Link, level: int) -> Link:
+    """Return a link as it is stored. An unset option is left out of snapshots, which then equal those of 0.2.0."""
+    if isinstance(link, FillLink) or (link.schemas is True and level >= _SCHEMAS_LEVEL):
+        return link
+    return msgspec.structs.replace(link, schemas=msgspec.UNSET)
 
 
 class LinkStatus(msgspec.Struct, frozen=True):

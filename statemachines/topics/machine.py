@@ -15,7 +15,7 @@ from statemachines.topics.content import Folder
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.groups import Committed, Group, Joining, Phase, Reader, Standing
 from statemachines.topics.ids import IdSource
-from statemachines.topics.link_state import Advance, Link, Links, LinkState, LinkStatus
+from statemachines.topics.link_state import Advance, Link, Links, LinkState, LinkStatus, as_stored
 from statemachines.topics.partition import Partition
 from statemachines.topics.reading import Source, read_sources
 from statemachines.topics.settings import refuse_later, refuse_setting
@@ -369,6 +369,7 @@ class Topics(Machine):
         """Define a link, unless it is there. The topic that it writes is made with so many partitions if missing."""
         if self._active_version < 3:
             raise TopicsError(Code.UNSUPPORTED_VERSION, "there are links once all nodes run this release")
+        link = as_stored(link, context.level)
         if self._links.is_new(link):
             if link.written not in self._topics:
                 self.create(context, link.written, partitions, link.settings)

@@ -65,7 +65,7 @@ def parse_record(message: Message) -> Change:
     Raises:
         Unfit: the record is none of these.
     """
-    change = Change("", None, None, message.key, _key_fields(message.key))
+    change = Change("", None, None, *_parse_key(message.key))
     if message.value is None:
         return change
     try:
@@ -123,9 +123,14 @@ def _decode_row(row: Row, fields: dict[str, Any]) -> Row:
     }
 
 
-def _key_fields(key: bytes | None) -> Row | None:
+def _parse_key(key: bytes | None) -> tuple[bytes | None, Row | None]:
+    """Return a key without the schema around a single value, and its fields if it is a JSON object."""
     try:
         found, schema = _unwrap(key) if key and key.startswith(b"{") else (None, None)
     except (ValueError, ArithmeticError, RecursionError):
-        return None
-    return _decode_row(found, field_schemas(schema)) if isinstance(found, dict) else None
+        return key, None
+    if isinstance(found, dict):
+        return key, _decode_row(found, field_schemas(schema))
+    if isinstance(schema, dict) and not schema.get("name") and schema.get("type") != "bytes":
+        return None if found is None else str(found).encode(), None
+    return key, None

@@ -42,6 +42,7 @@ def _link_options(function: F) -> F:
     show_default=True,
     help="Of a topic that is made.",
 )
+@click.option("--schemas", is_flag=True, help="Add schemas to records, as Kafka Connect expects by default.")
 @_link_options
 @click.pass_obj
 def follow(
@@ -51,6 +52,7 @@ def follow(
     events: tuple[str, ...],
     topic: str | None,
     partitions: int,
+    schemas: bool,
     name: str | None,
     keep: float,
 ) -> None:
@@ -65,14 +67,22 @@ def follow(
             "each table has a topic and a link of its own: give --topic and --name for one"
         )
     source, links = source.lower(), list[Link]()
+    option = schemas or msgspec.UNSET
     for table in tables:
         to = topic or f"{source}.{table}"
         links.append(
-            TableLink(name=name or to, topic=to, machine=source, table=table, keep_ms=round(keep * 1000))
+            TableLink(
+                name=name or to,
+                topic=to,
+                machine=source,
+                table=table,
+                keep_ms=round(keep * 1000),
+                schemas=option,
+            )
         )
     if not tables:
         to = topic or f"{source}.events"
-        links.append(EventsLink(name=name or to, topic=to, machine=source, events=events))
+        links.append(EventsLink(name=name or to, topic=to, machine=source, events=events, schemas=option))
     _add(raftlog, links, partitions)
 
 
@@ -151,6 +161,12 @@ def _add(raftlog: Invocation, links: Sequence[Link], partitions: int) -> None:
             state = _wait_for_start(client, link, raftlog.timeout)
             if state is None:
                 raise raftlog.refuse(f"the link {link.name} was removed just now{_added(states)}")
+            if state.link != link:
+                if is_new:
+                    _take_back(client, link, had_topic=had_topic)
+                raise raftlog.refuse(
+                    f"--schemas needs feature level 7: upgrade all nodes first{_added(states)}"
+                )
             if is_new and state.status.state == "failed" and not state.step:
                 _take_back(client, link, had_topic=had_topic)
                 raise raftlog.refuse(f"{state.status.error}{_added(states)}")

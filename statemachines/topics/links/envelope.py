@@ -1,4 +1,4 @@
-"""Changes of rows as Debezium's records: JSON without schemas, with the key, `before`, `after`, `op` and `source`."""
+"""Changes of rows as Debezium's records: JSON with the key, `before`, `after`, `op` and `source`."""
 
 import base64
 import hashlib
@@ -11,6 +11,7 @@ import msgspec
 from statemachines.sql.linked import UNAVAILABLE
 from statemachines.sql.links.sources import KEY, ROW_ID, VALUE
 from statemachines.sql.values import Blob, Value
+from statemachines.topics.links.connect_schemas import TableSchemas, without_schema
 from statemachines.topics.links.messages import Message
 
 CONNECTOR = "raftlog"
@@ -19,6 +20,9 @@ EPOCH = 10**13
 _LONGEST_KEY = 10_000
 """Bytes; a longer one is replaced by its hash, since a change may need it three times."""
 Row = dict[str, Any]
+_SCHEMA_GROWTH = len('{"base64":}') + 1
+"""With schemas, leaving out a blob saves this many bytes less than without."""
+_WRAPPED = b'{"schema":'
 _encode = msgspec.json.Encoder().encode
 
 
@@ -63,7 +67,8 @@ _decode = msgspec.json.Decoder(Envelope).decode
 class Layout:
     """Makes rows and keys of the values that a source has recorded."""
 
-    def __init__(self, names: Sequence[str]) -> None:
+    def __init__(self, names: Sequence[str], schemas: TableSchemas | None = None) -> None:
+        self._schemas = schemas
         self.width = len(names)
         self._names = [name.partition(":")[2] for name in names if name.startswith((KEY, VALUE))]
         self._keys = [(at, name[len(KEY) :]) for at, name in enumerate(names) if name.startswith(KEY)]
@@ -73,14 +78,22 @@ class Layout:
     def keyed(self, values: Sequence[Value]) -> tuple[bytes, Row]:
         """The key of a row, and the row."""
         plain = [_for_json(each) if type(each) in (Blob, float) else each for each in values]
-        key = _encode({name: plain[at] for at, name in self._keys})
-        if len(key) > _LONGEST_KEY:
-            key = _encode({"sha256": hashlib.sha256(key).hexdigest()})
+        fields: Row = {name: plain[at] for at, name in self._keys}
+        if len(key := _encode(fields)) > _LONGEST_KEY:
+            key = _encode(fields := {"sha256": hashlib.sha256(key).hexdigest()})
+        if self._schemas is not None:
+            key = self._schemas.key(fields)
         return key, dict(zip(self._names, plain, strict=False))
 
 
 def change(
-    key: bytes, before: Row | None, after: Row | None, origin: Origin, now: int, room: int
+    key: bytes,
+    before: Row | None,
+    after: Row | None,
+    origin: Origin,
+    now: int,
+    room: int,
+    schemas: TableSchemas | None = None,
 ) -> list[Message]:
     """The record of a change, and a tombstone after that of a deletion.
 
@@ -91,23 +104,39 @@ def change(
     tombstone = [Message(key, None, origin.ts_ms)] if after is None else []
     message = Message(key, _encode(envelope), origin.ts_ms)
     room -= sum(each.size for each in tombstone)
+    wrapped = None if schemas is None else schemas.value(msgspec.structs.asdict(envelope))
+    if wrapped is not None:
+        room -= len(wrapped) - len(message.value or b"") + _SCHEMA_GROWTH * wrapped.count(b'"type":"bytes"')
     if message.size > room or UNAVAILABLE.encode() in (message.value or b""):
         message = _shorten(message, envelope, room)
+        wrapped = None if schemas is None else schemas.value(msgspec.structs.asdict(envelope))
+    if wrapped is not None:
+        message = message._replace(value=wrapped)
     return [message, *tombstone]
 
 
 def decode_envelope(message: Message) -> Envelope | None:
     """Return the value of a record that a link has written, or None for any other record."""
+    if CONNECTOR.encode() not in (value := message.value or b""):
+        return None
     try:
-        found = _decode(message.value or b"")
-    except (ValueError, RecursionError):
+        if value.startswith(_WRAPPED):
+            found = msgspec.convert(without_schema(msgspec.json.decode(value)), Envelope)
+        else:
+            found = _decode(value)
+    except (ValueError, LookupError, TypeError, RecursionError):
         return None
     return found if found.source.connector == CONNECTOR else None
 
 
 def key_names(key: bytes) -> list[str]:
     """Return the field names of a key that `Layout` has made. A hashed key has none."""
-    names = list(msgspec.json.decode(key))
+    fields = msgspec.json.decode(key)
+    names = list(
+        fields["payload"]
+        if fields.keys() == {"schema", "payload"} and key.startswith(_WRAPPED + b"{")
+        else fields
+    )
     return [] if names == ["sha256"] else names
 
 

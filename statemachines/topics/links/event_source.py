@@ -7,6 +7,7 @@ import msgspec
 
 from raftlog import Compacted, Position
 from statemachines.topics.link_state import EventsLink, LinkStatus
+from statemachines.topics.links.connect_schemas import encode_event, encode_event_key, event_types
 from statemachines.topics.links.messages import Message
 from statemachines.topics.links.worker import CannotGoOn, Shipment, Worker
 
@@ -35,6 +36,8 @@ class EventSource(Worker[EventsLink, Cursor]):
         await self.measure_room()
         await self.other.catch_up()
         self._decoders = self._wanted_kinds()
+        if self.link.schemas is True:
+            self._types = {kind: event_types(each.type) for kind, each in self._decoders.items()}
         if (self.cursor.cluster, self.cursor.machine) != (self.cluster, self.other.node.machine_id):
             await self._begin()
         position, stored_at = self.cursor.position, self.clock()
@@ -108,4 +111,7 @@ class EventSource(Worker[EventsLink, Cursor]):
             headers.append((b"unavailable", b"the event is too large for a record"))
         fields = {} if body is None else msgspec.structs.asdict(self._decoders[kind].decode(body))
         value = msgspec.json.encode(fields)
+        if self.link.schemas is True:
+            value = encode_event(f"{self.link.machine}.{kind}", msgspec.json.decode(value), self._types[kind])
+            return Message(encode_event_key(key) if key else None, value, self.log_time, headers)
         return Message(key.encode() or None, value, self.log_time, headers)

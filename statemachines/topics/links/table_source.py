@@ -14,7 +14,8 @@ from statemachines.sql.links.commits import Commit
 from statemachines.sql.links.sources import BEGIN, END, READ, Source
 from statemachines.sql.subscribers import AT_ONCE, DELETE, INSERT
 from statemachines.topics.link_state import LinkStatus, TableLink
-from statemachines.topics.links.envelope import CONNECTOR, EPOCH, Layout, Origin, change, key_names
+from statemachines.topics.links.connect_schemas import TableSchemas
+from statemachines.topics.links.envelope import CONNECTOR, EPOCH, Layout, Origin, Row, change, key_names
 from statemachines.topics.links.messages import Message
 from statemachines.topics.links.repairs import Correction, missing_rows, undone_changes
 from statemachines.topics.links.worker import UNSTORED_POSITIONS, Shipment, Worker
@@ -57,10 +58,12 @@ class TableSource(Worker[TableLink, Cursor]):
     """The last position that it has confirmed, and when."""
     _released = -1
     """`Source.confirmed` before that confirmation."""
+    _schemas: TableSchemas | None = None
 
     async def run(self) -> None:
         """See `Worker.run`."""
         await self.measure_room()
+        await self._load_schemas()
         source = await self.other.call(
             Sql.open_source, self.state.id, self.topics.node.machine_name, self.link.table
         )
@@ -95,10 +98,22 @@ class TableSource(Worker[TableLink, Cursor]):
                 continue
             await self._confirm(page.source)
 
+    async def _load_schemas(self) -> None:
+        if (link := self.link).schemas is True:
+            table = await self.other.call(Sql.sink_columns, link.table)
+            declared = {each.name: each.type for each in table.columns} if table else {}
+            self._schemas = TableSchemas(f"{link.machine}.{link.table}", declared)
+
+    def _change(
+        self, key: bytes, before: Row | None, after: Row | None, origin: Origin, room: int
+    ) -> list[Message]:
+        return change(key, before, after, origin, self._now, room, self._schemas)
+
     async def _deliver(self, page: SourcePage, changes: ChangesPage) -> None:
         """Append the records of a page up to its first mark, and do what that says."""
+        await self._load_schemas()
         self._now = self.log_time
-        layouts = {at: Layout(each.columns) for at, each in changes.tables.items()}
+        layouts = {at: Layout(each.columns, self._schemas) for at, each in changes.tables.items()}
         rows = list(takewhile(lambda row: row[2] not in (BEGIN, END), changes.rows))
         commits, shipment = iter(page.commits), Shipment(self)
         commit, done, count, shortened = next(commits), 0, 0, 0
@@ -175,10 +190,10 @@ class TableSource(Worker[TableLink, Cursor]):
             origin.snapshot, origin.position = "true", origin.position - origin.row
             origin.tx_id = origin.position
         if before is None or key == old_key:
-            return change(key, before, after, origin, self._now, self.room), not origin.unavailable
+            return self._change(key, before, after, origin, self.room), not origin.unavailable
         other = self._origin(position, commit)
-        created = change(key, None, after, origin, self._now, self.room - min(self.room // 2, 50_000))
-        deleted = change(old_key, before, None, other, self._now, self.room - created[0].size)
+        created = self._change(key, None, after, origin, self.room - min(self.room // 2, 50_000))
+        deleted = self._change(old_key, before, None, other, self.room - created[0].size)
         return deleted + created, not (origin.unavailable or other.unavailable)
 
     def _origin(self, position: int, commit: Commit, *, reason: str = "", later: int = 0) -> Origin:
@@ -245,7 +260,7 @@ class TableSource(Worker[TableLink, Cursor]):
             own = msgspec.structs.replace(origin, unavailable=[])
             if next_key and key_names(key) not in ([], next_key):
                 own.next_key = list(next_key)
-            messages = change(key, before, after, own, self._now, self.room)
+            messages = self._change(key, before, after, own, self.room)
             if not shipment.has_room(messages):
                 await shipment.send(self.cursor)
             shipment.add(messages)
