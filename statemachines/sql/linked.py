@@ -24,12 +24,14 @@ from statemachines.sql.links.tables import (
     has_links,
     remove_end,
 )
+from statemachines.sql.recording import refuse_hidden_replacements
 from statemachines.sql.subscribers import (
     AT_ONCE,
     DELETE,
     INSERT,
     MOST_CHANGES,
     UPDATE,
+    followed_tables,
     kept_changes,
     remove_unneeded,
     subscribers,
@@ -39,11 +41,14 @@ from statemachines.sql.values import MOST_BYTES, Blob, Value
 UNAVAILABLE = "__debezium_unavailable_value"
 """In the place of a value that is too long for a record."""
 _LONGEST_VALUE = 1 << 20
+_OWN_TRIGGERS_ONLY = 7
+"""The feature level from which on a command for one source leaves the triggers of other sources alone."""
 _CHANGED_SOURCES = """
     select name from raftlog_layouts where id in (select layout from raftlog_changes where position > ?) order by id
 """
 _SOURCES_SUMMARY = """
-    select (select count(*) from raftlog_subscribers where not lost), ifnull(max(opened), 0) from raftlog_link_sources
+    select count(*), ifnull(max(opened), 0), ifnull(sum(opened <= ?), 0)
+    from raftlog_link_sources source join raftlog_subscribers subscriber on subscriber.name = source.id where not lost
 """
 
 
@@ -67,9 +72,11 @@ class SourceActivity(msgspec.Struct, frozen=True, array_like=True):
     last: int = 0
     """The position of the newest record."""
     changed: list[str] | None = None
-    """The ids of these sources. None means unknown: the records are too many, or were removed."""
-    sources: tuple[int, int] = (0, 0)
-    """Changes whenever a source is opened, closed or given up."""
+    """The ids of these sources. None means any: a source has ended, or the records are too many or gone."""
+    count: int = 0
+    """The number of sources that are recorded."""
+    opened: int = 0
+    """The log time at which the newest source was opened."""
 
 
 class LinkedTables(FollowedTables):
@@ -84,7 +91,7 @@ class LinkedTables(FollowedTables):
             with self._recorder.resting():
                 create_link_tables(self.db)
                 sources.begin_anew(self.db, Source(id, owner, table, context.log_time, 0, 0, 0, 0))
-                self._renew_triggers()
+                self._renew_source_triggers(id, 0)
         return sources.require_source(self.db, id)
 
     @command(errors=[SqlError, LinkError])
@@ -103,7 +110,7 @@ class LinkedTables(FollowedTables):
             for source in sources.recorded_sources(self.db):
                 try:
                     if source.id == id and source.is_copying and sources.copy_rows(self.db, source):
-                        self._renew_triggers()
+                        self._renew_source_triggers(id, source.layout)
                 except sqlite3.Error as error:
                     raise LinkError(f"the rows of {source.name} cannot be copied: {error}") from error
 
@@ -140,14 +147,15 @@ class LinkedTables(FollowedTables):
         return SourcePage(source, kept_changes(db)[1], page, found, unique)
 
     @query
-    def source_activity(self, after: int) -> SourceActivity:
-        """Return the sources that have records after a position. The cost does not depend on the quiet sources."""
+    def source_activity(self, seen: SourceActivity) -> SourceActivity:
+        """Return the sources that have new records since an earlier result."""
         if not has_links(db := self.db):
             return SourceActivity()
         first, last = kept_changes(db)
-        is_known = first - 1 <= after <= last <= after + AT_ONCE
-        changed = [name for (name,) in db.execute(_CHANGED_SOURCES, (after,))] if is_known else None
-        return SourceActivity(last, changed, db.execute(_SOURCES_SUMMARY).fetchone())
+        count, opened, remaining = db.execute(_SOURCES_SUMMARY, (seen.opened,)).fetchone()
+        is_known = remaining == seen.count and first - 1 <= seen.last <= last <= seen.last + AT_ONCE
+        changed = [name for (name,) in db.execute(_CHANGED_SOURCES, (seen.last,))] if is_known else None
+        return SourceActivity(last, changed, count, opened)
 
     @query
     def source_commit(self, entry: int) -> Commit | None:
@@ -188,8 +196,9 @@ class LinkedTables(FollowedTables):
         """Forget a source or a sink; the table stays."""
         if has_links(self.db):
             with self._recorder.resting():
+                source = sources.find_source(self.db, id)
                 remove_end(self.db, id)
-                self._renew_triggers()
+                self._renew_source_triggers(id, source.layout if source else 0)
                 remove_unneeded(self.db)
 
     def apply(self, command: bytes, context: Context) -> Result:
@@ -198,6 +207,23 @@ class LinkedTables(FollowedTables):
         if self.db.is_recorded and self.db.query(lambda: commits.is_commit_due(self.db)):
             self.db.command(lambda each: commits.add_commit(self.db, each), context)
         return result
+
+    def _renew_source_triggers(self, id: str, layout: int) -> None:
+        """Replace the triggers that a source has for a layout. Renewing those of all sources takes quadratic time."""
+        db, source = self.db, sources.find_source(self.db, id)
+        # A subscriber's triggers must stay newer than a source's, as `add_triggers` creates them.
+        if db.level < _OWN_TRIGGERS_ONLY or (
+            source is not None and source.name.lower() in followed_tables(db)
+        ):
+            self._renew_triggers()
+            return
+        sources.remove_source_triggers(db, layout)
+        if source is not None:
+            try:
+                refuse_hidden_replacements(db, {source.name.lower()})
+                sources.add_source_triggers(db, source)
+            except sqlite3.OperationalError as error:
+                raise SqlError(str(error), 0) from error
 
 
 def _fill_in(db: Database, row: list[Value]) -> None:

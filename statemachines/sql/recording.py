@@ -125,7 +125,7 @@ def add_triggers(db: Database) -> None:
     """
     followed = followed_tables(db)
     sources = recorded_sources(db)
-    _refuse_hidden_replacements(db, followed | {each.name.lower() for each in sources})
+    refuse_hidden_replacements(db, followed | {each.name.lower() for each in sources})
     for source in sources:
         add_source_triggers(db, source)
     for table, layout, columns in _layouts(db, followed):
@@ -170,7 +170,7 @@ def _values(row: str, columns: list[str]) -> str:
     return ", ".join(f"{row}.{quoted(name)}" for name in columns)
 
 
-def _refuse_hidden_replacements(db: Database, followed: set[str]) -> None:
+def refuse_hidden_replacements(db: Database, followed: set[str]) -> None:
     """SQLite tells triggers of replaced rows only if the statement itself is run so."""
     for kind, name, sql in db.execute(
         "select type, name, sql from sqlite_schema where sql is not null"

@@ -101,10 +101,12 @@ def halves(columns: list[str]) -> tuple[str, str]:
 def remove_unneeded(db: Database) -> None:
     """Remove changes that all subscribers have confirmed, or that are of tables that they do not follow."""
     first, last = kept_changes(db)
-    floor = last
+    floor, layouts = last, dict[str, list[int]]()
+    for at, name in db.execute("select id, name from raftlog_layouts order by id").fetchall():
+        layouts.setdefault(name.lower(), []).append(at)
     for each in subscribers(db):
         if not each.lost:
-            position = _next_needed(db, each, last) - 1
+            position = _next_needed(db, each, layouts, last) - 1
             if position > each.position:
                 db.execute(
                     "update raftlog_subscribers set position = ? where name = ?", (position, each.name)
@@ -129,10 +131,10 @@ def give_up_furthest_behind(db: Database) -> None:
     )
 
 
-def _next_needed(db: Database, subscriber: Subscriber, last: int) -> int:
+def _next_needed(db: Database, subscriber: Subscriber, by_table: dict[str, list[int]], last: int) -> int:
     """The position of the next change that it has to get, or one before that."""
     end = min(last, subscriber.position + AT_ONCE)
-    layouts = ", ".join(map(str, layouts_of(db, subscriber)))
+    layouts = ", ".join(str(at) for table in subscriber.tables for at in by_table.get(table, ()))
     found = db.execute(
         f"select position from raftlog_changes where position > ? and position <= ? and layout in ({layouts}) "
         "order by position limit 1",

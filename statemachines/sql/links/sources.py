@@ -134,6 +134,13 @@ def add_source_triggers(db: Database, source: Source) -> None:
             )
 
 
+def remove_source_triggers(db: Database, layout: int) -> None:
+    """Drop the triggers that `add_source_triggers` has created for a layout."""
+    select = "select name from sqlite_schema where type = 'trigger' and name glob ?"
+    for (name,) in db.execute(select, (f"raftlog_changes_*_{layout}_*",)).fetchall():
+        db.execute(f"drop trigger {quoted(name)}")
+
+
 def copy_rows(db: Database, source: Source) -> bool:
     """Record the next rows of the snapshot, or its `END`; returns whether it has ended."""
     table = _describe(db, source)

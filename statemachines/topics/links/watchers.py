@@ -69,10 +69,10 @@ class TableWatcher(Watcher):
     _seen = SourceActivity()
 
     async def _changed_links(self) -> Iterable[str] | None:
-        before, self._seen = self._seen, await self._end.call(Sql.source_activity, self._seen.last)
+        before, self._seen = self._seen, await self._end.call(Sql.source_activity, self._seen)
         # The link of a quiet table must advance now and then, or the database could not remove what it has recorded.
         is_advance_due = before.last // UNSTORED_POSITIONS != self._seen.last // UNSTORED_POSITIONS
-        return None if is_advance_due or before.sources != self._seen.sources else self._seen.changed
+        return None if is_advance_due else self._seen.changed
 
 
 class TopicWatcher(Watcher):

@@ -11,6 +11,7 @@ from statemachines.topics.links import table_source, watchers
 from tests.statemachines.topics.links.world import World
 
 pytestmark = pytest.mark.virtual_time
+TRIGGERS = "select rowid, name from sqlite_schema where type = 'trigger' order by rowid"
 
 
 def copied_tables(*names, **options):
@@ -43,6 +44,16 @@ async def test_idle_links_make_no_calls_and_a_write_wakes_only_its_links():
         world.sql("create table other (a); insert into other values (1)")
         await asyncio.sleep(1)
         assert world.calls == [Sql.source_activity]
+
+
+async def test_a_new_link_leaves_the_triggers_of_other_links_alone():
+    world = copied_tables("a")
+    await world.settle()
+    world.sql("create table t (id integer primary key)")
+    before = world.rows(TRIGGERS)
+    world.follow()
+    await world.settle()
+    assert world.rows(TRIGGERS)[:3] == before
 
 
 async def test_sleeping_links_still_let_the_database_remove_old_changes(monkeypatch):
