@@ -584,7 +584,7 @@ class Topics(Machine):
     def begin_history(self, context: Context) -> None:
         """Skip the ids of a lost history, and fence the transactional producers and group members of the backup."""
         self._ids.begin_history(context)
-        self._transactions.fence_all(context)
+        self._transactions.fence_all()
         # A member would commit offsets of lost records, and its group would skip the new records at these offsets.
         for group in self._groups.values():
             if group.members:

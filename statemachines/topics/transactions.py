@@ -22,6 +22,8 @@ MOST_IDS = 100_000
 _ID_KEPT = 7 * 24 * 3600 * 1_000_000
 """How long (microseconds) an unused id is kept."""
 _LAST_EPOCH = (1 << 15) - 2
+FENCED_EPOCH = _LAST_EPOCH + 1
+"""An epoch that no producer ever gets. The next producer of a transactional id in this epoch gets a new producer id."""
 
 Place: TypeAlias = tuple[str, int]
 """A topic and the number of a partition."""
@@ -208,17 +210,14 @@ class Transactions:
         self._next_epoch(context, found)
         return Ended(found.producer, found.epoch, ended)
 
-    def fence_all(self, context: Context) -> None:
-        """Abort the open transactions of a backup, and give each transactional id a producer id that no client has.
+    def fence_all(self) -> None:
+        """Fence the producers of a backup. Their open transactions can then only time out or be aborted.
 
-        A producer that went on could commit a transaction whose first records were lost. A higher epoch would not fence
-        it, because the lost history may have reached any epoch.
+        A producer that went on could commit a transaction whose first records were lost. The next epoch would not fence
+        it, because the lost history may have reached that epoch.
         """
-        for found in list(self.open.values()):
-            self._close(context, found, commit=False)
         for found in self.by_id.values():
-            self._replace_producer(context, found)
-            found.previous, found.needs_adding = None, False
+            found.epoch, found.previous = FENCED_EPOCH, None
 
     def unused(self, now: int) -> Iterator[Transaction]:
         """The ids that are kept no longer at that log time."""
@@ -284,12 +283,9 @@ class Transactions:
         found.previous, found.needs_adding = (found.producer, found.epoch), False
         found.epoch += 1
         if found.epoch > _LAST_EPOCH:
-            self._replace_producer(context, found)
-
-    def _replace_producer(self, context: Context, found: Transaction) -> None:
-        del self.by_producer[found.producer]
-        found.producer, found.epoch = self._ids.generate(context), 0
-        self.by_producer[found.producer] = found
+            del self.by_producer[found.producer]
+            found.producer, found.epoch = self._ids.generate(context), 0
+            self.by_producer[found.producer] = found
 
     def _set_state(self, context: Context, found: Transaction, state: State) -> None:
         found.state, found.changed = state, context.log_time

@@ -6,7 +6,7 @@ from statemachines.topics.kafka.routing import Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.roles import TRANSACTION
-from statemachines.topics.transactions import State, Transaction
+from statemachines.topics.transactions import FENCED_EPOCH, State, Transaction
 
 _STATES = {
     State.EMPTY: "Empty",
@@ -93,7 +93,7 @@ class TransactionAdmin:
         await self._check_leader(Code.NOT_LEADER_OR_FOLLOWER)
         for each in await self._node.call(self._log, Topics.transactions, only_open=True):
             if each.producer == marker["producer"]:
-                if each.epoch != marker["epoch"]:
+                if each.epoch not in (marker["epoch"], FENCED_EPOCH):
                     raise TopicsError(Code.INVALID_PRODUCER_EPOCH, f"the producer has the epoch {each.epoch}")
                 await self._node.call(self._log, Topics.abort_transaction, each.id, each.count)
 

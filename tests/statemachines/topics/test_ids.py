@@ -12,6 +12,8 @@ from tests.statemachines.topics.record_batches import keyed
 from tests.statemachines.topics.test_groups import member
 from tests.statemachines.topics.test_transactions import SECOND, Producer, at, copied, keys, offset_of
 
+FENCED = Code.INVALID_PRODUCER_EPOCH, Code.INVALID_PRODUCER_ID_MAPPING, Code.PRODUCER_FENCED
+
 
 def restored(topics, time=SECOND):
     """Return the state machine that a backup of `topics` becomes."""
@@ -46,7 +48,7 @@ def test_transaction_whose_first_records_were_lost_cannot_be_committed(is_open, 
     if is_open:
         survivor.write(b"in the backup")
     new = restored(old)
-    assert new.transactions(only_open=True) == []
+    assert len(new.transactions(only_open=True)) == is_open
     if lost_epochs:
         survivor = Producer(old)
     survivor.write(b"lost")
@@ -60,11 +62,23 @@ def test_transaction_whose_first_records_were_lost_cannot_be_committed(is_open, 
         ):
             with pytest.raises(TopicsError) as raised:
                 attempt()
-            assert raised.value.code in (Code.INVALID_PRODUCER_ID_MAPPING, Code.PRODUCER_FENCED)
+            assert raised.value.code in FENCED
 
     check_fenced()
     successor = Producer(new)
     check_fenced()
+    successor.write(b"new")
+    successor.end()
+    assert keys(new) == [b"new"]
+
+
+def test_open_transaction_of_a_backup_times_out():
+    old = new_topics()
+    Producer(old).write(b"open")
+    new = restored(old)
+    (overdue,) = new.overdue(61 * SECOND)
+    new.abort_transaction(at(), overdue.id, overdue.count)
+    successor = Producer(new)
     successor.write(b"new")
     successor.end()
     assert keys(new) == [b"new"]
