@@ -54,6 +54,11 @@ def test_events_arrive_once_although_the_leader_is_killed(raft_cluster):
                 raft_cluster.kill("leader:topics")
         until(lambda: len(records(client, "kv.events")) >= 40)
         found = records(client, "kv.events")
+        run(raft_cluster, "topics", "follow", "kv", "--topic", "typed", "--schemas")
+        client.call(KeyValue.put, "last", b"v")
+        until(lambda: records(client, "typed"))
+        key, value = map(json.loads, records(client, "typed")[-1][:2])
+    assert (key["schema"], value["schema"]["name"]) == ({"type": "string"}, "kv.Changed")
     assert [int(each.key) for each in found] == list(range(40))
     assert (json.loads(found[0].value)["value"], dict(found[0].headers)[b"type"]) == ("dg==", b"Changed")
     assert [at for at, each in enumerate(found) if b"unavailable" in dict(each.headers)] == [30]
