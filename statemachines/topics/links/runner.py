@@ -25,7 +25,7 @@ from statemachines.topics.machine import Topics
 _ROUND_SECONDS = 0.25
 """The minimum time between two rounds. A round runs only after the topics or a worker's status have changed."""
 _SWEEP_SECONDS = 30.0
-"""How often the leader asks each database for ends of removed links, which a late command can open again."""
+"""How often the leader asks each changed database for ends of removed links, which a late command can open again."""
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.25, 10.0
 """Seconds between a worker's failure and the next one's start."""
 _GAUGES: dict[str, tuple[str, Callable[[LinkStatus], float]]] = {
@@ -56,6 +56,8 @@ class LinkRunner:
         self._tasks = asyncio.TaskGroup()
         self._round_due = asyncio.Event()
         self._sweep_due = asyncio.Event()
+        self._swept: dict[int, int] = {}
+        """The applied index at which each database was last swept, by `OwnNode.machine_id`."""
         self._leads = False
 
     async def run(self) -> None:
@@ -87,6 +89,8 @@ class LinkRunner:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_SWEEP_SECONDS if self._leads else None):
                     await self._sweep_due.wait()
+            if self._sweep_due.is_set():
+                self._swept.clear()
             self._sweep_due.clear()
             if self._leads:
                 await self._close_unused_ends()
@@ -121,12 +125,15 @@ class LinkRunner:
     async def _close_unused_ends(self) -> None:
         """Have databases forget links that were removed, or that a restored backup has at their end only."""
         for database in map(End, filter(_is_database, self._node.machines().values())):
+            if self._swept.get(database.node.machine_id) == (applied := database.applied):
+                continue
             with suppress(CallError, MachineError, TimeoutError):  # the next sweep tries again
                 ends = set(await database.call(Sql.link_ends, self._node.machine_name))
                 if ends - self._workers.keys():
                     await self._topics.catch_up()  # an end is made after its link, so that link is known then
                     for id in sorted(ends - {each.id for each in await self._topics.call(Topics.links)}):
                         await database.call(Sql.close_link_end, id)
+                self._swept[database.node.machine_id] = applied
 
     def _set_status(self, id: str, status: LinkStatus) -> None:
         if self._statuses.get(id, status) != status:

@@ -32,7 +32,7 @@ async def test_idle_links_make_no_calls_and_a_write_wakes_only_its_links():
         await asyncio.sleep(100)
         world.calls.clear()
         await asyncio.sleep(600)
-        assert set(world.calls) == {Sql.link_ends}, "only the sweep, once for each database"
+        assert world.calls == []
         world.calls.clear()
         world.sql("insert into b values (2)")
         await asyncio.sleep(0.001)
