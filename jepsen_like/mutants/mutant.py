@@ -8,7 +8,7 @@ import msgspec
 from jepsen_like.sim.campaign.worker_pool import ENDLESS
 from jepsen_like.sim.faults import name
 from jepsen_like.sim.plan import MachineName, Plan, Tier
-from jepsen_like.sim.swarm import FIRST_GROUPS_SEED
+from jepsen_like.sim.swarm import FIRST_ARCHIVE_SEED, FIRST_GROUPS_SEED
 from jepsen_like.sim.swarm.later import FIRST_LATER_SEED
 
 Kind: TypeAlias = Literal["safety", "durability", "liveness", "harness", "checker"]
@@ -42,10 +42,15 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The plan has further groups, or a slot: seeds are counted from `FIRST_GROUPS_SEED` on."""
     machine: MachineName | None = None
     """The state machine of group 0: seeds are counted from `FIRST_LATER_SEED` on."""
+    archive: bool = False
+    links: bool = False
+    """The plan has an archive, or links: seeds are counted from `FIRST_ARCHIVE_SEED` on."""
 
     @property
     def first_seed(self) -> int:
         """The first seed whose plan can have the features that the bug needs."""
+        if self.archive or self.links:
+            return FIRST_ARCHIVE_SEED
         if self.groups:
             return FIRST_GROUPS_SEED
         return 0 if self.machine is None else FIRST_LATER_SEED
@@ -57,6 +62,8 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             (not self.faults or not kinds.isdisjoint(self.faults))
             and (not self.voters or plan.voters in self.voters)
             and (not self.learners or plan.learners > 0)
+            and (not self.archive or plan.archive is not None)
+            and (not self.links or plan.links is not None)
             and (not self.swaps or plan.workload.swaps > 0)
             and self.machine in (None, plan.machine)
             and (self.window is None or plan.settings.max_recent <= self.window)

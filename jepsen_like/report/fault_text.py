@@ -76,6 +76,22 @@ def short_fault_text(fault: AnyFault) -> str:
             return f"commands of {fault.node} take {notation.span_text(fault.latency)}"
         case faults.Poison():
             return "a command that no node can apply"
+        case faults.CorrectClocks():
+            return "all wall clocks are corrected"
+        case faults.StoreTrouble():
+            return f"the archive's store: {fault.how}"
+        case faults.LoseArchive():
+            return f"the archive's store loses data: {fault.how}"
+        case faults.RestartArchiver():
+            return (
+                "restart all archivers with a new key" if fault.new_key else f"kill archiver {fault.number}"
+            )
+        case faults.ArchiveOnce():
+            return "archive --once"
+        case faults.CloneCluster():
+            return "the cluster is cloned"
+        case faults.ChangeTable():
+            return f"change the linked table: {fault.how}"
         case faults.Transfer():
             return f"transfer leadership{'' if fault.node == LEADER else f' to {fault.node}'}"
 

@@ -9,6 +9,8 @@ OTHER_ORACLES: dict[str, str] = {
     "linearizable": "the history has a linear order",
     "client": "every answer to a client is correct",
     **RULES,
+    "archive": "the archive restores every moment that it claims, and reports every gap",
+    "link": "every linked table equals its source once the cluster is quiet",
     "liveness": "the cluster serves again once a quorum is healed",
     "assertion": "no assertion fails",
     "deadlock": "some task can always go on",

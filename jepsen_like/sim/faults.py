@@ -151,6 +151,10 @@ class WallJump(Fault, frozen=True, kw_only=True):
     by: Micros
 
 
+class CorrectClocks(Fault, frozen=True, kw_only=True):
+    """An operator sets the wall clocks of all nodes to the true time (node tier)."""
+
+
 # -- disks
 
 
@@ -344,6 +348,68 @@ class Poison(Fault, frozen=True, kw_only=True):
     """A client sends a command that no node can apply. An operator then skips it (`raftlog skip`)."""
 
 
+# -- archives and links
+
+
+class StoreTrouble(Fault, frozen=True, kw_only=True):
+    """The archive's store misbehaves for a while.
+
+    `down`: every request fails. `full`: a new file fits only after another file was removed. `slow`: requests take up
+    to a second. `lost-replies`: some writes and removals are reported as failed but happen. `conflicts`: some writes
+    are answered with S3's 409, and do not happen.
+    """
+
+    how: Literal["down", "full", "slow", "lost-replies", "conflicts"]
+    span: Micros
+
+
+class LoseArchive(Fault, frozen=True, kw_only=True):
+    """The archive's store loses data: `all` files, the `identity` file, one `file`, or the end of one file (`damage`).
+
+    `place` selects the file, as a fraction of all files.
+    """
+
+    how: Literal["all", "identity", "file", "damage"]
+    place: float = 0.0
+
+
+class RestartArchiver(Fault, frozen=True, kw_only=True):
+    """An archiver is killed and starts again after `down`.
+
+    With `new_key`, all archivers of an encrypted archive are restarted with a new public key.
+    """
+
+    number: int
+    down: Micros
+    new_key: bool = False
+
+
+class ArchiveOnce(Fault, frozen=True, kw_only=True):
+    """An operator runs `raftlog archive --once`, whether or not other archivers run."""
+
+
+class CloneCluster(Fault, frozen=True, kw_only=True):
+    """The disks of all nodes are copied, and the copies run as a second cluster on a network of their own.
+
+    The clone gets writes of its own. Later it starts an archiver with the store of the original cluster.
+    """
+
+
+TableChange: TypeAlias = Literal[
+    "wider-key", "narrower-key", "text-key", "no-key", "add-column", "recreate", "empty", "relink"
+]
+"""The first four rebuild the table with another primary key. recreate: the table is dropped, and created again with
+half of its rows. empty: all rows are deleted. relink: the link from the table to the topic is removed and added."""
+
+
+class ChangeTable(Fault, frozen=True, kw_only=True):
+    """An operator changes the linked table, and retries until the change is acknowledged or the faults are over."""
+
+    how: TableChange
+
+
+ArchiveFault: TypeAlias = StoreTrouble | LoseArchive | RestartArchiver | ArchiveOnce | CloneCluster
+
 AnyFault: TypeAlias = (
     Crash
     | Kill
@@ -378,6 +444,9 @@ AnyFault: TypeAlias = (
     | FailAlone
     | SlowCommands
     | Poison
+    | CorrectClocks
+    | ArchiveFault
+    | ChangeTable
 )
 
 

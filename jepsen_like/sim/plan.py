@@ -79,6 +79,30 @@ class Snapshotting(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes of events that a node keeps for subscribers (node tier)."""
 
 
+class Archiving(msgspec.Struct, frozen=True, kw_only=True):
+    """How the cluster is archived (node tier)."""
+
+    archivers: int = 1
+    """Archivers that run all the time. With 0, the archive is written by the fault `ArchiveOnce` alone."""
+    snapshot_every: Micros = 5_000_000
+    keep: tuple[tuple[Micros, Micros], ...] = ()
+    """Retention rules, each as its span and its step; see `KeepRule`. Without rules everything is kept."""
+    encrypted: bool = False
+
+
+class Linking(msgspec.Struct, frozen=True, kw_only=True):
+    """A table of the group `source` is linked to a topic of group 0, and the topic to a table of the group `copy`.
+
+    The plan's `machine` must be `topics`, and its faults must add the two SQL groups (node tier).
+    """
+
+    partitions: int = 1
+    rate: float = 4.0
+    """Transactions on the linked table per virtual second."""
+    same_schema: bool = False
+    """The copy is created with the constraints of the source. Otherwise the link creates the copy."""
+
+
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Invariants: faults are in the order of their times; all of them begin within `span`."""
 
@@ -112,6 +136,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Monotonic time when the run begins."""
     snapshot: Snapshotting = Snapshotting()
     workload: Workload = Workload()
+    archive: Archiving | None = None
+    links: Linking | None = None
     faults: tuple[AnyFault, ...] = ()
     format: int = FORMAT
 

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol, cast
 
 from jepsen_like.sim.plan import Plan, Tier
+from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED
 from jepsen_like.sim.swarm.groups import FIRST_GROUPS_SEED
 from jepsen_like.sim.swarm.later import FIRST_LATER_SEED
 from jepsen_like.sim.trace import Watch
@@ -26,6 +27,13 @@ LATER_GATES = "jepsen_like.sim.campaign.gates:LATER_GATES"
 """The same for seeds that also have what came later."""
 GROUPS_GATES = "jepsen_like.sim.campaign.gates:GROUPS_GATES"
 """The same for seeds that also have further groups."""
+ARCHIVE_GATES = "jepsen_like.sim.campaign.gates:ARCHIVE_GATES"
+"""The gates for seeds with archives and links."""
+_GATES_FROM = (
+    (FIRST_ARCHIVE_SEED, ARCHIVE_GATES),
+    (FIRST_GROUPS_SEED, GROUPS_GATES),
+    (FIRST_LATER_SEED, LATER_GATES),
+)
 
 
 class NoSuchSimulator(Exception):
@@ -49,8 +57,8 @@ def gates(simulator_name: str, first_seed: int = 0) -> Mapping[Tier, Sequence[st
     """
     if simulator_name not in SIMULATORS.values():
         return cast(Mapping[Tier, Sequence[str]], _named(f"{simulator_name.partition(':')[0]}:GATES"))
-    later = GROUPS_GATES if first_seed >= FIRST_GROUPS_SEED else LATER_GATES
-    return cast(Mapping[Tier, Sequence[str]], _named(later if first_seed >= FIRST_LATER_SEED else GATES))
+    name = next((name for first, name in _GATES_FROM if first_seed >= first), GATES)
+    return cast(Mapping[Tier, Sequence[str]], _named(name))
 
 
 def _named(simulator_name: str) -> object:

@@ -10,7 +10,8 @@ from jepsen_like.sim import notation
 from jepsen_like.sim.faults import AnyFault, Failpoint, Fault
 from jepsen_like.sim.plan import RESERVED, Plan, Snapshotting
 from jepsen_like.sim.plan import Workload as PlannedWorkload
-from jepsen_like.sim.swarm import FAULT_KINDS, LATER_KINDS, base_kind, draw, draw_fault
+from jepsen_like.sim.swarm import FAULT_KINDS, LATER_KINDS, base_kind, draw_fault
+from jepsen_like.sim.swarm.draw import draw_cluster
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
 
@@ -82,7 +83,7 @@ def plan_for(seed: int, options: PlanOptions) -> Plan:
     """
     if not 0 <= seed < RESERVED:
         raise ValueError(f"seed {seed:,}: seeds are 0 to {RESERVED - 1:,}")
-    drawn = draw(seed, "node", span=options.span)
+    drawn = draw_cluster(seed, "node", span=options.span)
     times = drawn.settings
     usual = Settings(election_timeout=times.election_timeout, heartbeat=times.heartbeat)
     names = tuple(f"n{number}" for number in range(1, options.nodes + 1))

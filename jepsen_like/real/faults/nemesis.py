@@ -30,6 +30,9 @@ SimulatedOnly: TypeAlias = (
     | faults.FailAlone
     | faults.SlowCommands
     | faults.Poison
+    | faults.CorrectClocks
+    | faults.ArchiveFault
+    | faults.ChangeTable
 )
 """Faults that need access to a node's memory."""
 DESTRUCTIVE = (faults.Damage, faults.Wipe)
@@ -216,6 +219,13 @@ def _targets(fault: AnyFault, leader: str, nodes: Sequence[str]) -> Sequence[str
             | faults.NewCluster()
             | faults.AddGroup()
             | faults.RemoveGroup()
+            | faults.CorrectClocks()
+            | faults.StoreTrouble()
+            | faults.LoseArchive()
+            | faults.RestartArchiver()
+            | faults.ArchiveOnce()
+            | faults.CloneCluster()
+            | faults.ChangeTable()
         ):
             named = tuple(nodes)
         case _:

@@ -56,6 +56,13 @@ def affected_layer(fault: AnyFault) -> str:
             | faults.FailAlone()
             | faults.SlowCommands()
             | faults.Poison()
+            | faults.CorrectClocks()
+            | faults.StoreTrouble()
+            | faults.LoseArchive()
+            | faults.RestartArchiver()
+            | faults.ArchiveOnce()
+            | faults.CloneCluster()
+            | faults.ChangeTable()
         ):
             return "process"
         case (

@@ -4,7 +4,9 @@ Names are paths: `fault/crash`, `role/leader/accepted`, `failpoint/wal.append.be
 """
 
 from collections.abc import Iterator, Mapping
+from typing import get_args
 
+from jepsen_like.sim.faults import TableChange
 from jepsen_like.sim.plan import Tier
 from raftlog.failpoints import ALL
 
@@ -101,3 +103,17 @@ GROUPS_GATES: Mapping[Tier, tuple[str, ...]] = {
     "node": (*LATER_GATES["node"], *_GROUPS.split()),
 }
 """The gates for seeds from `FIRST_GROUPS_SEED` on."""
+_ARCHIVES = """
+    fault/add-group fault/remove-group fault/crash fault/kill fault/stop fault/partition fault/wall-jump
+    fault/correct-clocks fault/restart-archiver event/leader-change event/log-compacted event/snapshot-installed
+    event/group-name-reused effect/store-down effect/store-full effect/store-slow effect/store-lost-replies
+    effect/store-conflicts effect/archive-lost-all effect/archive-lost-identity effect/archive-lost-file
+    effect/archive-lost-damage effect/archive-key-changed effect/archived-once effect/clone-archives
+    effect/moment-restored effect/backup-from-archive effect/archive-gap-reported effect/archive-without-gaps
+    effect/archive-pruned effect/links-compared
+"""
+ARCHIVE_GATES: Mapping[Tier, tuple[str, ...]] = {
+    "core": GATES["core"],
+    "node": (*_ARCHIVES.split(), *(f"effect/table-{each}" for each in get_args(TableChange))),
+}
+"""The gates for seeds from `FIRST_ARCHIVE_SEED` on. Their clients are too light to meet the gates of lower seeds."""

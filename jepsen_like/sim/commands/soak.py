@@ -16,7 +16,7 @@ from jepsen_like.sim.swarm import FIRST_GROUPS_SEED
 from raftlog.core.ids import Micros
 
 FIRST_SEED = FIRST_GROUPS_SEED
-"""Other campaigns usually begin at seed 1, so a soak does not repeat their runs, and has all that can be drawn."""
+"""Other campaigns usually begin at seed 1, so a soak does not repeat their runs. Its runs have many groups."""
 ROUND: dict[Tier, int] = {"core": 300, "node": 60}
 """Seeds of each tier in a round: both take about as long."""
 

@@ -25,6 +25,7 @@ from raftlog.core.versions import FIRST_RELEASE, LEVEL, Versions
 from raftlog.machine.contract import StateMachine
 from raftlog.operations.backup.taking import BackupSource
 from raftlog.server.moving import MemberCalls
+from raftlog.testing.clock import EPOCH
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.network import SimNetwork
 
@@ -83,6 +84,11 @@ class NodeTierContext:
     def draw(self, purpose: str) -> Random:
         """The generator for one purpose."""
         return self.plan.random(f"node/{purpose}")
+
+    @property
+    def true_time(self) -> Micros:
+        """The time that a correct wall clock shows."""
+        return EPOCH + self.loop.micros
 
     def later(self, micros: Micros, callback: Callable[[], None]) -> None:
         """Call back after so much true time."""

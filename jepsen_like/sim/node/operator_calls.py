@@ -5,15 +5,18 @@ Commands such as `raftlog backup` use it in node-tier runs. It reaches every nod
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar, cast
+from contextvars import Context
+from typing import Protocol, TypeVar, cast
 
-from jepsen_like.sim.node.hosts.host import Host
+import msgspec
+
 from raftlog.admin import Absent, GroupStatus, Refused, SnapshotProgress, StatusReply, Unreachable
 from raftlog.admin.values import MembershipAnswer
 from raftlog.core.change import Change
-from raftlog.core.ids import ClusterId, GroupId, Index
+from raftlog.core.ids import ClusterId, GroupId, Index, NodeId
 from raftlog.node import Node
 from raftlog.node.replicas import NoSuchGroup
+from raftlog.server.archives import Archives
 from raftlog.server.operators import OperatorService
 from raftlog.server.operators.service import Administration
 from raftlog.server.services import CallRefused, Code
@@ -21,7 +24,21 @@ from raftlog.transport.nodes.bulk import ManifestWanted, PieceWanted
 
 T = TypeVar("T")
 
-_TIMEOUT = 3.0
+
+class CalledHost(Protocol):
+    """The parts of a `Host` that operators reach."""
+
+    id: NodeId
+    name: str
+
+    @property
+    def client_address(self) -> str: ...
+    @property
+    def node(self) -> Node | None: ...
+    @property
+    def archives(self) -> Archives | None: ...
+    @property
+    def new_context(self) -> Callable[[], Context]: ...
 
 
 class _Server:
@@ -36,7 +53,9 @@ class _Server:
 class OperatorCalls:
     """See `raftlog.operations.backup.taking.BackupSource`."""
 
-    def __init__(self, cluster: ClusterId, hosts: Sequence[Host]) -> None:
+    TIMEOUT = 3.0
+
+    def __init__(self, cluster: ClusterId, hosts: Sequence[CalledHost]) -> None:
         self._cluster = cluster
         self._hosts = hosts
 
@@ -78,12 +97,12 @@ class OperatorCalls:
         return await self._call(address, lambda service: service.read_snapshot(group, wanted))
 
     async def _call(self, address: str, call: Callable[[OperatorService], Awaitable[T]]) -> T:
-        node = self._node(address)
-        if node is None:
+        host = self._host(address)
+        if host is None or (node := host.node) is None:
             raise Unreachable(address, "connection refused")
         service = OperatorService(cast(Administration, _Server(node)), node.snapshot_source.read_piece)
         try:
-            async with asyncio.timeout(_TIMEOUT):
+            async with asyncio.timeout(self.TIMEOUT):
                 return await call(service)
         except TimeoutError:
             raise Unreachable(address, "no answer in time") from None
@@ -93,11 +112,11 @@ class OperatorCalls:
             kind = Absent if refused.code is Code.NOT_FOUND else Refused
             raise kind(f"{address} refused: {refused}") from None
 
-    def _node(self, address: str) -> Node | None:
-        return next((host.node for host in self._hosts if address == host.client_address), None)
+    def _host(self, address: str) -> CalledHost | None:
+        return next((host for host in self._hosts if address == host.client_address), None)
 
     def _status(self, address: str) -> StatusReply | Unreachable:
-        host = next((host for host in self._hosts if address == host.client_address), None)
+        host = self._host(address)
         if host is None or host.node is None:
             return Unreachable(address, "connection refused")
         node = host.node
@@ -111,6 +130,9 @@ class OperatorCalls:
         )
         for each in node.machines.directory.machines:
             reply.machines.add(group=each.group, name=each.name)
+        if host.archives is not None:
+            for archive in host.archives.statuses():
+                reply.archives.add(**msgspec.to_builtins(archive))
         return reply
 
 

@@ -3,11 +3,13 @@
 import asyncio
 import gc
 import os
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 
 from jepsen_like.sim.faults import AddGroup, NewCluster
+from jepsen_like.sim.node.archiving.checks import check_archive
 from jepsen_like.sim.node.clients.callers import (
     OUTCOME_GRACE,
     Caller,
@@ -69,7 +71,9 @@ class Simulation:
 
     def run(self) -> Run:
         """See `run`."""
-        has_files = any(isinstance(each, NewCluster | AddGroup) for each in self.plan.faults)
+        has_files = self.plan.archive or any(
+            isinstance(each, NewCluster | AddGroup) for each in self.plan.faults
+        )
         if not self._own_workload or (self.plan.machine == "key-value" and not has_files):
             return self._run()
         memory = _MEMORY if os.access(_MEMORY, os.W_OK) else None
@@ -80,6 +84,8 @@ class Simulation:
     def _run(self) -> Run:
         try:
             run_loop(self._main(), seed=self.plan.seed, loop=self.loop)
+            if self.nemesis.archivers is not None:  # readers use real files and threads
+                check_archive(self.world, self.nemesis.archivers.record)
         except SimDeadlock as problem:
             return self._failed("deadlock", problem)
         except SimLeak as problem:
@@ -107,6 +113,8 @@ class Simulation:
             world.record_problem(_first_problem(problem))
         finally:
             _forgive_cancellation()
+            if self.nemesis.archivers is not None:
+                await self.nemesis.archivers.end()
             await world.end()
         if world.problem is not None:
             world.problem.add_note("\n".join(world.trace.last_lines))
@@ -121,20 +129,30 @@ class Simulation:
         if self._own_workload:  # seeds of users' own machines show what they always showed
             self.world.operator.start_comparisons()
         self.nemesis.begin()
+        table, archivers = self.nemesis.linked_table, self.nemesis.archivers
+        if archivers is not None:
+            archivers.start()
         until = plan.span / 1e6
         clients = plan.workload.clients + plan.workload.watchers
         names = [f"c{number}" for number in range(1, clients + 1)]
         calls = _TRANSACTION_CALLS if plan.workload.open else 1
         latest = until + calls * plan.workload.deadline / 1e6 + 2 * OUTCOME_GRACE
+        works = {name: self._run_client(name, self.workload.run_client, until) for name in names}
+        if table is not None:
+            works["linked-table"] = self._run_client("linked-table", table.run_client, until)
         try:
             async with asyncio.timeout(latest):
-                await run_on_hosts(world, {name: self._run_client(name, until) for name in names})
+                await run_on_hosts(world, works)
         except TimeoutError:
             raise Violation("client", f"clients have not come to an end by {latest} s") from None
         await asyncio.sleep(max(0.0, until - world.loop.time()))
         self.nemesis.stop()
         await self.nemesis.wait()
         await recover(world, self.workload)
+        if table is not None:
+            await table.check()
+        if archivers is not None:
+            await archivers.finish()
         self._check_disks()
         world.states.compare_with_log()
         self._count_sessions()
@@ -142,9 +160,11 @@ class Simulation:
             await check_new_cluster(world, self.workload, self._new_cluster)
         self.workload.check_run(world)
 
-    async def _run_client(self, name: str, until: float) -> None:
+    async def _run_client(
+        self, name: str, client: Callable[[Caller, float], Awaitable[None]], until: float
+    ) -> None:
         async def use(caller: Caller) -> None:
-            await self.workload.run_client(caller, until)
+            await client(caller, until)
 
         await run_client_process(
             self.world,

@@ -152,7 +152,11 @@ def defaults(plan: Plan) -> Iterator[Plan]:
         yield with_changes(plan, last_release=())
     if plan.slot is not None:
         yield with_changes(plan, slot=None)
-    if plan.machine != usual.machine:
+    if plan.archive is not None:
+        yield with_changes(plan, archive=None)
+    if plan.links is not None:
+        yield with_changes(plan, links=None)
+    elif plan.machine != usual.machine:
         yield with_changes(plan, machine=usual.machine)
     yield with_changes(plan, settings=usual.settings, started=usual.started, segment=usual.segment)
     for changed in _with_defaults(plan.settings):

@@ -4,6 +4,7 @@ A fault that is always there can hide another one, so each run leaves out most o
 Testing (ISSTA 2012).
 """
 
+from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED
 from jepsen_like.sim.swarm.draw import SPAN, draw
 from jepsen_like.sim.swarm.groups import FIRST_GROUPS_SEED
 from jepsen_like.sim.swarm.kinds import FAULT_KINDS, LATER_KINDS, base_kind, draw_fault
@@ -11,6 +12,7 @@ from jepsen_like.sim.swarm.later import FIRST_LATER_SEED, seeds_with
 
 __all__ = [
     "FAULT_KINDS",
+    "FIRST_ARCHIVE_SEED",
     "FIRST_GROUPS_SEED",
     "FIRST_LATER_SEED",
     "LATER_KINDS",

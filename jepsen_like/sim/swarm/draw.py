@@ -5,6 +5,7 @@ from random import Random
 import msgspec
 
 from jepsen_like.sim.plan import Plan, Tier
+from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED, with_archive_or_links
 from jepsen_like.sim.swarm.chance import SECOND
 from jepsen_like.sim.swarm.groups import group_changes, slot
 from jepsen_like.sim.swarm.later import machine, open_transactions, operator_acts
@@ -26,7 +27,13 @@ SPAN: Micros = 30 * SECOND
 
 
 def draw(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan:
-    """The plan of this seed.
+    """Return the plan of this seed."""
+    plan = draw_cluster(seed, tier, span=span)
+    return with_archive_or_links(plan) if tier == "node" and seed >= FIRST_ARCHIVE_SEED else plan
+
+
+def draw_cluster(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan:
+    """Return the plan of this seed without archives and links, which runs of users' classes do not have.
 
     The first features share one generator. Each later one has its own, named for its purpose, so that adding it left
     the rest of every plan as it was.

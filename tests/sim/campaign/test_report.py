@@ -14,6 +14,7 @@ from jepsen_like.sim.faults import AnyFault, Crash, Partition
 from jepsen_like.sim.notation import span_text
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.swarm import draw
+from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED
 from jepsen_like.sim.swarm.groups import FIRST_GROUPS_SEED
 from jepsen_like.sim.swarm.later import FIRST_LATER_SEED
 from jepsen_like.sim.trace import TraceEvent
@@ -170,7 +171,11 @@ def test_a_long_run_keeps_its_end() -> None:
 
 def test_fault_texts_name_the_nodes_and_the_duration() -> None:
     kinds = set()
-    for seed in (*range(1, 120), *range(FIRST_LATER_SEED, FIRST_LATER_SEED + 60), FIRST_GROUPS_SEED + 1):
+    later = (
+        *range(FIRST_LATER_SEED, FIRST_LATER_SEED + 60),
+        *range(FIRST_ARCHIVE_SEED, FIRST_ARCHIVE_SEED + 30),
+    )
+    for seed in (*range(1, 120), *later, FIRST_GROUPS_SEED + 1):
         for fault in (*draw(seed, "node").faults, *draw(seed, "core").faults):
             kinds.add(type(fault).__name__)
             text = fault_text(fault)

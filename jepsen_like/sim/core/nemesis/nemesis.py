@@ -112,6 +112,13 @@ class Nemesis:
                 | faults.FailAlone()
                 | faults.SlowCommands()
                 | faults.Poison()
+                | faults.CorrectClocks()
+                | faults.StoreTrouble()
+                | faults.LoseArchive()
+                | faults.RestartArchiver()
+                | faults.ArchiveOnce()
+                | faults.CloneCluster()
+                | faults.ChangeTable()
             ):
                 raise Skipped("it needs whole nodes: run it on the node tier")
 

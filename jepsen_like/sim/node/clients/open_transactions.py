@@ -1,11 +1,9 @@
 """`OpenTransaction`: the DB-API's own `ClientTransaction` in a simulated client."""
 
 import sqlite3
-from collections.abc import Callable, Coroutine
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
-from greenlet import getcurrent, greenlet
-
+from jepsen_like.sim.node.blocking import run_blocking, wait_for
 from jepsen_like.sim.node.clients.callers import Caller
 from jepsen_like.sim.verdict import Violation
 from raftlog import BlockingCalls, CallUnknown, Level
@@ -13,7 +11,6 @@ from statemachines.sql import Sql
 from statemachines.sql.dbapi.transaction import ClientTransaction
 from statemachines.sql.steps import Step, StepAnswer, Transaction
 
-T = TypeVar("T")
 End = Literal["commit", "rollback", "abandon"]
 
 _MODES: tuple[Literal["deferred", "immediate", "concurrent"], ...] = (
@@ -40,11 +37,9 @@ class _Calls(BlockingCalls):
 
     def call(self, method: Any, /, *args: Any, **kwargs: Any) -> Any:
         """See `Calls.call`."""
-        parent = getcurrent().parent
-        assert parent is not None, "`_blocking` runs it"
         if method is Sql.step and self._caller.random.random() < _REPEATED:
-            parent.switch(self._caller.call(method, *args, **kwargs))
-        return parent.switch(self._caller.call(method, *args, **kwargs))
+            wait_for(self._caller.call(method, *args, **kwargs))
+        return wait_for(self._caller.call(method, *args, **kwargs))
 
 
 class OpenTransaction:
@@ -61,35 +56,19 @@ class OpenTransaction:
 
     async def run(self, step: Step) -> StepAnswer:
         """Run one more statement in it."""
-        return await _blocking(lambda: self._client.run(step))
+        return await run_blocking(lambda: self._client.run(step))
 
     async def commit(self) -> None:
         """Commit the transaction. After an unknown outcome, try again as a careless program would."""
         try:
-            await _blocking(self._client.commit)
+            await run_blocking(self._client.commit)
         except sqlite3.Error as error:
             self.in_doubt = isinstance(error.__cause__, CallUnknown)
             if not self.in_doubt:
                 raise
-            await _blocking(self._client.commit)
+            await run_blocking(self._client.commit)
             raise Violation("client", "a commit with an unknown outcome was sent again") from error
 
     async def roll_back(self) -> None:
         """Tell the nodes to forget it."""
-        await _blocking(self._client.leave)
-
-
-async def _blocking(work: Callable[[], T]) -> T:
-    """Run code that waits for calls, each of which is awaited here."""
-    running = greenlet(work)
-    waits_for: Any = running.switch()
-    while not running.dead:
-        call: Coroutine[object, object, object] = waits_for
-        try:
-            answer = await call
-        except BaseException as error:  # noqa: BLE001 - the caller's code gets it
-            waits_for = running.throw(error)
-        else:
-            waits_for = running.switch(answer)
-    result: T = waits_for
-    return result
+        await run_blocking(self._client.leave)

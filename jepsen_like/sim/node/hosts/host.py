@@ -19,6 +19,7 @@ from raftlog.core.raft import Raft
 from raftlog.core.versions import OutdatedRelease
 from raftlog.failpoints import FailpointCrash, FailpointError, Failpoints, Rule
 from raftlog.node.membership import removal
+from raftlog.server.archives import Archives
 from raftlog.storage import DiskError, DiskFull, LogDamaged, StorageRefused
 
 
@@ -62,6 +63,11 @@ class Host(Hardware):
         return None if self._process is None else self._process.node
 
     @property
+    def archives(self) -> Archives | None:
+        """What its process knows of the cluster's archives; None in a run without an archive."""
+        return None if self._process is None else self._process.archives
+
+    @property
     def codes(self) -> Mapping[GroupId, int]:
         """The class that its process has loaded for each group."""
         return {} if self._process is None else self._process.codes
@@ -82,20 +88,17 @@ class Host(Hardware):
         process = self._process = Process(self, partial(self._operator, self.id))
         process.failpoints = self.failpoints.of_process(lambda name: self._crash_at(process, name))
         process.task = self.context.loop.create_task(
-            process.run(self._ending), name=self.name, context=self._new_context()
+            process.run(self._ending), name=self.name, context=self.new_context()
         )
         process.task.add_done_callback(lambda task: self._ended(process, task))
 
     def run_aside(self, work: Callable[[], Coroutine[object, object, None]]) -> None:
         """Have the node do something, as one of its services would: it ends with the process."""
         assert self.node is not None, f"{self.name} does not run"
-        begun = work()
-        try:
-            self._new_context().run(self.node.start_aside, begun)
-        except RuntimeError:  # the node is just ending
-            begun.close()
+        self.new_context().run(self.node.start_aside, work())
 
-    def _new_context(self) -> Context:
+    def new_context(self) -> Context:
+        """Return a context for a task that runs on this host."""
         context = self.context.loop.context_of(self.name)
         context.run(TROUBLE.set, self.local_errors)
         return context

@@ -12,6 +12,7 @@ from jepsen_like.sim.node.disks.images import content_of
 from jepsen_like.sim.node.hosts.decisions import Decisions, apply_decisions
 from jepsen_like.sim.node.hosts.directory import join, naming_clock
 from jepsen_like.sim.node.hosts.hardware import Hardware
+from jepsen_like.sim.node.hosts.link_workers import run_links
 from jepsen_like.sim.node.hosts.observed import ObservedNode
 from jepsen_like.sim.node.hosts.slow_work import ObservedBulk, SlowOffload
 from jepsen_like.sim.plan import Snapshotting
@@ -23,6 +24,7 @@ from raftlog.core.versions import LEVEL
 from raftlog.failpoints import INERT, FailpointCrash
 from raftlog.machine.contract import StateMachine
 from raftlog.node.snapshots.retention import Retention
+from raftlog.server.archives import Archives
 from raftlog.server.moving import agree_on_new_addresses
 from raftlog.server.services import EventService, Service
 from raftlog.storage import DirectoryIdentity, Wal, load_or_create
@@ -57,6 +59,7 @@ class Process:
         self.failpoints = INERT
         self.task: asyncio.Task[None] | None = None
         self.node: ObservedNode | None = None
+        self.archives: Archives | None = None
         self.codes: dict[GroupId, int] = {}
         """The class that it has loaded for each group."""
         self.stop = asyncio.Event()
@@ -97,6 +100,10 @@ class Process:
                 Violation("D10", f"{host.name} takes a sound disk for damaged: {damage[0]}")
             )
         host.integrity.recovered(content_of(disk.platter))
+        if self._context.plan.archive is not None:
+            archives = Archives(disk, host.clock)
+            await archives.load()
+            self.archives = archives
         await self._serve(self._node(wal, identity, boot, decisions))
 
     async def _serve(self, node: ObservedNode) -> None:
@@ -120,6 +127,8 @@ class Process:
                     node, host.drive.disk, self._context.operator_calls, lambda text: self._events(text, {})
                 )
                 node.start_aside(agreeing)
+            if self._context.plan.links is not None:
+                node.start_aside(run_links(self._context, node, host.id, lambda text: self._events(text, {})))
             await self.stop.wait()
             await node.drain(DRAIN_TIMEOUT)
             for links in servers:
@@ -196,6 +205,7 @@ class Process:
             bulk=bulk,
             offload=SlowOffload(host.random, snapshots.takes, host.commands),
             retention=retention(snapshots),
+            archived=(lambda group: None) if self.archives is None else self.archives.needed_after,
             scratch=self._scratch_folder(boot),
             clock=host.clock,
             machines={META_GROUP: context.machines.classes[host.code]},

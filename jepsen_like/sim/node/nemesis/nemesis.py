@@ -5,6 +5,8 @@ from functools import partial
 
 from jepsen_like.sim import faults
 from jepsen_like.sim.faults import AnyFault, Skipped, name
+from jepsen_like.sim.node.archiving.archivers import Archivers
+from jepsen_like.sim.node.linked_table import LinkedTable
 from jepsen_like.sim.node.nemesis.backups import Backups
 from jepsen_like.sim.node.nemesis.groups import GroupChanges
 from jepsen_like.sim.node.nemesis.hosts import HostFaults
@@ -27,6 +29,9 @@ class Nemesis:
         self._operator = OperatorRequests(world)
         self._backups = Backups(world)
         self._groups = GroupChanges(world)
+        links, archive = world.plan.links, world.plan.archive
+        self.linked_table = None if links is None else LinkedTable(world, links)
+        self.archivers = None if archive is None else Archivers(world, archive, self.under_way.add)
         self._serial = 0
         self._over = False
 
@@ -120,6 +125,24 @@ class Nemesis:
                 return self._operator.change(fault)
             case faults.Transfer():
                 return self._operator.transfer(fault)
+            case faults.CorrectClocks():
+                for host in self.world.hosts:
+                    host.clock.skew_wall(self.world.true_time - host.clock.wall())
+                return "of all nodes"
+            case faults.ChangeTable():
+                if self.linked_table is None:
+                    raise Skipped("the run has no links")
+                return self.linked_table.request(fault)
+            case (
+                faults.StoreTrouble()
+                | faults.LoseArchive()
+                | faults.RestartArchiver()
+                | faults.ArchiveOnce()
+                | faults.CloneCluster()
+            ):
+                if self.archivers is None:
+                    raise Skipped("the run has no archive")
+                return self.archivers.inject(fault, serial)
             case faults.Poison():
                 self.world.groups[self.world.any_group()].poison += 1
                 return "the next client"

@@ -1,0 +1,273 @@
+"""`Archivers`: the archivers of a run, the operator who restarts them, and the faults of their store."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import replace
+from functools import partial
+
+from jepsen_like.sim import faults
+from jepsen_like.sim.faults import ArchiveFault, Skipped
+from jepsen_like.sim.node.archiving.calls import ArchiverCalls
+from jepsen_like.sim.node.archiving.clone import Clone
+from jepsen_like.sim.node.archiving.process import ArchiverProcess
+from jepsen_like.sim.node.archiving.record import ArchiveCopy, ArchiveRecord
+from jepsen_like.sim.node.archiving.store import FaultyStore
+from jepsen_like.sim.node.world import World
+from jepsen_like.sim.plan import Archiving
+from jepsen_like.sim.verdict import Violation
+from raftlog.admin.archive_values import ArchiveReport, ArchiveStatus
+from raftlog.archive.stored.catalog import GroupFiles
+from raftlog.archive.stored.format import GroupMark, folder
+from raftlog.archive.stored.keys import Keys, new_key
+from raftlog.archive.writing.context import ArchiverOptions, HistoryRewritten
+from raftlog.archive.writing.health import SCRUB_FILES
+from raftlog.archive.writing.removal import KeepRule
+from raftlog.archive.writing.shift import MARK_SECONDS
+from raftlog.core.ids import META_GROUP, Micros
+from raftlog.server.archives import SILENCE
+
+_POLL: Micros = 100_000
+_RESTART_SECONDS = 1.0
+_CHECK_EVERY: Micros = 2_000_000
+_SETTLE: Micros = 120_000_000
+"""Within this time after the faults, the archive must be complete and confirmed, or `status` must say why not."""
+_CLONE_ARCHIVER = "archiver of the clone"
+_CLONE_SECONDS = 4.0
+"""How long the clone's archiver runs."""
+_EndLater = Callable[[int, Micros, Callable[[], None]], None]
+"""Takes a fault's serial number, its duration, and the function that ends the fault."""
+
+
+class Archivers:
+    """Fills `record` for `check_archive`."""
+
+    def __init__(self, world: World, options: Archiving, end_later: _EndLater) -> None:
+        self._world = world
+        self._options = options
+        self._end_later = end_later
+        self._random = world.draw("archivers")
+        self.record = ArchiveRecord()
+        self._store = FaultyStore(world, self._store_changed)
+        self._calls = ArchiverCalls(world.cluster, world.hosts)
+        self._calls.on_report = self._reported
+        self._keys = Keys()
+        self._running: dict[int, ArchiverProcess] = {}
+        """The continuous archivers, by number."""
+        self._down_until: dict[int, float] = {}
+        self._processes: list[ArchiverProcess] = []
+        self._tasks: list[asyncio.Task[None]] = []
+        self._changes: Counter[str] = Counter()
+        self._losses = 0
+        self._moves = 0
+        self._is_over = False
+
+    def start(self) -> None:
+        """Start the continuous archivers."""
+        if self._options.encrypted:
+            self._change_key()
+        for number in range(1, self._options.archivers + 1):
+            self._start_task(self._supervise(number))
+        self._poll()
+
+    def inject(self, fault: ArchiveFault, serial: int) -> str:
+        """Carry out a fault, and describe it.
+
+        Raises:
+            Skipped: the fault does not apply now.
+        """
+        match fault:
+            case faults.StoreTrouble():
+                self._store.begin_trouble(serial, fault.how)
+                self._end_later(serial, fault.span, partial(self._store.end_trouble, serial))
+                return fault.how
+            case faults.LoseArchive():
+                lost = self._store.lose(fault)
+                self._losses += 1
+                return f"{fault.how}: {lost}"
+            case faults.RestartArchiver():
+                return self._restart(fault)
+            case faults.ArchiveOnce():
+                self._start_process(f"archiver once {serial}", once=True)
+                return "starts"
+            case faults.CloneCluster():
+                self._start_task(self._run_clone(Clone(self._world)))
+                return "from the disks of all members"
+
+    async def finish(self) -> None:
+        """After the faults, let the archive catch up; then prune it with `--once`.
+
+        Raises:
+            Violation: the archive does not catch up.
+        """
+        world, record = self._world, self.record
+        self._is_over = True
+        if self._options.archivers:
+            if self._store.has_damaged_file:  # a check reads only a few files
+                await asyncio.sleep((len(self._store.files) / SCRUB_FILES + 1) * (_CHECK_EVERY / 1e6 + 1))
+            began = world.true_time
+            await world.within(_SETTLE, lambda: self._has_settled(began), every=_POLL)
+            if not self._has_settled(began):
+                raise Violation("archive", f"{_SETTLE / 1e6:g} s after the faults, it is {self._statuses()}")
+            record.settled = self._copy()
+        await self.end()
+        await asyncio.sleep(SILENCE / 1e6)  # a single run prunes parts only if no other archiver seems to run
+        record.pruned_from = world.true_time
+        once = self._start_process("archiver once at the end", once=True)
+        if not await world.within(_SETTLE, once.task.done, every=_POLL) or once.error is not None:
+            raise Violation(
+                "archive", f"without faults, `--once` does not succeed: {once.error or 'it hangs'}"
+            )
+        record.pruned = self._copy()
+
+    async def end(self) -> None:
+        """Kill all archivers and the clone."""
+        for task in self._tasks:
+            task.cancel()
+        for process in self._processes:
+            process.kill()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+        for process in self._processes:
+            await process.wait()
+
+    # -- processes
+
+    def _start_task(self, work: Coroutine[object, object, None]) -> None:
+        def check(task: asyncio.Task[None]) -> None:
+            if not task.cancelled() and (error := task.exception()) is not None:
+                self._world.fail_run(error)
+
+        loop = self._world.loop
+        self._tasks.append(loop.create_task(work, context=loop.context_of("operator")))
+        self._tasks[-1].add_done_callback(check)
+
+    def _start_process(self, name: str, *, once: bool = False, clone: Clone | None = None) -> ArchiverProcess:
+        world = self._world
+        options = ArchiverOptions(
+            snapshot_every=self._options.snapshot_every,
+            keep=tuple(KeepRule(*each) for each in self._options.keep),
+            check_every=_CHECK_EVERY,
+        )
+        process = ArchiverProcess(
+            world,
+            name,
+            nodes=self._calls if clone is None else clone.calls,
+            addresses=[each.client_address for each in world.hosts] if clone is None else clone.addresses,
+            store=self._store,
+            keys=self._keys,
+            options=replace(options, once=once),
+        )
+        if clone is None:
+            process.task.add_done_callback(lambda task: self._check_end(process, once=once))
+        self._processes.append(process)
+        return process
+
+    def _check_end(self, process: ArchiverProcess, *, once: bool) -> None:
+        if isinstance(process.error, HistoryRewritten):
+            self._world.fail_run(
+                Violation("archive", f"an archiver rejects its own cluster: {process.error}")
+            )
+        elif once and process.error is None and not process.task.cancelled():
+            self._world.effects.count("archived-once")
+
+    async def _supervise(self, number: int) -> None:
+        """Start an archiver again whenever it has ended, as a service manager does."""
+        loop = self._world.loop
+        while True:
+            process = self._running[number] = self._start_process(f"archiver {number}")
+            await process.wait()
+            await asyncio.sleep(self._down_until.pop(number, loop.time() + _RESTART_SECONDS) - loop.time())
+
+    def _restart(self, fault: faults.RestartArchiver) -> str:
+        if fault.new_key and self._options.encrypted:
+            self._change_key()
+            self._world.effects.count("archive-key-changed")
+            killed = self._processes
+        elif fault.number in self._running:
+            killed = [self._running[fault.number]]
+        else:
+            raise Skipped("there is no such archiver")
+        for number, process in self._running.items():
+            if process in killed and not process.task.done():
+                self._down_until[number] = self._world.loop.time() + fault.down / 1e6
+        for process in killed:
+            process.kill()
+        return "all" if killed is self._processes else str(fault.number)
+
+    def _change_key(self) -> None:
+        secret, public = new_key()
+        self.record.secret_keys.append(secret)
+        self._keys = Keys([public])
+
+    # -- the clone
+
+    async def _run_clone(self, clone: Clone) -> None:
+        """Start the clone's archiver once the archive has entries that the clone cannot have.
+
+        Before that, nothing could tell the clone from the original.
+        """
+        world, losses = self._world, self._losses
+        async with asyncio.TaskGroup() as tasks:
+            nodes = tasks.create_task(clone.run(compacts=self._random.random() < 0.7))
+            await world.within(
+                world.plan.span, lambda: clone.applied >= self._archived() > clone.forked_at + 10, every=_POLL
+            )
+            if clone.applied >= self._archived() > clone.forked_at + 10 and self._losses == losses:
+                world.effects.count("clone-archives")
+                process = self._start_process(_CLONE_ARCHIVER, clone=clone)
+                await world.within(round(_CLONE_SECONDS * 1e6), lambda: self._losses != losses)
+                process.kill()
+            nodes.cancel()
+
+    def _archived(self) -> int:
+        """The last entry of group 0 in the archive."""
+        names = [each for each in self._store.files if each.startswith(folder(META_GROUP))]
+        return max((each.last for each in GroupFiles(META_GROUP, GroupMark(), names).entries), default=0)
+
+    # -- the record
+
+    def _poll(self) -> None:
+        world = self._world
+        for group in world.groups.values():
+            self.record.note_commit(group.id, world.true_time, len(group.checker.log))
+        if self._moves != world.moves:  # the operator gives the archivers the new addresses
+            self._moves = world.moves
+            for process in self._processes:
+                process.kill()
+        world.later(_POLL, self._poll)
+
+    def _reported(self, report: ArchiveReport) -> None:
+        if self.record.complete_at is None and report.lag_seconds is not None:
+            self.record.complete_at = self._world.true_time
+
+    def _store_changed(self, how: str) -> None:
+        """Keep a copy after one of the changes of each kind, each change with the same probability."""
+        if (task := asyncio.current_task()) is not None and task.get_name() == _CLONE_ARCHIVER:
+            self._world.fail_run(Violation("archive", f"the archiver of a clone may {how} a file"))
+        self._changes[how] += 1
+        if not self._is_over and self._random.randrange(self._changes[how]) == 0:
+            self.record.during_faults[how] = self._copy()
+
+    def _copy(self) -> ArchiveCopy:
+        files = dict(self._store.files)
+        return ArchiveCopy(self._world.true_time, files, bool(self._losses), tuple(self._statuses()))
+
+    def _statuses(self) -> Sequence[ArchiveStatus]:
+        """Each archive as `raftlog status` shows it: as the node knows it that has heard of it last."""
+        hosts = (each for each in self._world.members(self._world.hosts) if not each.abandoned)
+        known = [status for each in hosts if each.archives is not None for status in each.archives.statuses()]
+        return list(
+            {each.archive: each for each in sorted(known, key=lambda each: -each.lag_seconds)}.values()
+        )
+
+    def _has_settled(self, since: Micros) -> bool:
+        """Whether `status` shows an archive that is complete and confirmed, both well after `since`."""
+        limit, statuses = (self._world.true_time - since) / 1e6 - MARK_SECONDS - 1, self._statuses()
+        return bool(statuses) and all(
+            each.host
+            and not each.trouble
+            and each.confirmed_seconds is not None
+            and max(each.lag_seconds, each.confirmed_seconds) < limit
+            for each in statuses
+        )

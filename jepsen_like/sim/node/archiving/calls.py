@@ -1,0 +1,67 @@
+"""`ArchiverCalls`: the requests of archivers to simulated nodes, answered by the real `ArchiveService`."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from jepsen_like.sim.node.operator_calls import OperatorCalls
+from raftlog.admin import Unreachable
+from raftlog.admin.archive_values import ArchiveAnswer, ArchiveReport, LogRead, LogWanted, RunningClass
+from raftlog.core.ids import GroupId
+from raftlog.server.operators import OperatorService
+from raftlog.server.operators.archiving import ArchiveService
+
+T = TypeVar("T")
+
+
+class ArchiverCalls(OperatorCalls):
+    """An `ArchiveSource`. Requests reach every node that runs and is not paused, whatever the network does."""
+
+    on_report: Callable[[ArchiveReport], None] = staticmethod(lambda report: None)
+    """Called with each report that a node has accepted."""
+
+    async def read_log(self, address: str, wanted: LogWanted, timeout: float) -> LogRead:
+        """See `Operator.read_log`."""
+        try:
+            async with asyncio.timeout(timeout):
+                return await self._ask(address, lambda service: service.read_log(wanted))
+        except TimeoutError:
+            raise Unreachable(address, "no answer in time") from None
+
+    async def read_class(self, address: str, group: GroupId) -> RunningClass:
+        """See `Operator.read_class`."""
+        return await self._ask(address, lambda service: service.read_class(group))
+
+    async def report_archive(self, address: str, report: ArchiveReport, timeout: float) -> ArchiveAnswer:
+        """See `Operator.report_archive`."""
+
+        async def note(service: ArchiveService) -> ArchiveAnswer:
+            return service.report(report)
+
+        answer = await self._ask(address, note)
+        self.on_report(report)
+        return answer
+
+    async def _ask(self, address: str, request: Callable[[ArchiveService], Awaitable[T]]) -> T:
+        def send(service: OperatorService) -> Awaitable[T]:
+            host = self._host(address)
+            archives = None if host is None else host.archives
+            assert archives is not None, "only a running node gets the request"
+            return request(ArchiveService(service._node, archives, None))
+
+        return await self._call(address, send)
+
+    async def _call(self, address: str, call: Callable[[OperatorService], Awaitable[T]]) -> T:
+        """Run the request on the node's host. If the node dies meanwhile, the caller sees a broken connection."""
+        host, loop = self._host(address), asyncio.get_running_loop()
+        if host is None or (node := host.node) is None:
+            raise Unreachable(address, "connection refused")
+        request = loop.create_task(super()._call(address, call), context=host.new_context())
+        try:
+            await asyncio.wait((request,), timeout=self.TIMEOUT)
+        finally:
+            request.cancel()
+            request.add_done_callback(lambda task: task.cancelled() or task.exception())
+        if not request.done() or request.cancelled() or host.node is not node:
+            raise Unreachable(address, "the connection was lost")
+        return request.result()

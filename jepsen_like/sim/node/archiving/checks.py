@@ -1,0 +1,325 @@
+"""Checks the copies of a run's archive with the real reader, against the committed logs that the simulator saw.
+
+1. Every moment that the archive claims restores to the state that the cluster had, and gives a valid backup.
+2. Every moment within the retention rules is there, or `status` reports a gap.
+3. What the retention rules exclude is freed.
+"""
+
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+
+from jepsen_like.sim import faults
+from jepsen_like.sim.node.archiving.record import ArchiveCopy, ArchiveRecord
+from jepsen_like.sim.node.disks.states import EncodedState, encoded_state
+from jepsen_like.sim.node.group import SimGroup
+from jepsen_like.sim.node.world import World
+from jepsen_like.sim.swarm.archives import UNLIMITED_LOG
+from jepsen_like.sim.verdict import Violation
+from raftlog.archive import Archive
+from raftlog.archive.errors import ArchiveError, NotArchived
+from raftlog.archive.moments import LATEST, Moment
+from raftlog.archive.reading.history import MachineHistory
+from raftlog.archive.reading.verifying import problems
+from raftlog.archive.stored.format import SnapshotFile
+from raftlog.core.entry import Entry, EntryKind, decode_commands
+from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
+from raftlog.machine.contract import GROUPS, ApplyStopped, StateMachine
+from raftlog.machine.event import Position
+from raftlog.operations.backup.checking import check_backup
+from raftlog.operations.backup.format import BackupDamaged, BackupRefused
+from raftlog.testing.memory_store import MemoryStore
+
+_MOMENTS_PER_SPAN = 8
+"""Moments that are located. Only one moment per group and copy is also replayed, which costs far more."""
+_SLACK: Micros = 3_000_000
+"""How far the archiver's view of the present may lag when it applies the retention rules."""
+
+
+def check_archive(world: World, record: ArchiveRecord) -> None:
+    """Run all checks. The simulation must have ended, because readers use real files and threads.
+
+    Raises:
+        Violation: a check fails.
+    """
+    checker = _Checker(world, record)
+    for copy in record.during_faults.values():
+        checker.check_claims(copy)
+    if record.settled is not None:
+        checker.check_coverage(record.settled)
+    assert record.pruned is not None, "`Archivers.finish` has run"
+    checker.check_claims(record.pruned)
+    checker.check_coverage(record.pruned)
+    checker.check_freed(record.pruned)
+    checker.check_newest_key(record.pruned)
+    checker.check_restore_without_removal(record.pruned)
+    checker.compare_states()
+
+
+class _Checker:
+    def __init__(self, world: World, record: ArchiveRecord) -> None:
+        assert world.plan.archive is not None, "the run has an archive"
+        assert world.files is not None, "a run with an archive has a folder"
+        self._world = world
+        self._options = world.plan.archive
+        self._folder = world.files
+        self._record = record
+        self._random = world.draw("checks of the archive")
+        self._logs = {id: group.committed_log() for id, group in world.groups.items()}
+        self._restored: defaultdict[GroupId, dict[Index, EncodedState]] = defaultdict(dict)
+        """The states that readers got, which `compare_states` compares with one replay of each log."""
+        self._has_right_clocks = not any(
+            isinstance(each, faults.WallJump | faults.Drift) for each in world.plan.faults
+        )
+
+    # -- 1. what the archive claims
+
+    def check_claims(self, copy: ArchiveCopy) -> None:
+        """After the store has lost data, a reader may fail, but it still must not return a wrong state."""
+        try:
+            archive = self._open(copy)
+            for machine in archive.history.machines.values():
+                self._compare_entries(machine)
+                located = [self._locate(machine, time) for time in self._claimed(machine, copy)]
+                if located:
+                    self._restore(archive, machine, self._random.choice(located))
+            if (first := archive.history.machines.get(META_GROUP)) and (
+                times := [*self._claimed(first, copy)]
+            ):
+                self._back_up(archive, Moment(self._random.choice(times)), may_be_absent=True)
+        except ArchiveError as error:
+            if not copy.has_losses:
+                raise self._violation(copy, f"a moment that it claims cannot be read: {error}") from error
+
+    def _claimed(self, machine: MachineHistory, copy: ArchiveCopy) -> Iterator[Micros]:
+        for span in machine.found.spans():
+            yield from (span.start, span.end)
+            yield from (self._random.randint(span.start, span.end) for _ in range(_MOMENTS_PER_SPAN))
+
+    def _compare_entries(self, machine: MachineHistory) -> None:
+        log = self._logs[machine.group]
+        for file in machine.found.all_entries:
+            for batch in machine.files.batches(machine.group, file):
+                if tuple(batch.entries) != log[batch.entries[0].index - 1 : batch.entries[-1].index]:
+                    raise Violation(
+                        "archive", f"{file} of {machine.name} has entries that were not committed"
+                    )
+
+    def _locate(self, machine: MachineHistory, time: Micros) -> Position:
+        """The state at a time has every entry that was committed by then, and no entry with a later log time."""
+        position = machine.locate(Moment(time))
+        newest = _last_until(self._logs[machine.group], time)
+        oldest = min(newest, self._record.committed_by(machine.group, time)) if self._has_right_clocks else 0
+        if not oldest <= position.index - 1 <= newest:
+            raise Violation(
+                "archive",
+                f"for the time {time}, {machine.name} is restored up to entry {position.index - 1}, and the cluster "
+                f"was at an entry from {oldest} to {newest}",
+            )
+        return position
+
+    def _restore(self, archive: Archive, machine: MachineHistory, position: Position) -> None:
+        group = self._world.groups[machine.group]
+        with archive.open(machine, position, _class_of(group)) as past:
+            state = encoded_state(past.applier)
+        if (
+            self._is_comparable(group)
+            and self._restored[group.id].setdefault(position.index - 1, state) != state
+        ):
+            raise Violation("archive", f"{machine.name} is restored to two states at {position}")
+        self._count("moment-restored")
+
+    def _back_up(
+        self, archive: Archive, moment: Moment, *, may_be_absent: bool, without: Sequence[str] = ()
+    ) -> None:
+        file = self._folder / "restored.backup"
+        try:
+            archive.write_backup(file, moment, without=without, replace=True)
+        except NotArchived:
+            if may_be_absent:
+                return  # another state machine lacks the moment
+            raise
+        try:
+            check_backup(file)
+        except (BackupRefused, BackupDamaged) as error:
+            if not self._world.uses_next_release:
+                raise Violation("archive", f"the backup of {moment} is not valid: {error}") from error
+        self._count("backup-from-archive")
+
+    def check_restore_without_removal(self, copy: ArchiveCopy) -> None:
+        """Leaving out a change of the list of groups gives a valid backup, or an error."""
+        changes = [
+            f"{self._open(copy).history.machines[META_GROUP].name}:{entry.index}.{ordinal}"
+            for entry in self._logs[META_GROUP]
+            if entry.kind is EntryKind.COMMANDS
+            for ordinal, command in enumerate(decode_commands(entry.payload))
+            if command.machine == GROUPS
+        ]
+        try:
+            if changes:
+                self._back_up(self._open(copy), LATEST, may_be_absent=False, without=changes[-1:])
+        except ArchiveError:
+            self._count("restore-without-rejected")
+
+    def compare_states(self) -> None:
+        """Replay each committed log once, and compare it with the states that were restored."""
+        for id, states in self._restored.items():
+            applier = self._world.groups[id].replay()
+            try:
+                for entry in self._logs[id][: max(states)]:
+                    applier.apply(entry)
+                    if entry.index in states and encoded_state(applier) != states[entry.index]:
+                        raise Violation(
+                            "archive", f"group {id} is restored to a wrong state at entry {entry.index}"
+                        )
+            except ApplyStopped:
+                continue  # the group ended before an operator skipped the command
+
+    # -- 2. what the archive must have
+
+    def check_coverage(self, copy: ArchiveCopy) -> None:
+        """The archiver has said that the archive is up to date."""
+        archive = self._open(copy)
+        gaps = [gap for status in copy.statuses for gap in status.gaps]
+        self._count("archive-gap-reported" if gaps else "archive-without-gaps")
+        try:
+            self._back_up(archive, LATEST, may_be_absent=False)
+        except ArchiveError as error:
+            raise self._violation(copy, f"the latest moment cannot be restored: {error}") from error
+        if not (gaps or copy.has_losses) and (problem := next(problems(archive.history), None)) is not None:
+            raise self._violation(copy, f"`status` reports no gap, although {problem}")
+        for gap in gaps:
+            if not (copy.has_losses or self._may_lose_log(self._world.groups[gap.group])):
+                raise self._violation(copy, f"nothing was lost, and `status` reports {gap}")
+        for group in self._world.groups.values():
+            own = [gap for gap in gaps if gap.group == group.id]
+            required = self._required(group, copy)
+            promised = [
+                each for each in required if not any(gap.start <= each.log_time <= gap.end for gap in own)
+            ]
+            self._check_entries(archive, copy, group.id, promised)
+
+    def _check_entries(
+        self, archive: Archive, copy: ArchiveCopy, group: GroupId, entries: Sequence[Entry]
+    ) -> None:
+        """Check that the moments of these entries can be restored."""
+        machine = archive.history.machines.get(group)
+        last_by_base: dict[SnapshotFile, Entry] = {}
+        for entry in entries:
+            if machine is None or (chain := machine.found.chain(entry.log_time)) is None:
+                raise self._violation(
+                    copy, f"entry {entry.index} of group {group} is missing, and is in no gap"
+                )
+            last_by_base[chain.snapshot] = entry
+        # The names of files do not show damage. The last moment after each snapshot needs all files in between.
+        for entry in last_by_base.values() if copy.has_losses else ():
+            assert machine is not None, "the entry has a chain"
+            try:
+                self._restore(archive, machine, self._locate(machine, entry.log_time))
+            except ArchiveError as error:
+                raise self._violation(
+                    copy, f"entry {entry.index} of group {group} is in no gap: {error}"
+                ) from error
+
+    def _may_lose_log(self, group: SimGroup) -> bool:
+        """Whether the nodes may have dropped entries of a group before an archiver could copy them."""
+        plan = self._world.plan
+        kinds = {type(each) for each in plan.faults}
+        if plan.snapshot.most < UNLIMITED_LOG or kinds & {faults.Wipe, faults.Damage, faults.MemberChange}:
+            return True
+        # The end of a removed group's log is kept in memory only.
+        has_restarts = bool(kinds & {faults.Crash, faults.Kill, faults.Stop})
+        return self._world.listed.has_ended(group.id) and (has_restarts or not self._options.archivers)
+
+    def _required(self, group: SimGroup, copy: ArchiveCopy) -> Sequence[Entry]:
+        """The entries with a user's command that the rules keep, from the time when the archive was first complete."""
+        assert self._record.complete_at is not None, "the archive has been complete"
+        first = self._record.committed_by(group.id, self._record.complete_at + _SLACK)
+        last = self._record.committed_by(group.id, self._record.pruned_from - 2 * _SLACK)
+        spans = [span for span, step in self._options.keep if not step]
+        since = max(copy.at, self._logs[META_GROUP][-1].log_time) - max(spans) if spans else 0
+        entries = self._logs[group.id][first:last]
+        return [each for each in entries if each.log_time > since and each.kind is EntryKind.COMMANDS]
+
+    # -- 3. what the archive must not have
+
+    def check_freed(self, copy: ArchiveCopy) -> None:
+        """No part is left without its snapshot, and old files stay only where a kept moment needs them."""
+        history = self._open(copy).history
+        for machine in history.machines.values():
+            found, files = machine.found, machine.files
+            try:
+                parts = {part for each in found.snapshots for part in machine.info(each).parts}
+            except ArchiveError:
+                continue  # a damaged snapshot may name any part
+            if unused := found.parts - {files.part_name(machine.group, each) for each in parts}:
+                raise self._violation(copy, f"no snapshot uses {len(unused)} parts of {machine.name}")
+            if not (self._options.keep and self._has_right_clocks):
+                continue
+            since = self._record.pruned_from - self._options.keep[0][0] - _SLACK
+            old = [each for each in found.snapshots if max(each.time, each.taken) < since]
+            # One old snapshot is the base of the oldest recent moment, and each kept moment has a base of its own.
+            if len(old) > 1 + len(history.mark.kept):
+                raise self._violation(
+                    copy, f"{len(old)} snapshots of {machine.name} are older than the rules allow"
+                )
+            base = found.snapshots[0].last if found.snapshots else None
+            for file in found.all_entries:
+                if file.last_time < since and (base is None or file.last <= base):
+                    raise self._violation(copy, f"no kept moment of {machine.name} needs {file}")
+            if history.mark.thinned_until:
+                self._count("archive-pruned")
+
+    def check_newest_key(self, copy: ArchiveCopy) -> None:
+        """After a change of keys, the latest moment needs only the new key."""
+        if len(self._record.secret_keys) > 1:
+            try:
+                self._back_up(self._open(copy, self._record.secret_keys[-1:]), LATEST, may_be_absent=False)
+            except ArchiveError as error:
+                raise self._violation(
+                    copy, f"the newest key does not restore the latest moment: {error}"
+                ) from error
+
+    # -- helpers
+
+    def _open(self, copy: ArchiveCopy, secret_keys: Sequence[str] = ()) -> Archive:
+        store, key = MemoryStore(), None
+        store.files.update(copy.files)
+        if secret_keys := secret_keys or self._record.secret_keys:
+            key = self._folder / "key"
+            key.write_text("\n".join(secret_keys))
+        return Archive(
+            store,
+            key=key,
+            classes=self._classes,
+            checked=all(map(self._is_comparable, self._world.groups.values())),
+            scratch=self._folder,
+            on_note=lambda text: None,
+        )
+
+    @cached_property
+    def _classes(self) -> list[type[StateMachine]]:
+        """The newest class of each name comes last, and is the class that the reader uses."""
+        groups = sorted(self._world.groups.values(), key=lambda each: max(each.machines.used))
+        return [_class_of(each) for each in groups]
+
+    def _is_comparable(self, group: SimGroup) -> bool:
+        return not (group.machines.edited or self._world.diverged)
+
+    def _count(self, effect: str) -> None:
+        self._world.trace.counts[f"effect/{effect}"] += 1  # the trace is closed
+
+    def _violation(self, copy: ArchiveCopy, problem: str) -> Violation:
+        seconds = (copy.at - (self._world.true_time - self._world.loop.micros)) / 1e6
+        return Violation("archive", f"in the archive at {seconds:.3f} s, {problem}")
+
+
+def _class_of(group: SimGroup) -> type[StateMachine]:
+    kind = group.machines.latest
+    assert isinstance(kind, type), "plans with an archive use the simulator's own classes"
+    return kind
+
+
+def _last_until(log: Sequence[Entry], time: Micros) -> Index:
+    return bisect_right(log, time, key=lambda each: each.log_time)

@@ -1,0 +1,131 @@
+"""`Clone`: a copy of a running cluster, with the same ids, that gets writes of its own and starts an archiver.
+
+This happens when virtual hosts or volumes are copied for a test environment, together with their configuration.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
+from contextvars import Context
+from dataclasses import dataclass
+
+from jepsen_like.sim.faults import Skipped
+from jepsen_like.sim.node.archiving.calls import ArchiverCalls
+from jepsen_like.sim.node.hosts.host import Host
+from jepsen_like.sim.node.world import World
+from raftlog.core.entry import Command
+from raftlog.core.group_list import ListedGroup
+from raftlog.core.ids import META_GROUP, Boot, NodeId
+from raftlog.machine.contract import MACHINE, StateMachine
+from raftlog.node import Node
+from raftlog.node.snapshots.retention import Retention
+from raftlog.server.archives import Archives
+from raftlog.storage import Wal, load_or_create
+from raftlog.testing.bulk import SimBulk
+from raftlog.testing.clock import SimClock
+from raftlog.testing.disk import SimDisk
+from raftlog.testing.network import SimNetwork
+from raftlog.testing.offload import InlineOffload
+from raftlog.testing.platter import Platter
+from raftlog.testing.transport import SimTransport
+from raftlog.transport.nodes.handshake import WireIdentity
+
+_WRITE_SECONDS = 0.02
+
+
+@dataclass
+class _ClonedHost:
+    id: NodeId
+    name: str
+    peer_address: str
+    client_address: str
+    disk: SimDisk
+    new_context: Callable[[], Context]
+    node: Node | None = None
+    archives: Archives | None = None
+
+
+class Clone:
+    """The nodes of the clone run without faults and are not observed: only their effect on the archive is checked."""
+
+    def __init__(self, world: World) -> None:
+        """Copy the disks of all members.
+
+        Raises:
+            Skipped: the copies could not start as they are.
+        """
+        members = world.members(world.hosts)
+        is_plain = not (world.moves or world.skipped or world.needed_release)
+        if not (members and is_plain) or any(
+            each.integrity.damaged or each.code or not each.node for each in members
+        ):
+            raise Skipped("the cluster is in the middle of an operator's work")
+        self._world = world
+        self._hosts = [self._copy(each) for each in members]
+        self.addresses = [each.client_address for each in self._hosts]
+        self.calls = ArchiverCalls(world.cluster, self._hosts)
+        self.forked_at = max(each.core.state.log.last.index for host in members if (each := host.node))
+        """No entry of group 0 after this index is on a copied disk."""
+
+    def _copy(self, host: Host) -> _ClonedHost:
+        name = f"clone of {host.name}"
+        disk = SimDisk(self._world.draw(name), platter=Platter(host.drive.disk.platter.contents()))
+        return _ClonedHost(
+            host.id,
+            host.name,
+            host.peer_address,
+            host.client_address,
+            disk,
+            lambda: self._world.loop.context_of(name),
+        )
+
+    @property
+    def applied(self) -> int:
+        """The last entry of group 0 that all nodes of the clone have applied."""
+        return min(0 if each.node is None else each.node.applied(META_GROUP) for each in self._hosts)
+
+    async def run(self, *, compacts: bool) -> None:
+        """Run the nodes and write to group 0 until cancelled. With `compacts`, the nodes keep hardly any log."""
+        network = SimNetwork(self._world.draw("network of the clone"), self._world.loop)
+        retention = Retention(entries=5, keep_entries=0) if compacts else Retention()
+        async with AsyncExitStack() as stack:
+            nodes: Sequence[Node] = [
+                await self._start(each, network, retention, stack) for each in self._hosts
+            ]
+            while True:
+                await asyncio.sleep(_WRITE_SECONDS)
+                if self.applied <= len(self._world.checker.log):  # the clone stays just ahead of the original
+                    nodes[0].submit(META_GROUP, [Command(0, 0, 0, MACHINE, 0, b"")], lambda results: None)
+
+    async def _start(
+        self, host: _ClonedHost, network: SimNetwork, retention: Retention, stack: AsyncExitStack
+    ) -> Node:
+        world = self._world
+        assert world.files is not None, "a run with an archive has a folder"
+        clock = SimClock(world.loop, world.draw(f"clock of the clone of {host.name}"), wall=world.true_time)
+        identity = await load_or_create(host.disk, clock)
+        boot = Boot(clock.entropy())
+        wal = await Wal.open(host.disk, identity=identity, entropy=clock.entropy, repair=True)
+        transport = SimTransport(network, WireIdentity(identity.node, world.cluster, boot), host.peer_address)
+        scratch = world.files / f"clone-{host.name}"
+        scratch.mkdir()
+        host.archives = Archives(host.disk, clock)
+        node = Node(
+            identity=identity,
+            boot=boot,
+            wal=wal,
+            transport=transport,
+            bulk=SimBulk(network, transport.admission, host.peer_address),
+            offload=InlineOffload(),
+            scratch=scratch,
+            clock=clock,
+            retention=retention,
+            machines={META_GROUP: world.machines.classes[0]},
+            load_machine=self._load_machine,
+            settings=world.plan.settings,
+        )
+        host.node = await stack.enter_async_context(node)
+        return node
+
+    def _load_machine(self, listed: ListedGroup) -> Callable[[], StateMachine]:
+        return self._world.groups[listed.id].machines.classes[0]

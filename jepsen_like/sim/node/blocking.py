@@ -1,0 +1,31 @@
+"""Runs blocking code in a simulation, where there are no threads: SQL clients, and the archiver's file operations."""
+
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+from greenlet import getcurrent, greenlet
+
+T = TypeVar("T")
+
+
+async def run_blocking(work: Callable[[], T]) -> T:
+    """Run `work`, and await each awaitable that it passes to `wait_for`."""
+    running = greenlet(work)
+    waits_for: Any = running.switch()
+    while not running.dead:
+        try:
+            result = await waits_for
+        except BaseException as error:  # noqa: BLE001 - raised again in `work`
+            waits_for = running.throw(error)
+        else:
+            waits_for = running.switch(result)
+    value: T = waits_for
+    return value
+
+
+def wait_for(awaitable: Awaitable[T]) -> T:
+    """Block the work of `run_blocking` until `awaitable` is done, and return its result."""
+    parent = getcurrent().parent
+    assert parent is not None, "only the work of `run_blocking` can block"
+    result: T = parent.switch(awaitable)
+    return result

@@ -1,0 +1,158 @@
+"""Adds an archive, links or both to the node-tier plans of seeds from `FIRST_ARCHIVE_SEED` on."""
+
+from collections.abc import Iterator
+from random import Random
+from typing import Literal, get_args
+
+from msgspec.structs import replace
+
+from jepsen_like.sim.faults import (
+    AddGroup,
+    AnyFault,
+    ArchiveOnce,
+    Campaign,
+    ChangeTable,
+    CloneCluster,
+    CorrectClocks,
+    Crash,
+    Kill,
+    LoseArchive,
+    Partition,
+    RemoveGroup,
+    RestartArchiver,
+    Stop,
+    StoreTrouble,
+    TableChange,
+    Transfer,
+    WallJump,
+)
+from jepsen_like.sim.plan import Archiving, Linking, Plan
+from jepsen_like.sim.swarm.chance import SECOND, TIME_BEFORE_FAULTS, duration
+from raftlog.core.ids import Micros
+
+FIRST_ARCHIVE_SEED = 30_000_000
+SOURCE, COPY = "source", "copy"
+"""The names of the two SQL groups of a run with links."""
+UNLIMITED_LOG = 1_000_000
+"""A `Snapshotting.most` that no run reaches: the nodes keep every entry that an archive needs."""
+_MAX_CLIENTS, _MAX_RATE = 2, 5.0
+"""The ordinary workload is light, because these runs spend their time on archives and links."""
+_MIN_SNAPSHOT_ENTRIES, _MIN_SNAPSHOT_RATE = 10, 1 << 20
+"""A node that replaces its snapshot faster than it can send one cannot be archived, which `status` then reports."""
+_MAX_OTHER_GROUPS = 2
+_TROUBLES: tuple[Literal["down", "full", "slow", "lost-replies", "conflicts"], ...] = (
+    "down",
+    "full",
+    "slow",
+    "lost-replies",
+    "conflicts",
+)
+_LOSSES: tuple[Literal["all", "identity", "file", "damage"], ...] = (
+    "all",
+    "identity",
+    "file",
+    "file",
+    "damage",
+)
+
+
+def with_archive_or_links(plan: Plan) -> Plan:
+    """Return the plan with an archive (most seeds), links (two of five), or both."""
+    if plan.span < 4 * TIME_BEFORE_FAULTS:
+        return plan
+    random = Random(f"{plan.seed}/node/archive and links")
+    has_links = random.random() < 0.4
+    has_archive = not has_links or random.random() < 0.6
+    faults = list(_with_few_groups(plan.faults, 0 if has_links else _MAX_OTHER_GROUPS))
+    if random.random() < 0.4:
+        # Only planned restarts and operators: in such a run, every gap in the archive is a bug.
+        faults = [each for each in faults if isinstance(each, AddGroup | RemoveGroup) or _is_restart(each)]
+        plan = replace(plan, last_release=(), snapshot=replace(plan.snapshot, most=UNLIMITED_LOG))
+    faults += _clock_faults(random, plan)
+    work = plan.workload
+    work = replace(work, clients=min(work.clients, _MAX_CLIENTS), rate=min(work.rate, _MAX_RATE))
+    plan = replace(plan, workload=replace(work, watchers=min(work.watchers, 1)))
+    snapshot = plan.snapshot
+    entries, rate = max(snapshot.entries, _MIN_SNAPSHOT_ENTRIES), max(snapshot.rate, _MIN_SNAPSHOT_RATE)
+    plan = replace(plan, snapshot=replace(snapshot, entries=entries, rate=rate))
+    if has_links:
+        links = Linking(partitions=random.choice((1, 1, 3)), same_schema=random.random() < 0.3)
+        plan = replace(plan, machine="topics", links=links)
+        faults += _link_faults(random, links, plan.span)
+    if has_archive:
+        archive = _archiving(random)
+        plan = replace(plan, archive=archive)
+        faults += _archive_faults(random, archive, plan.span)
+    return replace(plan, faults=tuple(sorted(faults, key=lambda fault: fault.at)))
+
+
+def _is_restart(fault: AnyFault) -> bool:
+    return isinstance(fault, Crash | Kill | Stop | Transfer | Campaign | Partition)
+
+
+def _with_few_groups(faults: tuple[AnyFault, ...], limit: int) -> Iterator[AnyFault]:
+    """Leave out the groups that would exceed `limit` at a time."""
+    listed: set[str] = set()
+    for fault in faults:
+        if isinstance(fault, AddGroup):
+            if len(listed) == limit:
+                continue
+            listed.add(fault.name)
+        elif isinstance(fault, RemoveGroup):
+            if fault.name not in listed:
+                continue
+            listed.remove(fault.name)
+        yield fault
+
+
+def _times(random: Random, count: int, span: Micros) -> list[Micros]:
+    return sorted(random.randrange(TIME_BEFORE_FAULTS, span) for _ in range(count))
+
+
+def _clock_faults(random: Random, plan: Plan) -> list[AnyFault]:
+    """In a fifth of the runs, some or all nodes start with a wrong clock, which an operator corrects."""
+    if random.random() < 0.8:
+        return []
+    error = random.choice((-3_600, -10, 10, 3_600)) * SECOND
+    names = random.choice((plan.names, plan.names[:1]))
+    jumps = [WallJump(at=1, node=name, by=error) for name in names]
+    return [*jumps, CorrectClocks(at=random.randrange(TIME_BEFORE_FAULTS, plan.span // 2))]
+
+
+def _link_faults(random: Random, links: Linking, span: Micros) -> list[AnyFault]:
+    groups = [AddGroup(at=1, name=name, machine="sql") for name in (SOURCE, COPY)]
+    kinds: tuple[TableChange, ...] = ("empty", "relink") if links.same_schema else get_args(TableChange)
+    times = _times(random, random.randint(0, 4), span)
+    return [*groups, *(ChangeTable(at=at, how=random.choice(kinds)) for at in times)]
+
+
+def _archiving(random: Random) -> Archiving:
+    all_moments = (random.choice((4, 8, 15)) * SECOND, 0)
+    return Archiving(
+        archivers=random.choice((0, 1, 1, 1, 2, 2)),
+        snapshot_every=random.choice((2, 5, 5, 3_600)) * SECOND,
+        keep=random.choice(((), (all_moments,), (all_moments, (60 * SECOND, 7 * SECOND)))),
+        encrypted=random.random() < 0.3,
+    )
+
+
+def _archive_faults(random: Random, archive: Archiving, span: Micros) -> Iterator[AnyFault]:
+    """Each kind is left out of most runs, because one fault can hide another."""
+
+    def some_times(share: float, max_count: int) -> list[Micros]:
+        return _times(random, random.randint(1, max_count) if random.random() < share else 0, span)
+
+    for at in some_times(0.5, 4):
+        yield StoreTrouble(at=at, how=random.choice(_TROUBLES), span=random.randrange(SECOND, 8 * SECOND))
+    losses = _LOSSES if archive.archivers else _LOSSES[:-1]  # a single run reads too few files to find damage
+    for at in some_times(0.3, 2):
+        yield LoseArchive(at=at, how=random.choice(losses), place=random.random())
+    for at in some_times(0.5, 4):
+        new_key = archive.encrypted and random.random() < 0.5
+        yield RestartArchiver(at=at, number=random.randint(1, 2), down=duration(random), new_key=new_key)
+    for at in some_times(0.3, 2) if archive.archivers else _times(random, random.randint(2, 5), span):
+        yield ArchiveOnce(at=at)
+    if random.random() < 0.15:
+        yield CloneCluster(
+            at=random.randrange(2 * TIME_BEFORE_FAULTS, max(span // 2, 3 * TIME_BEFORE_FAULTS))
+        )
