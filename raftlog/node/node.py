@@ -423,7 +423,11 @@ class Node(NodeEntrance):
 
     def start_aside(self, work: Coroutine[object, object, object], among: Tasks | None = None) -> None:
         """Run a coroutine that may take long: leaving the node cancels it. Its task is `among` these while it runs."""
-        task = self._tasks.create_task(work)
+        try:
+            task = self._tasks.create_task(work)
+        except RuntimeError:  # the node is ending, and would cancel the task at once
+            work.close()
+            return
         for tasks in (self._aside,) if among is None else (self._aside, among):
             tasks[task] = None
             task.add_done_callback(tasks.pop)
