@@ -54,7 +54,15 @@ class Seconds(click.FloatRange):
     name = "duration"
 
     def __init__(
-        self, *limits: Any, allow_inf: bool = False, destructive: bool = False, **options: Any
+        self,
+        min: float | None = None,
+        max: float | None = None,
+        min_open: bool = False,
+        max_open: bool = False,
+        clamp: bool = False,
+        *,
+        allow_inf: bool = False,
+        destructive: bool = False,
     ) -> None:
         """The other arguments are those of `click.FloatRange`, in seconds.
 
@@ -63,7 +71,7 @@ class Seconds(click.FloatRange):
             destructive: too short a duration loses something, so reject `6M`, which may mean months. Otherwise `6M`
                 means minutes, with a warning.
         """
-        super().__init__(*limits, **options)
+        super().__init__(min, max, min_open, max_open, clamp)
         self._allow_inf = allow_inf
         self._destructive = destructive
 
