@@ -188,7 +188,8 @@ class _Archiver:
             witnesses=tuple(Witness(*each) for each in sorted(context.witnesses.items())),
             last_group=None if shift is None else shift.mark.last_group,
             groups=tuple(
-                ArchivedGroup(id, each.index)
+                # The first state of a new group can be archived only while the nodes have its whole log.
+                ArchivedGroup(id, each.index if each.snapshot else 0)
                 for id, each in marks.items()
                 if not (each.ended or each.left_out)
             ),
