@@ -97,7 +97,7 @@ class Linking(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     partitions: int = 1
-    rate: float = 4.0
+    rate: float = 3.0
     """Transactions on the linked table per virtual second."""
     same_schema: bool = False
     """The copy is created with the constraints of the source. Otherwise the link creates the copy."""

@@ -198,10 +198,13 @@ class LinkedTable:
         """Describe what is not yet as it should be in the end; empty if everything is."""
         await self._set_up(caller)  # a removal with an unknown outcome may have happened late
         statuses = {each.link.name: each.status for each in await caller.call(Topics.links)}
+        if any(each.refused for each in statuses.values()):
+            refused = await self._records(caller, _TO_COPY.refused, 1)
+            raise Violation("link", f"the copy has refused a change of its source: {refused[:1]}")
         if not all(map(_has_caught_up, statuses.values())):
             return f"the links are {statuses}"
         source = await self._rows(caller, SOURCE)
-        if (in_topic := _rows_after(await self._records(caller))) != source:
+        if (in_topic := _rows_after(await self._records(caller, _TOPIC, self._options.partitions))) != source:
             return f"the topic has the rows {in_topic}, and the source has {source}"
         if (copy := await self._rows(caller, COPY)) != source:
             return f"the copy has the rows {copy}, and the source has {source}"
@@ -215,12 +218,12 @@ class LinkedTable:
         found: list[Rows] = await database.call(Tables.select, [Statement(f"select {_NAMES} from items")])
         return _comparable(map(tuple, found[0].rows))
 
-    async def _records(self, caller: Caller) -> list[Message]:
+    async def _records(self, caller: Caller, topic: str, partitions: int) -> list[Message]:
         found: list[Message] = []
-        for partition in range(self._options.partitions):
+        for partition in range(partitions):
             offset = 0
             while True:
-                (read,) = await caller.call(Topics.read, [Part(_TOPIC, partition, offset, 1 << 16)], 1 << 16)
+                (read,) = await caller.call(Topics.read, [Part(topic, partition, offset, 1 << 16)], 1 << 16)
                 if not read.records:
                     break
                 for data, batch, _ in committed_batches(read):
@@ -248,7 +251,7 @@ class LinkedTable:
 
 
 def _has_caught_up(status: LinkStatus) -> bool:
-    return status.state == "running" and not (status.lag or status.refused)
+    return status.state == "running" and not status.lag
 
 
 def _comparable(rows: Iterator[Row]) -> list[Row]:

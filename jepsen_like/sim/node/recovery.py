@@ -243,22 +243,31 @@ def _have_equal_states(world: World, hosts: Sequence[Host], group: GroupId) -> b
 
 
 async def _check_idle(world: World, hosts: Sequence[Host]) -> None:
-    """An idle cluster sends few messages and stays in its terms, unless a node of higher rank takes over."""
+    """An idle cluster sends few messages and stays in its terms, unless leadership or log time has to move."""
     members = {group: world.members(hosts, group) for group in _live(world)}
     for group in members:
         await _check_leader(world, hosts, group)  # a transfer by priority may be under way
     settings = world.plan.settings
     then, frames = {group: world.statuses(members[group], group) for group in members}, world.trace.frames
+    steps = {group: _clock_steps(hosts, group) for group in members}
     span = IDLE_TIMEOUTS * settings.election_timeout
     await asyncio.sleep(span / 1e6)
     sent = world.trace.frames - frames
     for group in members:
-        await _check_term(world, members[group], group, then[group])
+        if _clock_steps(hosts, group) == steps[group]:
+            await _check_term(world, members[group], group, then[group])
+    if world.plan.archive or world.plan.links:
+        return  # archivers keep reading, and links may have a backlog
     # Per heartbeat: the leader to each other node and back. As much again for abandoned nodes that send requests.
     rounds = span // settings.heartbeat + 2
     allowed = len(members) * (4 * rounds * (len(world.hosts) - 1) + 50)
     if sent > allowed:
         raise Violation("liveness", f"{sent} messages in {span / 1e6} s without a fault, more than {allowed}")
+
+
+def _clock_steps(hosts: Sequence[Host], group: GroupId) -> list[Micros | None]:
+    """When each node last began a new term in order to step log time forward."""
+    return [core.state.clocks.stepped_at for host in hosts if (core := host.core_of(group)) is not None]
 
 
 async def _check_term(world: World, hosts: Sequence[Host], group: GroupId, then: Sequence[Status]) -> None:

@@ -35,10 +35,6 @@ SOURCE, COPY = "source", "copy"
 """The names of the two SQL groups of a run with links."""
 UNLIMITED_LOG = 1_000_000
 """A `Snapshotting.most` that no run reaches: the nodes keep every entry that an archive needs."""
-_MAX_CLIENTS, _MAX_RATE = 2, 5.0
-"""The ordinary workload is light, because these runs spend their time on archives and links."""
-_MIN_SNAPSHOT_ENTRIES, _MIN_SNAPSHOT_RATE = 10, 1 << 20
-"""A node that replaces its snapshot faster than it can send one cannot be archived, which `status` then reports."""
 _MAX_OTHER_GROUPS = 2
 _TROUBLES: tuple[Literal["down", "full", "slow", "lost-replies", "conflicts"], ...] = (
     "down",
@@ -69,12 +65,7 @@ def with_archive_or_links(plan: Plan) -> Plan:
         faults = [each for each in faults if isinstance(each, AddGroup | RemoveGroup) or _is_restart(each)]
         plan = replace(plan, last_release=(), snapshot=replace(plan.snapshot, most=UNLIMITED_LOG))
     faults += _clock_faults(random, plan)
-    work = plan.workload
-    work = replace(work, clients=min(work.clients, _MAX_CLIENTS), rate=min(work.rate, _MAX_RATE))
-    plan = replace(plan, workload=replace(work, watchers=min(work.watchers, 1)))
-    snapshot = plan.snapshot
-    entries, rate = max(snapshot.entries, _MIN_SNAPSHOT_ENTRIES), max(snapshot.rate, _MIN_SNAPSHOT_RATE)
-    plan = replace(plan, snapshot=replace(snapshot, entries=entries, rate=rate))
+    plan = _lighter(plan)
     if has_links:
         links = Linking(partitions=random.choice((1, 1, 3)), same_schema=random.random() < 0.3)
         plan = replace(plan, machine="topics", links=links)
@@ -84,6 +75,28 @@ def with_archive_or_links(plan: Plan) -> Plan:
         plan = replace(plan, archive=archive)
         faults += _archive_faults(random, archive, plan.span)
     return replace(plan, faults=tuple(sorted(faults, key=lambda fault: fault.at)))
+
+
+def _lighter(plan: Plan) -> Plan:
+    """Leave the time of a run to archives and links: lower seeds cover busy clients and extreme settings."""
+    work, snapshot = plan.workload, plan.snapshot
+    timeout = max(plan.settings.election_timeout, SECOND // 2)
+    return replace(
+        plan,
+        settings=replace(plan.settings, election_timeout=timeout, heartbeat=timeout // 4, max_unapplied=1 << 25),
+        workload=replace(
+            work, clients=min(work.clients, 2), rate=min(work.rate, 5.0), watchers=min(work.watchers, 1)
+        ),
+        # Nodes that drop entries and snapshots faster than they can send them cannot be archived at all.
+        snapshot=replace(
+            snapshot,
+            entries=max(snapshot.entries, 20),
+            most=max(snapshot.most, 20),
+            rate=max(snapshot.rate, 1 << 20),
+            part=max(snapshot.part, 4096),
+            takes=tuple(min(each, 50_000) for each in snapshot.takes),
+        ),
+    )
 
 
 def _is_restart(fault: AnyFault) -> bool:
