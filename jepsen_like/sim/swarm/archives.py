@@ -83,7 +83,9 @@ def _lighter(plan: Plan) -> Plan:
     timeout = max(plan.settings.election_timeout, SECOND // 2)
     return replace(
         plan,
-        settings=replace(plan.settings, election_timeout=timeout, heartbeat=timeout // 4, max_unapplied=1 << 25),
+        settings=replace(
+            plan.settings, election_timeout=timeout, heartbeat=timeout // 4, max_unapplied=1 << 25
+        ),
         workload=replace(
             work, clients=min(work.clients, 2), rate=min(work.rate, 5.0), watchers=min(work.watchers, 1)
         ),

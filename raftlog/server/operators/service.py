@@ -44,6 +44,8 @@ MOST_CHANGES = 64
 """Changes of one request: together they make one entry of the log."""
 _LONGEST_NAME = 256
 """Characters of a name or an address."""
+_HUNG_DISK = 20_000_000
+"""Microseconds after which a write that is still under way counts as hung."""
 
 
 class AlreadyInitialised(Exception):
@@ -238,6 +240,11 @@ class OperatorService:
             raise CallRefused(Code.FAILED_PRECONDITION, reason)
         making = node.snapshot_soon(group, covers)
         newest = node.newest_snapshot(group)
+        # Callers wait up to an hour for a snapshot that is being written, although another node could make it.
+        since = node.replica(group).raft.state.disk.writing_since
+        if making.writing and since is not None and node.clock.monotonic() - since >= _HUNG_DISK:
+            reason = f"its disk has not completed a write for {_HUNG_DISK / 1e6:g} s: use another node"
+            raise CallRefused(Code.UNAVAILABLE, reason)
         return SnapshotProgress(
             covers=covers,
             newest=None if newest is None else taken_snapshot(newest),
