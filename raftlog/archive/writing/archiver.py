@@ -26,7 +26,8 @@ ONCE_SECONDS = 30.0
 _YIELDS_SECONDS = 10.0
 """After a failure of the store, another archiver comes first for so long."""
 _POLL_SECONDS = 0.1
-_SAVE_POLLS = 20
+_SAVE_SECONDS = 2.0
+"""How long a single run waits for the nodes to save the number of its mark."""
 
 
 async def run_archiver(
@@ -135,7 +136,8 @@ class _Archiver:
     async def _finish(self, shift: Shift) -> None:
         """Write the mark of a single run, let the nodes save its number, and record them as witnesses."""
         await self._write_mark(shift)
-        for _ in range(_SAVE_POLLS):
+        deadline = now() + _SAVE_SECONDS
+        while now() < deadline:
             await self._presence.report()
             if all(each.saved_mark >= shift.mark_number for each in self._context.answers if each.node):
                 break
