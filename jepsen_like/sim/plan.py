@@ -100,7 +100,7 @@ class Linking(msgspec.Struct, frozen=True, kw_only=True):
     rate: float = 3.0
     """Transactions on the linked table per virtual second."""
     same_schema: bool = False
-    """The copy is created with the constraints of the source. Otherwise the link creates the copy."""
+    """The copy is created with the unique constraints of the source. Otherwise the link creates the copy."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):

@@ -42,10 +42,10 @@ _IDS = 12
 _COLUMNS = ("id", "part", "version", "parent", "slot")
 _NAMES = ", ".join(_COLUMNS)
 _PLAIN = "version integer, parent integer, slot integer"
-_CONSTRAINED = """
-    id integer primary key, part integer not null, version integer,
-    parent integer references items (id) deferrable initially deferred, slot integer unique
-"""
+_UNIQUE = (
+    "id integer primary key, part integer not null, version integer, parent integer, slot integer unique"
+)
+_CONSTRAINED = f"{_UNIQUE}, foreign key (parent) references items (id) deferrable initially deferred"
 _DEFINITIONS: dict[TableChange, str] = {
     "narrower-key": f"id integer primary key, part integer not null, {_PLAIN}",
     "wider-key": f"id integer not null, part integer not null, {_PLAIN}, primary key (part, id)",
@@ -95,7 +95,8 @@ class LinkedTable:
             rows = [each for id in range(1, _IDS, 2) for each in self._put(id, parent=_IDS - 1)]
             await self._execute(caller, SOURCE, create, *rows)
             if is_same:
-                await self._execute(caller, COPY, create)
+                # The manual says to leave foreign keys out of a copy, because a parent row may arrive in a later batch.
+                await self._execute(caller, COPY, f"create table if not exists items ({_UNIQUE})")
             self._has_tables = True
         await caller.call(Topics.add_link, _TO_TOPIC, self._options.partitions)
         await caller.call(Topics.add_link, _TO_COPY)

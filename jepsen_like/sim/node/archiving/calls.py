@@ -22,11 +22,7 @@ class ArchiverCalls(OperatorCalls):
 
     async def read_log(self, address: str, wanted: LogWanted, timeout: float) -> LogRead:
         """See `Operator.read_log`."""
-        try:
-            async with asyncio.timeout(timeout):
-                return await self._ask(address, lambda service: service.read_log(wanted))
-        except TimeoutError:
-            raise Unreachable(address, "no answer in time") from None
+        return await self._ask(address, lambda service: service.read_log(wanted), timeout)
 
     async def read_class(self, address: str, group: GroupId) -> RunningClass:
         """See `Operator.read_class`."""
@@ -38,18 +34,24 @@ class ArchiverCalls(OperatorCalls):
         async def note(service: ArchiveService) -> ArchiveAnswer:
             return service.report(report)
 
-        answer = await self._ask(address, note)
+        answer = await self._ask(address, note, timeout)
         self.on_report(report)
         return answer
 
-    async def _ask(self, address: str, request: Callable[[ArchiveService], Awaitable[T]]) -> T:
+    async def _ask(
+        self, address: str, request: Callable[[ArchiveService], Awaitable[T]], timeout: float | None = None
+    ) -> T:
         def send(service: OperatorService) -> Awaitable[T]:
             host = self._host(address)
             archives = None if host is None else host.archives
             assert archives is not None, "only a running node gets the request"
             return request(ArchiveService(service._node, archives, None))
 
-        return await self._call(address, send)
+        try:
+            async with asyncio.timeout(timeout):
+                return await self._call(address, send)
+        except TimeoutError:
+            raise Unreachable(address, "no answer in time") from None
 
     async def _call(self, address: str, call: Callable[[OperatorService], Awaitable[T]]) -> T:
         """Run the request on the node's host. If the node dies meanwhile, the caller sees a broken connection."""

@@ -190,7 +190,7 @@ class _Checker:
         if not (gaps or copy.has_losses) and (problem := next(problems(archive.history), None)) is not None:
             raise self._violation(copy, f"`status` reports no gap, although {problem}")
         for gap in gaps:
-            if not (copy.has_losses or self._may_lose_log(self._world.groups[gap.group])):
+            if not (copy.has_losses or self._may_have_gap(archive, gap.group)):
                 raise self._violation(copy, f"nothing was lost, and `status` reports {gap}")
         for group in self._world.groups.values():
             own = [gap for gap in gaps if gap.group == group.id]
@@ -222,15 +222,20 @@ class _Checker:
                     copy, f"entry {entry.index} of group {group} is in no gap: {error}"
                 ) from error
 
-    def _may_lose_log(self, group: SimGroup) -> bool:
-        """Whether the nodes may have dropped entries of a group before an archiver could copy them."""
+    def _may_have_gap(self, archive: Archive, group: GroupId) -> bool:
+        """Whether the nodes may have dropped entries or states of a group before an archiver could copy them."""
         plan = self._world.plan
         kinds = {type(each) for each in plan.faults}
         if plan.snapshot.most < UNLIMITED_LOG or kinds & {faults.Wipe, faults.Damage, faults.MemberChange}:
             return True
-        # The end of a removed group's log is kept in memory only.
+        if not self._world.listed.has_ended(group):
+            return False
+        # Of a removed group, the nodes keep no state, and the end of the log in memory only.
         has_restarts = bool(kinds & {faults.Crash, faults.Kill, faults.Stop})
-        return self._world.listed.has_ended(group.id) and (has_restarts or not self._options.archivers)
+        has_dead_host = any(host.abandoned for host in self._world.hosts)
+        machine = archive.history.machines.get(group)
+        has_snapshot = machine is not None and bool(machine.found.snapshots)
+        return has_restarts or has_dead_host or not (self._options.archivers and has_snapshot)
 
     def _required(self, group: SimGroup, copy: ArchiveCopy) -> Sequence[Entry]:
         """The entries with a user's command that the rules keep, from the time when the archive was first complete."""
