@@ -12,8 +12,9 @@ from tests.guards.own_tests import failing
 
 TABLE = read_table(find_table(None))
 CHECKERS = read_table(Path(__file__).parents[1] / "check" / "mutants.toml")
+ARCHIVES = read_table(Path(__file__).parent / "archive_mutants.toml")
 GUARDED = [mutant for mutant in TABLE.mutants + CHECKERS.mutants if mutant.scripts or mutant.tests]
-UNGUARDED = [mutant for mutant in TABLE.mutants if mutant not in GUARDED]
+UNGUARDED = [mutant for mutant in TABLE.mutants + ARCHIVES.mutants if mutant not in GUARDED]
 
 
 @pytest.mark.parametrize("mutant", GUARDED, ids=lambda mutant: mutant.name)

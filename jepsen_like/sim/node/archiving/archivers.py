@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import replace
 from functools import partial
 
 from jepsen_like.sim import faults
@@ -147,7 +146,10 @@ class Archivers:
         options = ArchiverOptions(
             snapshot_every=self._options.snapshot_every,
             keep=tuple(KeepRule(*each) for each in self._options.keep),
-            check_every=_CHECK_EVERY,
+            check_every=_SETTLE
+            if once
+            else _CHECK_EVERY,  # the end of a run would interrupt a periodic check
+            once=once,
         )
         process = ArchiverProcess(
             world,
@@ -156,7 +158,7 @@ class Archivers:
             addresses=[each.client_address for each in world.hosts] if clone is None else clone.addresses,
             store=self._store,
             keys=self._keys,
-            options=replace(options, once=once),
+            options=options,
         )
         if clone is None:
             process.task.add_done_callback(lambda task: self._check_end(process, once=once))

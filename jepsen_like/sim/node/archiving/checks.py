@@ -199,6 +199,17 @@ class _Checker:
                 each for each in required if not any(gap.start <= each.log_time <= gap.end for gap in own)
             ]
             self._check_entries(archive, copy, group.id, promised)
+        if not (gaps or copy.has_losses) and self._has_right_clocks:
+            self._check_steps(archive.history.machines[META_GROUP], copy)
+
+    def _check_steps(self, machine: MachineHistory, copy: ArchiveCopy) -> None:
+        """A rule with a step keeps the first moment of each step."""
+        assert self._record.complete_at is not None, "the archive has been complete"
+        for span, step in (each for each in self._options.keep if each[1]):
+            first = max(self._record.complete_at, copy.at - span) + _SLACK
+            for moment in range(first - first % step + step, self._record.pruned_from - 2 * _SLACK, step):
+                if machine.found.chain(moment) is None:
+                    raise self._violation(copy, f"the moment {moment} is missing, although a rule keeps it")
 
     def _check_entries(
         self, archive: Archive, copy: ArchiveCopy, group: GroupId, entries: Sequence[Entry]
