@@ -240,6 +240,7 @@ class Archive:
                     partial(self._compare, first=first, last=last, without=taken_out, use_archived=False),
                 )
             found = {group: self._restored(past, differences.get(group)) for group, past in cut.pasts.items()}
+            cut.announce_undo(differences)
             write_cut(cut, Path(file), self._given, replace=replace)
             found |= {
                 each.id: RestoredMachine(name=each.name, spec=each.spec, before="", time=None)

@@ -92,6 +92,9 @@ class Machine(StateMachine):
     consistency_check: ClassVar[str] = ""
     """`module:function` for a machine that exchanges data with others. Given its name and the `Past` of all by name, it
     yields each pair of which the first has got what the second has not given yet (`raftlog.archive.reading.cut`)."""
+    after_undo: ClassVar[str] = ""
+    """`module:function` for a state machine that keeps positions in others. `restore --without` calls it with the
+    state machine's name, its instance, and the names of those that lost commands. It may change the instance."""
 
     _commands: ClassVar[_Table] = _Table(())
     _queries: ClassVar[_Table] = _Table(())

@@ -42,6 +42,7 @@ class Topics(Machine):
     console_view = "statemachines.topics.console:view"
     part_roles = "statemachines.topics.roles:part_roles"
     consistency_check = "statemachines.topics.links.fitting:ends_ahead"
+    after_undo = "statemachines.topics.links.fitting:mark_undone"
 
     def __init__(self) -> None:
         self._folder: Folder | None = None

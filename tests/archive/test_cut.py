@@ -16,6 +16,7 @@ class Copies(Machine):
     """Counts lines of the state machine `notes`, and is ahead while it has more than `notes` has."""
 
     consistency_check = f"{__name__}:copies_ahead"
+    after_undo = f"{__name__}:forget_copies"
     lines: int = 0
 
     @command
@@ -26,6 +27,11 @@ class Copies(Machine):
 def copies_ahead(name, pasts):
     if "notes" in pasts and pasts[name].state.lines > len(pasts["notes"].state.lines):
         yield name, "notes"
+
+
+def forget_copies(name, copies, undone):
+    if "notes" in undone:
+        copies.lines = 0
 
 
 async def archive_copy_before_its_note(world: World, place: Path) -> Moment:
@@ -77,3 +83,16 @@ async def test_the_order_in_which_omitted_commands_are_named_does_not_matter(wor
             ("4", "3"),
         ]
     assert (tmp_path / "ascending").read_bytes() == (tmp_path / "descending").read_bytes()
+
+
+@cluster_test(machine=Copies)
+async def test_a_machine_learns_which_others_lost_commands(world: World, tmp_path, monkeypatch) -> None:
+    await archive_copy_before_its_note(world, tmp_path / "archive")
+    archive, written = Archive(tmp_path / "archive"), []
+    monkeypatch.setattr(
+        "raftlog.archive.archive.write_cut", lambda cut, *_, **__: written.append(cut.pasts[0].state.lines)
+    )
+    (note,) = archive.commands(machine=Notes, method="note")
+    for without in ([], [note.id]):
+        archive.write_backup(tmp_path / "backup", without=without)
+    assert written == [1, 0]

@@ -5,7 +5,7 @@ fit (`Machine.consistency_check`), and the one that is ahead goes back until the
 """
 
 import pkgutil
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from functools import cached_property, partial
 from typing import Any, TypeVar
 
@@ -77,6 +77,13 @@ class Cut:
             self._check_changed_list(before, after)
             self._follow_list()
         return result
+
+    def announce_undo(self, groups: Container[GroupId]) -> None:
+        """Tell the state machines that commands were taken out of these groups (`Machine.after_undo`)."""
+        undone = {past.history.name for group, past in self.pasts.items() if group in groups}
+        for name, past in self._by_name.items():
+            if undone and (hook := getattr(type(past.state), "after_undo", "")):
+                pkgutil.resolve_name(hook)(name, past.state, undone)
 
     def close(self) -> None:
         """Give up the states."""

@@ -24,6 +24,8 @@ class Cursor(msgspec.Struct, frozen=True):
     delivered: int = 0
     shortened: int = 0
     warning: str = ""
+    is_undone: bool = False
+    """A restore took commands out of the state machine, and `warning` does not say so yet."""
 
 
 class EventSource(Worker[EventsLink, Cursor]):
@@ -85,12 +87,19 @@ class EventSource(Worker[EventsLink, Cursor]):
                 warning = (
                     f"any events from {first} to {stored} before the restore are of commands that it lost"
                 )
+            if self.cursor.is_undone:
+                undone = "a restore took commands out of the source, and the topic keeps the events of the old history"
+                warning = undone if stored == first else f"{undone}; {warning}"
         else:
             try:
                 await self.other.node.events(0, first)
             except Compacted as gone:
                 first = gone.first
-        await self.advance(self.moved(cluster=self.cluster, machine=machine, position=first, warning=warning))
+        await self.advance(
+            self.moved(
+                cluster=self.cluster, machine=machine, position=first, warning=warning, is_undone=False
+            )
+        )
 
     async def _deliver(self, events: list[Any], end: Position) -> None:
         shipment, count, shortened = Shipment(self), self.cursor.delivered, self.cursor.shortened

@@ -1,7 +1,9 @@
 """Whether the two ends of each link fit together, in states that are restored from an archive."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from typing import Any
+
+import msgspec
 
 from raftlog import Past
 from statemachines.sql import Sql
@@ -31,6 +33,25 @@ def ends_ahead(name: str, pasts: Mapping[str, Past[Any]]) -> Iterator[tuple[str,
                 yield state.link.machine, name
             case _:
                 pass
+
+
+def mark_undone(name: str, topics: Topics, undone: Container[str]) -> None:
+    """Mark each link whose source has lost commands. See `Machine.after_undo`.
+
+    Later commands ran on another state, so the link's position no longer says which data the link has delivered.
+    """
+    for state in topics.links():
+        kind: type[msgspec.Struct]
+        match state.link:
+            case TableLink():
+                kind, source = table_source.Cursor, state.link.machine
+            case EventsLink():
+                kind, source = event_source.Cursor, state.link.machine
+            case _:
+                kind, source = table_sink.Cursor, name
+        if source in undone:
+            cursor = msgspec.structs.replace(decode_cursor(kind, state.cursor), is_undone=True)
+            state.cursor = msgspec.msgpack.encode(cursor)
 
 
 def _has_more_changes(state: LinkState, database: Past[Any]) -> bool:

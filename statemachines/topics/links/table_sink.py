@@ -27,6 +27,10 @@ _NO_SCHEMAS = (
     "Debezium's records have no schemas, so decimals, dates, times and bytes can stay encoded in columns of other "
     "types: set schemas.enable=true in Kafka Connect"
 )
+_UNDONE = (
+    "a restore took commands out of the topics, so the table may have rows of removed records and lack later ones: "
+    "empty the table and create the link again"
+)
 
 
 class Cursor(msgspec.Struct, frozen=True):
@@ -38,6 +42,8 @@ class Cursor(msgspec.Struct, frozen=True):
     count: int = 0
     unsure: list[int] = []
     """Of records before these offsets it may have refusals under other numbers, from before a restore."""
+    is_undone: bool = False
+    """A restore took commands out of the topics, so the table's offsets may point at other records."""
 
 
 class Offsets(msgspec.Struct, frozen=True):
@@ -386,4 +392,5 @@ class TableSink(Worker[FillLink, Cursor]):
     def _report(self, spans: dict[int, range]) -> None:
         offsets = self._offsets
         lag = sum(max(0, span.stop - offsets.next.get(at, 0)) for at, span in spans.items())
-        self.report(LinkStatus("running", lag, offsets.delivered, self.cursor.count, warning=offsets.warning))
+        warning = _UNDONE if self.cursor.is_undone else offsets.warning
+        self.report(LinkStatus("running", lag, offsets.delivered, self.cursor.count, warning=warning))

@@ -46,6 +46,8 @@ class Cursor(msgspec.Struct, frozen=True):
     warning: str = ""
     deletions: Literal["first", "done", "last"] = "last"
     """When the rows that the snapshot lacks are deleted. Release 0.2.0 deletes them last."""
+    is_undone: bool = False
+    """A restore took commands out of the database, so only a new snapshot brings the topic in line."""
 
 
 class TableSource(Worker[TableLink, Cursor]):
@@ -216,7 +218,9 @@ class TableSource(Worker[TableLink, Cursor]):
         """Go on with the snapshot that begins there."""
         ends = [each.end for each in await self.bounds(self.link.topic)]
         changes |= {"is_copying": True, "ends": ends, "deletions": "first" if any(ends) else "done"}
-        await self.advance(self.moved(position=position, began=position, copied=position, **changes))
+        await self.advance(
+            self.moved(position=position, began=position, copied=position, is_undone=False, **changes)
+        )
 
     async def _begin_again(self, source: Source, *, is_lost: bool) -> None:
         """Go on with a snapshot: the first one, or a new one since the database lacks the next changes."""
@@ -226,6 +230,8 @@ class TableSource(Worker[TableLink, Cursor]):
         await self.advance(self.cursor)  # fails for a deposed worker, which only believes to be behind
         source = await self.other.call(Sql.restart_source, source.id, source.began)
         cause = "the link was too far behind" if is_lost else "the topic and the table were too far apart"
+        if self.cursor.is_undone:
+            cause = "a restore took commands out of the database"
         await self._begin(source.began, warning=f"{cause}: a new snapshot stands for the changes in between")
 
     async def _follow_restore(self) -> None:
@@ -233,6 +239,9 @@ class TableSource(Worker[TableLink, Cursor]):
         cursor = self.cursor
         cut = await self.other.call(Sql.source_commit, self.other.node.restored_at(0))
         resumed = self.moved(cluster=self.cluster, epoch=cursor.epoch + 1)
+        if cursor.is_undone:
+            await self.advance(msgspec.structs.replace(resumed, position=-1))
+            return
         if cut is not None and max(cursor.position, cursor.copied) <= cut.position:
             await self.advance(resumed)
             return

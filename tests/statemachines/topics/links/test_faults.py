@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from itertools import count, permutations
 
+import msgspec
 import pytest
 
 from raftlog import MachineError
@@ -11,6 +12,9 @@ from statemachines.sql import following
 from statemachines.sql.links import sources
 from statemachines.topics import Topics
 from statemachines.topics.errors import TopicsError
+from statemachines.topics.link_state import EventsLink
+from statemachines.topics.links import event_source
+from statemachines.topics.links.fitting import mark_undone
 from statemachines.topics.links.table_source import TableSource
 from statemachines.topics.links.worker import End
 from tests.statemachines.topics.links.world import World, replayed
@@ -155,3 +159,54 @@ async def test_the_table_has_each_record_once_also_after_restores(seed, order):
             assert "the restored topic lacks" in world.status("in").warning
         refused = [int(each.value[6:-1]) for each in world.records("refused")]
         assert sorted(refused) == sorted(n for n in produced if not n % 3)
+
+
+@pytest.mark.parametrize(
+    "undone", ["update t set n = 9", "update t set n = 9 where id = 1", "update u set n = 9"]
+)
+async def test_a_command_that_a_restore_takes_out_leaves_the_topic_and_the_copy(undone):
+    world = World()
+    world.sql("create table t (id integer primary key, n); insert into t values (1, 0), (2, 0)")
+    world.sql("create table u (n); insert into u values (0)")
+    world.follow()
+    world.fill(create=True)
+    await world.settle()
+    before, later = world.groups["sql"].copy(), "insert into t select max(id) + 1, (select n from u) from t"
+    for script in (undone, later, later):
+        world.sql(script)
+    await world.settle()
+    world.restore({"sql": before})
+    for script in ("delete from u where false", later, later):
+        world.sql(script)
+    mark_undone("topics", world.topics.machine, {"sql"})
+    world.restore({name: group.copy() for name, group in world.groups.items()})
+    await world.settle()
+    assert world.rows("select * from t order by id", "copy") == [[1, 0], [2, 0], [3, 0], [4, 0]]
+    assert "took commands out" in world.status("out").warning
+    assert not world.status("in").warning
+
+
+async def test_a_filled_table_warns_when_a_restore_takes_commands_out_of_the_topics():
+    world = World()
+    world.fill(create=True)
+    world.produce((None, {"n": 1}))
+    await world.settle()
+    mark_undone("topics", world.topics.machine, {"topics"})
+    world.restore({name: group.copy() for name, group in world.groups.items()})
+    await world.settle()
+    assert "took commands out" in world.status("in").warning
+
+
+async def test_a_link_of_events_warns_when_a_restore_takes_commands_out_of_its_source():
+    world = World()
+    source = world.groups["sql"]
+    source.machine_id = 1
+    world.topics.run(Topics.add_link, EventsLink(name="out", topic="t", machine="sql"))
+    (state,) = world.topics.machine.links()
+    state.cursor = msgspec.msgpack.encode(event_source.Cursor(machine=1))
+    mark_undone("topics", world.topics.machine, {"sql"})
+    (state,) = world.topics.run(Topics.links)
+    worker = event_source.EventSource(state.link, state, End(world.topics), End(source), lambda _: None)
+    await worker._begin()
+    assert "took commands out" in worker.cursor.warning
+    assert not worker.cursor.is_undone
