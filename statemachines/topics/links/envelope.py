@@ -75,6 +75,10 @@ class Layout:
         self._keys += [(at, "rowid") for at, name in enumerate(names) if name.startswith(ROW_ID)]
         self.key_names = [name for _, name in self._keys]
 
+    def has_null_key(self, values: Sequence[Value]) -> bool:
+        """Return whether a row has a null in its primary key, which SQLite allows in any number of rows."""
+        return any(values[at] is None for at, _ in self._keys)
+
     def keyed(self, values: Sequence[Value]) -> tuple[bytes, Row]:
         """The key of a row, and the row."""
         plain = [_for_json(each) if type(each) in (Blob, float) else each for each in values]

@@ -103,6 +103,9 @@ class RowWriter:
         if not key and (row is None or change.op == "u"):
             names = ", ".join(self._keys) or _ROW_ID
             raise Unfit(f"it changes or deletes a row, and does not say which: its key needs {names}")
+        # A plain row may leave its key to the table, as with `{"id": null}` for an integer primary key.
+        if None in key.values() and (row is None or change.op or None in (change.key_fields or {}).values()):
+            raise Unfit("its primary key has a null, which does not identify one row")
         if row is None:
             return RowStatement(f"delete from {self._name} where {_matching(key)}", list(key.values()))
         if unchanged := [name for name, value in row.items() if isinstance(value, Unchanged)]:

@@ -21,6 +21,9 @@ from statemachines.topics.links.repairs import Correction, missing_rows, undone_
 from statemachines.topics.links.worker import UNSTORED_POSITIONS, Shipment, Worker
 
 _CONFIRM_SECONDS = 30.0
+_NULL_KEY = (
+    "a row has a null in its primary key: such rows can share a key in the topic, and copies refuse them"
+)
 
 
 class Cursor(msgspec.Struct, frozen=True):
@@ -61,6 +64,8 @@ class TableSource(Worker[TableLink, Cursor]):
     _released = -1
     """`Source.confirmed` before that confirmation."""
     _schemas: TableSchemas | None = None
+    _has_null_key = False
+    """A row since the last `BEGIN` had a null in its primary key."""
 
     async def run(self) -> None:
         """See `Worker.run`."""
@@ -187,6 +192,7 @@ class TableSource(Worker[TableLink, Cursor]):
         origin = self._origin(position, commit)
         if after is not None:
             origin.unique = unique
+            self._has_null_key |= layout.has_null_key(row[middle:])
         if kind == READ:
             origin.row = position - self.cursor.began
             origin.snapshot, origin.position = "true", origin.position - origin.row
@@ -212,10 +218,12 @@ class TableSource(Worker[TableLink, Cursor]):
             **{"copied" if cursor.is_copying else "position": position},
             delivered=cursor.delivered + count,
             shortened=cursor.shortened + shortened,
+            warning=_NULL_KEY if self._has_null_key else cursor.warning,
         )
 
     async def _begin(self, position: int, **changes: object) -> None:
         """Go on with the snapshot that begins there."""
+        self._has_null_key = False
         ends = [each.end for each in await self.bounds(self.link.topic)]
         changes |= {"is_copying": True, "ends": ends, "deletions": "first" if any(ends) else "done"}
         await self.advance(

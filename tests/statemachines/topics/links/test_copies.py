@@ -211,3 +211,13 @@ async def test_deletions_that_release_0_2_wrote_after_the_snapshot_remove_no_row
     late = [deletion._replace(value=msgspec.json.encode(value)), tombstone]
     world.topics.run(Topics.append, "t", 0, encode_batch(late))
     await assert_equal(world)
+
+
+async def test_rows_with_a_null_in_their_key_are_refused_with_a_warning():
+    world = source(KEYS["wider"])
+    await world.settle()
+    world.sql("insert into t values (5, null), (5, null); delete from t where rowid = 5")
+    await world.settle()
+    assert world.rows(ALL, "copy") == world.rows(ALL)[:4]
+    assert ["has a null" in reason for _, reason in world.refusals()] == [True] * 3
+    assert "null in its primary key" in world.status("out").warning
