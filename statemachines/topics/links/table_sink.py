@@ -8,6 +8,7 @@ import msgspec
 
 from statemachines.sql import Sql, SqlError, Statement, quoted
 from statemachines.sql.links.sinks import EXACT_COPIES, MOST_WRITES, Delivery, Refusal, Rule
+from statemachines.sql.links.tables import LinkMoved
 from statemachines.topics.link_state import FillLink, LinkStatus
 from statemachines.topics.links.changes import Change, Unfit, parse_record
 from statemachines.topics.links.messages import Message, Stored
@@ -58,6 +59,8 @@ class Offsets(msgspec.Struct, frozen=True):
     """The primary key of the source table, if a link writes the topic."""
     tables: list[str] = []
     """The first two source tables that records of Debezium have named."""
+    awaits_table: bool = False
+    """The table is missing, and the records from `next` on suffice to create and fill it."""
 
 
 class _KeyChange(Exception):
@@ -90,6 +93,7 @@ class TableSink(Worker[FillLink, Cursor]):
             spans = {at: range(self._offsets.next.get(at, 0), each.stable) for at, each in enumerate(bounds)}
             self._report(spans)
             if not (due := {at: span for at, span in spans.items() if span}):
+                await self._refill_if_dropped()
                 await self.sleep()
                 continue
             await self._load_table()
@@ -132,6 +136,30 @@ class TableSink(Worker[FillLink, Cursor]):
             )
         self._writer = RowWriter(link.table, self._table, create=link.create, check=self._check)
 
+    async def _refill_if_dropped(self) -> None:
+        """Go back to the start of the topic if the table was dropped with the rows of earlier records.
+
+        Raises:
+            LinkMoved: the link went back, or the table is there after all. The next worker goes on.
+        """
+        offsets = self._offsets
+        if self._table is not None or offsets.awaits_table:
+            return
+        self._offsets = msgspec.structs.replace(offsets, awaits_table=True)
+        if not offsets.delivered:
+            return
+        if await self.other.call(Sql.sink_columns, self.link.table) is not None:
+            raise LinkMoved(f"the table {self.link.table} was just created")  # as by a deposed worker
+        # Records that are refused again must not be reported again.
+        await self._report_refusals()
+        ends = [each.end for each in await self.bounds(self.link.topic)]
+        await self.advance(self.moved(unsure=ends))
+        warning = (
+            f"{self.link.table} was missing, so the link went back to the first record that the topic has"
+        )
+        await self._send(msgspec.structs.replace(self._offsets, next={}, key=[], warning=warning))
+        raise LinkMoved(warning)
+
     async def _read_from(self, partition: int, offset: int) -> tuple[list[Stored], int]:
         (bounds,) = await self.topics.call(Topics.read, [Part(self.link.topic, partition, 0, 0)], 0)
         start = bounds.start
@@ -171,6 +199,7 @@ class TableSink(Worker[FillLink, Cursor]):
                 if isinstance(needed, _KeyChange):
                     await self._follow_key(needed.change)
                 else:
+                    await self._refill_if_dropped()
                     await self._send(self._offsets, alteration=needed.statement)
                 await self._load_table()
                 return 0
@@ -186,6 +215,7 @@ class TableSink(Worker[FillLink, Cursor]):
             count += 1
             if not count % _AT_ONCE:
                 await asyncio.sleep(0)
+        await self._refill_if_dropped()
         after = {each.partition: each.offset + 1 for each in records[:count]}
         offsets = self._offsets_at(after | ends if count == len(records) else after, count)
         if await self._send(
@@ -273,6 +303,10 @@ class TableSink(Worker[FillLink, Cursor]):
         """
         writer, table, announced = self._writer, self.link.table, change.hints.next_key
         old, new = (change.key_names, announced) if announced else (self._offsets.key, change.key_names)
+        if self._table is None and old:  # a whole snapshot follows
+            self._offsets = msgspec.structs.replace(self._offsets, awaits_table=True)
+        elif self._table is None:
+            await self._refill_if_dropped()
         is_outdated = self._table is not None and not writer.has_key(new)
         if is_outdated and not writer.owns_table and writer.has_key(old):
             if not writer.has_key(newest := await self._newest_key() or new):
@@ -319,6 +353,8 @@ class TableSink(Worker[FillLink, Cursor]):
 
     async def _send(self, offsets: Offsets, **content: Any) -> int:
         """Have the database take a step to these offsets; returns how many records it has refused."""
+        if self._table is not None or "alteration" in content:
+            offsets = msgspec.structs.replace(offsets, awaits_table=False)
         delivery = Delivery(
             self._step,
             msgspec.msgpack.encode(msgspec.structs.replace(offsets, cluster=self.cluster)),

@@ -1,5 +1,7 @@
 """A table that is filled from the topic of another table equals that table, whatever happens to the source."""
 
+import asyncio
+
 import msgspec
 import pytest
 
@@ -221,3 +223,17 @@ async def test_rows_with_a_null_in_their_key_are_refused_with_a_warning():
     assert world.rows(ALL, "copy") == world.rows(ALL)[:4]
     assert ["has a null" in reason for _, reason in world.refusals()] == [True] * 3
     assert "null in its primary key" in world.status("out").warning
+
+
+@pytest.mark.parametrize("write", ["insert into t values (5, 'e')", "delete from t where id = 1"])
+async def test_a_dropped_copy_is_filled_again_and_repeats_no_refusal(write):
+    world = source(KEYS["id"], partitions=2)
+    world.produce((None, b"{"))
+    async with world.running():
+        await asyncio.sleep(3)
+        world.sql("drop table t", db="copy")
+        world.sql(write)
+        await asyncio.sleep(3)
+    assert world.rows(ALL, "copy") == world.rows(ALL)
+    assert len(world.refusals()) == 1
+    assert "t was missing" in world.status("in").warning
