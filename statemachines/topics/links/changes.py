@@ -28,6 +28,7 @@ class _Hints(msgspec.Struct, frozen=True):
 
     unique: list[dict[str, str]] = []
     next_key: list[str] = msgspec.field(name="nextKey", default_factory=list)
+    is_keyless: bool = msgspec.field(name="keyless", default=False)
 
 
 class Change(msgspec.Struct, gc=False):

@@ -38,6 +38,7 @@ _SOURCE_FIELDS = [
     *(_field(name, "string") for name in ("connector", "db", "table", "snapshot", "reason")),
     *(_field(name, "int64") for name in ("ts_ms", "position", "txId", "row")),
     *(_field(name, "array", items=_STRING) for name in ("unavailable", "nextKey")),
+    _field("keyless", "boolean"),
     _field("unique", "array", items={"type": "map", "keys": _STRING, "values": _STRING}),
 ]
 

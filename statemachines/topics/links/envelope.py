@@ -49,6 +49,8 @@ class Origin(msgspec.Struct, omit_defaults=True, gc=False):
     """The table's unique indexes, as columns with their collations."""
     next_key: list[str] = msgspec.field(name="nextKey", default_factory=list)
     """In a deletion that precedes a snapshot with another primary key: the fields of that key."""
+    is_keyless: bool = msgspec.field(name="keyless", default=False)
+    """The table has no primary key, and the key's `rowid` is not the row's column of that name."""
 
 
 class Envelope(msgspec.Struct, gc=False):
@@ -74,6 +76,8 @@ class Layout:
         self._keys = [(at, name[len(KEY) :]) for at, name in enumerate(names) if name.startswith(KEY)]
         self._keys += [(at, "rowid") for at, name in enumerate(names) if name.startswith(ROW_ID)]
         self.key_names = [name for _, name in self._keys]
+        self.hides_row_id = "rowid" in self._names and any(name.startswith(ROW_ID) for name in names)
+        """A column has the name under which keys give the id of a row."""
 
     def has_null_key(self, values: Sequence[Value]) -> bool:
         """Return whether a row has a null in its primary key, which SQLite allows in any number of rows."""

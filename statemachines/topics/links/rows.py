@@ -98,6 +98,8 @@ class RowWriter:
             raise NeedsAlteration(self.definition(change))
         if change.op == "t":
             return RowStatement(f"delete from {self._name}", [])
+        if self.owns_table and self._keys == (_ROW_ID,) and _is_keyless(change):
+            raise Unfit("the column rowid is the table's primary key, but not the source's: drop the table")
         values = {} if row is None else self._values(row, change)
         key = self._key(change, values or self._values(_only(change.old or {}, self._keys), change))
         if not key and (row is None or change.op == "u"):
@@ -121,7 +123,7 @@ class RowWriter:
         """Return the `create table` for such changes. Columns have no types, so values stay as they are."""
         row, fields = change.row or {}, change.key_fields
         keys = list(fields) if fields is not None else [] if change.key is None else ["key"]
-        keys = [] if keys == [_ROW_ID] and _ROW_ID not in row else keys
+        keys = [] if keys == [_ROW_ID] and (_ROW_ID not in row or _is_keyless(change)) else keys
         names = [name for name in keys if name.lower() not in map(str.lower, row)] + list(row)
         if not names:
             raise Unfit("it has no fields of which to make a table")
@@ -158,7 +160,11 @@ class RowWriter:
         key, fields = change.key, change.key_fields
         if not self._keys:
             row_id = self._table and self._table.row_id
-            if row_id and fields is not None and list(fields) == [_ROW_ID]:
+            if fields is not None and list(fields) == [_ROW_ID]:
+                if not row_id:
+                    raise Unfit(
+                        "the table has the columns rowid, _rowid_ and oid, which hide the ids of its rows"
+                    )
                 return {row_id: _convert(fields[_ROW_ID], Column(_ROW_ID, "integer", True, False), "integer")}
             return {}
         if fields is None and key is not None and len(self._keys) == 1:
@@ -202,6 +208,14 @@ class RowWriter:
             f"with raftlog_new as (select {columns}) "
             f"delete from {self._name} where ({' or '.join(conflicts)}) and not ({is_same_row})"
         )
+
+
+def _is_keyless(change: Change) -> bool:
+    """Return whether a link's record has a row id as its key, and also a column `rowid`."""
+    row, key = change.row or {}, change.key_fields or {}
+    if not (change.is_own and _ROW_ID in row and _ROW_ID in key):
+        return False
+    return change.hints.is_keyless or row[_ROW_ID] != key[_ROW_ID]  # release 0.2.0 writes no hint
 
 
 def _scalar_key(key: bytes, affinity: str) -> object:

@@ -191,7 +191,7 @@ class TableSource(Worker[TableLink, Cursor]):
         key, after = (old_key, None) if kind == DELETE else layout.keyed(row[middle:])
         origin = self._origin(position, commit)
         if after is not None:
-            origin.unique = unique
+            origin.unique, origin.is_keyless = unique, layout.hides_row_id
             self._has_null_key |= layout.has_null_key(row[middle:])
         if kind == READ:
             origin.row = position - self.cursor.began

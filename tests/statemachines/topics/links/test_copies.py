@@ -237,3 +237,16 @@ async def test_a_dropped_copy_is_filled_again_and_repeats_no_refusal(write):
     assert world.rows(ALL, "copy") == world.rows(ALL)
     assert len(world.refusals()) == 1
     assert "t was missing" in world.status("in").warning
+
+
+@pytest.mark.parametrize("columns", ["rowid, n", "ROWID, oid", "rowid, _rowid_", "oid, _rowid_"])
+async def test_a_column_with_a_name_of_the_row_id_is_no_key(columns):
+    world = World()
+    world.sql(f"create table t (id, name, {columns})")
+    world.sql("insert into t values (1, 'a', 1, 1), (2, 'b', 1, 1), (3, 'c', 1, 1)")
+    world.sql("update t set name = 'z' where id = 2")
+    world.follow()
+    world.fill(create=True)
+    await assert_equal(world)
+    world.sql("update t set name = 'y' where id = 2; delete from t where id = 1")
+    await assert_equal(world)
