@@ -11,11 +11,12 @@ from statemachines.topics.links.connect_values import (
     decode_value,
     field_schemas,
     is_placeholder,
+    parse_float,
 )
 from statemachines.topics.links.envelope import CONNECTOR, Row
 from statemachines.topics.links.messages import Message
 
-_decode = msgspec.json.Decoder().decode
+_decode = msgspec.json.Decoder(float_hook=parse_float).decode
 _decode_exactly = msgspec.json.Decoder(float_hook=Decimal).decode
 
 

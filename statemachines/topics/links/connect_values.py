@@ -56,8 +56,41 @@ class Undecodable:
     reason: str
 
 
+class LongNumber(float):
+    """A JSON number whose digits a float may not keep. Its `repr` is the number as the record has it."""
+
+    text: str
+
+    def __repr__(self) -> str:
+        return self.text
+
+    @property
+    def is_printed_float(self) -> bool:
+        """Whether the digits are those of a float, in its shortest form or as `%.17g` prints it."""
+        number, nearest = Decimal(self.text), float(self)
+        digits = len(number.as_tuple().digits)
+        return number in (Decimal(repr(nearest)), Decimal(f"{nearest:.{digits - 1}e}"))
+
+
 class Unchanged:
     """Stands for a large (TOAST) value that an update did not change, and that PostgreSQL therefore did not send."""
+
+
+def parse_float(text: str) -> float:
+    """Parse a JSON number with a fraction or an exponent, as a `LongNumber` if its digits are at risk.
+
+    Raises:
+        ValueError, ArithmeticError: the number is out of range.
+    """
+    nearest = float(text)
+    if math.isinf(nearest):
+        raise ValueError("a number is out of range")
+    # From 2**53 on, a float that prints the same digits can still be another integer.
+    if abs(nearest) < 1 << 53 and (repr(nearest) == text or Decimal(repr(nearest)) == parse_decimal(text)):
+        return nearest
+    number = LongNumber(nearest)
+    number.text = text
+    return number
 
 
 def is_placeholder(value: object) -> bool:
@@ -137,7 +170,7 @@ def _decode(value: Any, schema: Any) -> object:
     match kind, value:
         case "bytes", _:
             return Blob(base64.b64decode(value, validate=True))
-        case "float" | "double", str() | Decimal():
+        case "float" | "double", str() | Decimal() | LongNumber():
             if math.isnan(number := float(value)):
                 raise ValueError("SQLite has no NaN")
             return number

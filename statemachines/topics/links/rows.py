@@ -15,11 +15,13 @@ from statemachines.sql.links.columns import Column, TableColumns
 from statemachines.sql.links.sinks import Rule
 from statemachines.topics.links.changes import Change, Unfit
 from statemachines.topics.links.connect_values import (
+    LongNumber,
     Temporal,
     Unchanged,
     Undecodable,
     decode_untyped,
     parse_decimal,
+    parse_float,
 )
 from statemachines.topics.links.envelope import Row, from_json
 
@@ -32,7 +34,11 @@ _AFFINITIES += tuple((part, "real") for part in ("REAL", "FLOA", "DOUB"))
 _NAME = r'"(?:[^"]|"")*"'
 _GENERATED = re.compile(rf"create table {_NAME} \((?:{_NAME}|, |primary key \(|\))*", re.IGNORECASE)
 """Matches the definition of a table that a link has created: it has no types and no other constraints."""
-_decode = msgspec.json.Decoder().decode
+_NUMBER = re.compile(r"\s*[+-]?(?:\d+(?:\.\d*)?|\.\d+)(?:e[+-]?\d+)?\s*", re.ASCII | re.IGNORECASE)
+"""Matches the text that SQLite converts to a number in a column of numeric affinity."""
+_decode = msgspec.json.Decoder(float_hook=parse_float).decode
+_encode = msgspec.json.Encoder(enc_hook=lambda number: msgspec.Raw(number.text)).encode
+"""Writes each `LongNumber` with all its digits."""
 
 
 class NeedsAlteration(Exception):
@@ -150,6 +156,8 @@ class RowWriter:
             column, affinity = found
             if not (column.is_generated or isinstance(value, Unchanged)):
                 decoded = _decode_for(column, value, change) if change.table else value
+                if change.is_own and isinstance(decoded, LongNumber):
+                    decoded = float(decoded)  # the source has exactly this float
                 values[column.name] = _convert(decoded, column, affinity)
         return values
 
@@ -221,7 +229,7 @@ def _is_keyless(change: Change) -> bool:
 def _scalar_key(key: bytes, affinity: str) -> object:
     try:
         return _decode(key) if affinity in ("integer", "real") else key.decode()
-    except (ValueError, RecursionError):
+    except (ValueError, ArithmeticError, RecursionError):
         if affinity:
             raise Unfit(f"its key is no {affinity}") from None
         return Blob(key)
@@ -245,13 +253,40 @@ def _convert_decimal(number: Decimal, column: Column, affinity: str) -> Value:
         return float(number)
     if column.type.upper() in ("", "BLOB"):  # any other column converts such text to a float
         return format(number, "f")
-    raise Unfit(f"{column.name} is of the type {column.type}, which would round {number}: declare it as text")
+    raise Unfit(
+        f"{column.name} is of the type {column.type}, which would round {number}: "
+        "declare it as text for decimals and strings, or without a type"
+    )
+
+
+def _as_decimal(value: object, column: Column, affinity: str) -> object:
+    """Return a `Decimal` for a JSON number or a string that the column could round. Other values stay as they are."""
+    declared = column.type.upper()
+    is_numeric = not affinity and declared not in ("", "ANY") and "BLOB" not in declared
+    match value:
+        case LongNumber() if affinity == "text" or (
+            affinity != "integer" and not is_numeric and value.is_printed_float
+        ):
+            return float(value)
+        case LongNumber():
+            text = value.text
+        case int() if affinity == "real" and value in _INTEGERS and float(value) != value:
+            text = str(value)
+        case str() if is_numeric and _NUMBER.fullmatch(value):
+            text = value
+        case _:
+            return value
+    try:
+        return parse_decimal(text)
+    except (ValueError, ArithmeticError):
+        raise Unfit(f"{column.name} has a number that is out of range") from None
 
 
 def _convert(value: Any, column: Column, affinity: str) -> Value:
     """Convert a decoded value for a column."""
     if isinstance(value, Undecodable):
         raise Unfit(f"{column.name} {value.reason}")
+    value = _as_decimal(value, column, affinity)
     if isinstance(value, Decimal):
         value = _convert_decimal(value, column, affinity)
     elif isinstance(value, Temporal):
@@ -261,7 +296,7 @@ def _convert(value: Any, column: Column, affinity: str) -> Value:
             plain = from_json(value)
         except ValueError:
             raise Unfit(f"{column.name} is not in base64") from None
-        value = msgspec.json.encode(value).decode() if plain is value else plain
+        value = _encode(value).decode() if plain is value else plain
     match value:
         case None:
             return None

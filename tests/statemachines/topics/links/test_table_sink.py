@@ -119,3 +119,33 @@ async def test_a_fault_of_the_table_or_the_schema_refuses_no_record():
     world.fill(schema='{"$ref": "other.json"}')
     await world.settle(failing=["in"])
     assert "refers to other.json" in world.status("in").error
+
+
+async def test_numbers_keep_their_digits_or_are_refused():
+    world, long = World(), "1.123456789012345678"
+    world.sql(
+        "create table t (id integer primary key, d decimal(38,18), n bigint, r real, s text, x)", db="copy"
+    )
+    world.fill()
+    cases = [
+        ("d", f'"{long}"', None),
+        ("d", "12345678901234567.89", None),
+        ("d", '"12.50"', 12.5),
+        ("d", '"n/a"', "n/a"),
+        ("n", "9007199254740993.0", 9007199254740993),
+        ("n", "1.2345678901234568e18", 1234567890123456800),
+        ("n", "1.0000000000000000001", None),
+        ("r", "9007199254740993", None),
+        ("r", "1e-400", None),
+        ("r", "0.10000000000000001", 0.1),
+        ("s", f'{{"x":[{long}]}}', f'{{"x":[{long}]}}'),
+        ("x", long, long),
+        ("x", "1e18", 1e18),
+    ]
+    world.produce(
+        *((None, f'{{"id":{at},"{name}":{text}}}'.encode()) for at, (name, text, _) in enumerate(cases))
+    )
+    await world.settle()
+    stored = [[at, value] for at, (_, _, value) in enumerate(cases) if value is not None]
+    assert repr(world.rows("select id, coalesce(d, n, r, s, x) from t", "copy")) == repr(stored)
+    assert ["would round" in reason for _, reason in world.refusals()] == [True] * (len(cases) - len(stored))
