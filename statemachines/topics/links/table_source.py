@@ -64,6 +64,9 @@ class TableSource(Worker[TableLink, Cursor]):
     _released = -1
     """`Source.confirmed` before that confirmation."""
     _schemas: TableSchemas | None = None
+    _layout = -1
+    """The `Source.layout` for which `_is_missing` is known."""
+    _is_missing = False
     _has_null_key = False
     """A row since the last `BEGIN` had a null in its primary key."""
 
@@ -91,6 +94,9 @@ class TableSource(Worker[TableLink, Cursor]):
             if page.changes is None or cursor.position < page.source.confirmed:
                 await self._begin_again(page.source, is_lost=page.changes is None)
                 continue
+            if page.source.layout != self._layout:
+                self._layout = page.source.layout
+                self._is_missing = await self.other.call(Sql.sink_columns, self.link.table) is None
             self._report(page.last - (cursor.position if cursor.is_copying else min(after, page.last)))
             if page.changes.rows:
                 await self._deliver(page, page.changes)
@@ -304,4 +310,9 @@ class TableSource(Worker[TableLink, Cursor]):
     def _report(self, lag: int) -> None:
         cursor = self.cursor
         state = "snapshot" if cursor.is_copying else "running"
-        self.report(LinkStatus(state, lag, cursor.delivered, cursor.shortened, warning=cursor.warning))
+        warning = cursor.warning
+        if self._is_missing:
+            warning = (
+                f"{self.link.machine} has no table {self.link.table}: create it again, or remove the link"
+            )
+        self.report(LinkStatus(state, lag, cursor.delivered, cursor.shortened, warning=warning))

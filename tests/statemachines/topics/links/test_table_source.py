@@ -1,5 +1,6 @@
 """A table's rows and changes as records of a topic."""
 
+import asyncio
 import json
 
 import pytest
@@ -247,3 +248,19 @@ async def test_links_that_would_do_harm_are_refused():
 async def test_keys_go_where_kafkas_producers_put_them():
     keys = [json.dumps({"id": "x" * length}).encode() for length in range(12)]
     assert [partition_of(key, 7) for key in keys] == [(murmur2(key) & 0x7FFFFFFF) % 7 for key in keys]
+
+
+@pytest.mark.parametrize("removal", ["drop table t", "alter table t rename to u"])
+async def test_a_link_warns_while_its_table_is_missing(removal):
+    world = World()
+    world.sql("create table t (a)")
+    world.follow()
+    async with world.running():
+        for script, is_missing in [
+            ("insert into t values (1)", False),
+            (removal, True),
+            ("create table t (a)", False),
+        ]:
+            world.sql(script)
+            await asyncio.sleep(3)
+            assert ("has no table t" in world.status("out").warning) == is_missing
