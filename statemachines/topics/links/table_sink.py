@@ -17,6 +17,7 @@ from statemachines.topics.links.rows import NeedsAlteration, RowStatement, RowWr
 from statemachines.topics.links.schemas import row_check
 from statemachines.topics.links.worker import COMMAND_BYTES, CannotGoOn, Shipment, Worker, decode_cursor
 from statemachines.topics.machine import Topics
+from statemachines.topics.settings import DEFAULTS
 from statemachines.topics.views import Part
 
 _HEADER = b"__connect.errors."
@@ -27,6 +28,10 @@ _LONGEST_REASON = 1000
 _NO_SCHEMAS = (
     "Debezium's records have no schemas, so decimals, dates, times and bytes can stay encoded in columns of other "
     "types: set schemas.enable=true in Kafka Connect"
+)
+_LOST_TOMBSTONES = (
+    "the link was further behind than delete.retention.ms, so the table may keep rows that were deleted meanwhile: "
+    "empty the table and create the link again"
 )
 _UNDONE = (
     "a restore took commands out of the topics, so the table may have rows of removed records and lack later ones: "
@@ -61,6 +66,8 @@ class Offsets(msgspec.Struct, frozen=True):
     """The first two source tables that records of Debezium have named."""
     awaits_table: bool = False
     """The table is missing, and the records from `next` on suffice to create and fill it."""
+    time: int = 0
+    """The log time of the topics at the last delivery, in milliseconds."""
 
 
 class _KeyChange(Exception):
@@ -78,6 +85,8 @@ class TableSink(Worker[FillLink, Cursor]):
     _reported_before: set[tuple[int, int]] | None = None
     _announced_key: Sequence[str] = ()
     """The last `Origin.next_key` that was handled."""
+    _absence_ms = 0
+    """How long the link had delivered nothing when this worker began; 0 once the worker has caught up."""
     _deleted_key: bytes | None = None
     """The key of the previous record, if that was a deletion by a link. Its tombstone comes next."""
 
@@ -93,6 +102,7 @@ class TableSink(Worker[FillLink, Cursor]):
             spans = {at: range(self._offsets.next.get(at, 0), each.stable) for at, each in enumerate(bounds)}
             self._report(spans)
             if not (due := {at: span for at, span in spans.items() if span}):
+                self._absence_ms = 0
                 await self._refill_if_dropped()
                 await self.sleep()
                 continue
@@ -105,6 +115,7 @@ class TableSink(Worker[FillLink, Cursor]):
         """Take up the database's position. After a restore it goes back to where the topic then ended."""
         sink = await self.other.call(Sql.open_sink, self.state.id, self.topics.node.machine_name)
         self._step, self._offsets = sink.step, decode_cursor(Offsets, sink.cursor)
+        self._absence_ms = self._now - self._offsets.time if self._offsets.time else 0
         cursor, ends = self.cursor, [each.end for each in await self.bounds(self.link.topic)]
         if sink.step and self._offsets.cluster != self.cluster:
             await self._rewind(self._ends_at_restore(ends))
@@ -168,7 +179,24 @@ class TableSink(Worker[FillLink, Cursor]):
                 f"{start - offset:,} records of partition {partition} were deleted before they were read"
             )
             self._offsets = msgspec.structs.replace(self._offsets, warning=warning)
-        return await self.read(self.link.topic, partition, max(offset, start))
+        records, end = await self.read(self.link.topic, partition, max(offset, start))
+        if offset and self._absence_ms > 0 and len(records) < end - max(offset, start):
+            await self._check_tombstones()
+        return records, end
+
+    async def _check_tombstones(self) -> None:
+        """Warn if a gap in the offsets may stand for tombstones that compaction has removed."""
+        (topic,) = await self.topics.call(Topics.topics, [self.link.topic])
+        settings = DEFAULTS | topic.settings
+        if "compact" in settings["cleanup.policy"] and self._absence_ms > int(
+            settings["delete.retention.ms"]
+        ):
+            self._offsets = msgspec.structs.replace(self._offsets, warning=_LOST_TOMBSTONES)
+
+    @property
+    def _now(self) -> int:
+        """The log time of the topics in milliseconds, or 0 if this node does not lead them."""
+        return (self.topics.node.log_time(0) or 0) // 1000
 
     async def _fill(self, records: list[Stored], ends: dict[int, int]) -> None:
         """Write records, and advance to the offsets `ends` with the last record."""
@@ -349,7 +377,12 @@ class TableSink(Worker[FillLink, Cursor]):
 
     def _offsets_at(self, offsets: dict[int, int], count: int) -> Offsets:
         before = self._offsets
-        return msgspec.structs.replace(before, next=before.next | offsets, delivered=before.delivered + count)
+        return msgspec.structs.replace(
+            before,
+            next=before.next | offsets,
+            delivered=before.delivered + count,
+            time=self._now or before.time,
+        )
 
     async def _send(self, offsets: Offsets, **content: Any) -> int:
         """Have the database take a step to these offsets; returns how many records it has refused."""

@@ -250,3 +250,14 @@ async def test_a_column_with_a_name_of_the_row_id_is_no_key(columns):
     await assert_equal(world)
     world.sql("update t set name = 'y' where id = 2; delete from t where id = 1")
     await assert_equal(world)
+
+
+@pytest.mark.parametrize("hours", [23, 25])
+async def test_a_copy_warns_if_it_may_have_missed_tombstones(hours, monkeypatch):
+    world = source(KEYS["id"])
+    await world.settle()
+    await pause_sink(world, lambda: world.sql("delete from t where id = 1"))
+    world.time += hours * 3_600_000_000
+    hide_compacted(world, monkeypatch)
+    await world.settle()
+    assert ("delete.retention.ms" in world.status("in").warning) == (hours > 24)
