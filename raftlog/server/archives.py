@@ -100,7 +100,8 @@ class Archives:
             self.heard_marks[report.archive] = report.mark
             if not report.runs or report.archive not in self.saved_marks:
                 self._save_at = now
-        known.place = report.place[:_LONGEST_TEXT]
+        if report.runs or report.mark or report.health or not known.place:  # a standby may be at a copy
+            known.place = report.place[:_LONGEST_TEXT]
         if report.lag_seconds is not None and 0 <= report.lag_seconds * 1e6 <= wall:
             known.current_at = wall - round(report.lag_seconds * 1e6)
         if (health := report.health) is not None:

@@ -144,6 +144,17 @@ class ArchiveFiles:
             self.store.remove([IDENTITY])
             self._write_identity()
 
+    def change_id(self, id: int) -> None:
+        """Make a copy of an archive an archive of its own."""
+        number, mark = self.newest_mark()
+        identity = msgspec.structs.replace(self.identity, id=f"{id:016x}")
+        # The witnesses have saved marks of the old id only. The mark comes first, as it restores a lost identity file.
+        mark = msgspec.structs.replace(mark, identity=identity, witnesses={})
+        self.write_json(f"{MARKS}{numbered(number + 1)}-{identity.id}.json.zst", mark)
+        self.store.remove([IDENTITY])
+        self.identity = identity
+        self._write_identity()
+
     def _write_identity(self) -> None:
         self.store.create(IDENTITY, msgspec.json.format(msgspec.json.encode(self.identity)) + b"\n")
 

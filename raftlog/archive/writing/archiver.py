@@ -3,20 +3,21 @@
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from raftlog.admin import Forbidden, StatusReply
 from raftlog.admin.archive_values import ArchivedGroup, ArchiveReport, Witness
 from raftlog.admin.messages import ArchiveStatus
-from raftlog.archive.errors import ArchiveError
+from raftlog.archive.errors import ArchiveDamaged, ArchiveError, StoreFailed
 from raftlog.archive.stored.files import ArchiveFiles
-from raftlog.archive.stored.format import Mark
+from raftlog.archive.stored.format import MARKS, Mark, numbers_in
 from raftlog.archive.stored.keys import Keys
 from raftlog.archive.stored.store import Store, is_url
 from raftlog.archive.writing.context import ArchiverContext, ArchiverOptions, ArchiveSource, now
 from raftlog.archive.writing.presence import Presence
 from raftlog.archive.writing.removal import Removal
-from raftlog.archive.writing.shift import Shift
+from raftlog.archive.writing.shift import MARK_SECONDS, Shift
 from raftlog.clock import Clock
 from raftlog.core.ids import META_GROUP, ClusterId
 from raftlog.operations.status import ask_cluster, known_archives, member_addresses, verdict
@@ -52,9 +53,9 @@ async def run_archiver(
     """
     options = options or ArchiverOptions()
     cluster, members, archives = await _find_cluster(nodes, addresses, options)
-    # An emptied place keeps its id, so that the nodes can say what it had. But a path on another host is another place.
+    # An emptied place keeps its id, so that the nodes can say what it had.
     known = [each for each in archives if each.place == store.place]
-    own = [each.archive for each in known if is_url(each.place) or each.last_host == socket.gethostname()]
+    own = [each.archive for each in known if _is_at(each, store)]
     id = next(iter(own), clock.entropy())
     files = await offload(
         lambda: ArchiveFiles.open_to_write(store, keys or Keys(), cluster, id, is_known=bool(known))
@@ -75,6 +76,11 @@ async def run_archiver(
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
     raise error
+
+
+def _is_at(archive: ArchiveStatus, store: Store) -> bool:
+    """Whether an archive was last written to this store. A path on another host may be another place."""
+    return archive.place == store.place and (is_url(store.place) or archive.last_host == socket.gethostname())
 
 
 async def _find_cluster(
@@ -113,10 +119,11 @@ class _Archiver:
             raise ArchiveError(f"{refused}. Nodes of an earlier release cannot be archived")
         async with asyncio.TaskGroup() as tasks:
             reporting = tasks.create_task(self._presence.run())
+            await self._separate_copy()
             while not self._context.options.once:
                 if not self._presence.is_chosen:
                     self._context.on_event("stands by: another archiver runs, or has just ended")
-                await self._presence.until(chosen=True)
+                await self._stand_by()
                 self._context.on_event(f"archives to {self._context.files.store.place}")
                 working = tasks.create_task(self._new_shift().run())
                 await self._presence.until(chosen=False)
@@ -132,6 +139,48 @@ class _Archiver:
             working.cancel()
             reporting.cancel()
         return shift.mark
+
+    async def _stand_by(self) -> None:
+        """Wait until this archiver is chosen. Meanwhile, check that the running archiver writes to this place."""
+        while not self._presence.is_chosen:
+            try:
+                async with asyncio.timeout(MARK_SECONDS):
+                    await self._presence.until(chosen=True)
+            except TimeoutError:
+                await self._separate_copy()
+
+    async def _separate_copy(self) -> None:
+        """Give this place a new archive id if it is a copy of an archive that has been written elsewhere since.
+
+        Names cannot tell: an archive may have been moved, and two hosts may reach one store by different paths. But
+        a mark is written before it is reported, so only a copy lacks a mark that the nodes have heard of.
+        """
+        context, files = self._context, self._context.files
+        id = files.identity.id
+        reported = max((max(each.heard_mark, each.saved_mark) for each in context.answers), default=0)
+        if not reported:
+            return
+        with suppress(StoreFailed, ArchiveDamaged):  # a shift reports and repairs these
+            names = await context.offload(files.store.names, MARKS)
+            if (
+                not 0
+                < max((number for each in names for number in numbers_in(each)[:1]), default=0)
+                < reported
+            ):
+                return
+            known = known_archives(await ask_cluster(context.nodes, context.members))
+            original = next((each for each in known if each.archive == int(id, 16)), None)
+            if original is None or _is_at(original, files.store):
+                return
+            # Another archiver of this place may have changed the id already.
+            if await context.offload(files.has_identity) and files.identity.id == id:
+                await context.offload(files.change_id, self._clock.entropy())
+                context.on_event(
+                    f"{files.store.place} is a copy of the archive {original.place}, and is now an archive of its "
+                    "own. If the original is no longer written, tell the cluster with `raftlog archive end`"
+                )
+            context.witnesses = {}
+            await self._presence.report()
 
     async def _finish(self, shift: Shift) -> None:
         """Write the mark of a single run, let the nodes save its number, and record them as witnesses."""
