@@ -8,6 +8,7 @@ import pytest
 
 from raftlog import Archive, ArchiveError
 from raftlog.admin.archive_values import ArchiveStatus
+from raftlog.archive.moments import Moment
 from raftlog.archive.stored.files import ArchiveFiles
 from raftlog.archive.stored.format import Forgotten
 from raftlog.archive.stored.keys import Keys
@@ -131,3 +132,11 @@ def test_large_files_are_scrubbed_less_often() -> None:
         files.store.create(name, bytes(2 * health.SCRUB_BYTES))
     scrubber = health.Scrubber(files)
     assert [list(scrubber.scrub(names)) for _ in range(7)] == [["a"], [], ["b"], [], ["c"], [], ["a"]]
+
+
+@cluster_test()
+async def test_a_time_before_the_first_entry_is_not_restored(world: World, tmp_path) -> None:
+    await Archiver(world, tmp_path / "a", once=True).start().task
+    with pytest.raises(ArchiveError, match=r"no entry yet at .* the archive begins at"):
+        Archive(tmp_path / "a").write_backup(tmp_path / "backup", Moment(SECOND))
+    assert not (tmp_path / "backup").exists()

@@ -44,7 +44,12 @@ class Cut:
         """Find the states."""
         if META_GROUP not in self._history.machines:
             raise NotArchived(f"{self._history.files.store.place} has no snapshot yet")
-        self._open(self._history.machines[META_GROUP])
+        self._open(first := self._history.machines[META_GROUP])
+        if self._moment.time is not None and self.pasts[META_GROUP].position == Position(1):
+            start = time_text(first.found.spans()[0].start, up=True)
+            raise NotArchived(
+                f"the cluster had no entry yet at {self._moment}: the archive begins at {start}"
+            )
         self._follow_list()
         unfit: set[tuple[str, str]] = set()
         while (pair := next((each for each in _ahead(self._by_name) if each not in unfit), None)) is not None:
