@@ -140,3 +140,14 @@ async def test_a_time_before_the_first_entry_is_not_restored(world: World, tmp_p
     with pytest.raises(ArchiveError, match=r"no entry yet at .* the archive begins at"):
         Archive(tmp_path / "a").write_backup(tmp_path / "backup", Moment(SECOND))
     assert not (tmp_path / "backup").exists()
+
+
+@cluster_test()
+async def test_status_says_that_a_forgotten_range_suspends_the_archive(world: World, tmp_path) -> None:
+    async with archiving(world, tmp_path, check_every=SECOND) as archiver:
+        archiver.store.create(Forgotten(world.clock.wall(), world.clock.wall() + 15 * SECOND, "").file, b"")
+        await add(world, 1)
+        await asyncio.sleep(13)
+        assert "writes to tally are not archived until" in status(world).trouble
+        assert status(world).confirmed_seconds > 7
+    assert (status(world).trouble, status(world).confirmed_seconds < 3) == ("", True)

@@ -232,7 +232,7 @@ class _Archiver:
             host=socket.gethostname(),
             runs=shift is not None and not context.options.once,
             cannot_write=now() < self._yields_until or context.options.once,
-            trouble=self._trouble or ("" if shift is None else shift.damage),
+            trouble=self._trouble or ("" if shift is None else shift.damage or shift.suspension),
             health=None if shift is None else shift.health,
             lag_seconds=None if since is None else now() - since,
             mark=0 if shift is None else shift.mark_number,

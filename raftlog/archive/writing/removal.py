@@ -8,7 +8,7 @@ from typing import NamedTuple, Self
 import msgspec
 
 from raftlog.archive.errors import ArchiveDamaged
-from raftlog.archive.moments import span_of
+from raftlog.archive.moments import span_of, time_text
 from raftlog.archive.stored.catalog import GroupFiles, Span
 from raftlog.archive.stored.files import ArchiveFiles
 from raftlog.archive.stored.format import EntriesFile, Forgotten, GroupMark, Mark, SnapshotFile, SnapshotInfo
@@ -172,6 +172,21 @@ def forget_in(
             "snapshot: delete the damaged file, and repeat this command"
         )
     return removal
+
+
+def describe_suspension(forgotten: Collection[Forgotten], machines: Collection[str], time: Micros) -> str:
+    """Say which of these state machines are not archived at a time that is forgotten. Empty: all are archived."""
+    found = [(name, each) for name in machines for each in forgotten if each.touches(name, time, time)]
+    if not found:
+        return ""
+    names, last = (
+        dict.fromkeys(name for name, _ in found),
+        max((each for _, each in found), key=lambda each: each.end),
+    )
+    return (
+        f"writes to {', '.join(names)} are not archived until {time_text(last.end)}, because that time is "
+        f"forgotten; remove {last.file} from the archive to resume"
+    )
 
 
 def remove_unnamed_parts(files: ArchiveFiles, found: GroupFiles, known: dict[str, SnapshotInfo]) -> Removal:

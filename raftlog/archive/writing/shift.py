@@ -121,6 +121,12 @@ class Shift:
         return group.snapshots.has_base or self._is_forgotten(group.entries.name)
 
     @property
+    def suspension(self) -> str:
+        """Which state machines are not archived now because a forgotten range has not ended; empty: none."""
+        names = [each.entries.name for each in self._groups.values()]
+        return removal.describe_suspension(self._context.forgotten, names, self._wall())
+
+    @property
     def has_due_snapshot(self) -> bool:
         """Whether one is being copied, or is about to be."""
         return any(each.snapshots.why_due() for each in self._groups.values())
@@ -473,7 +479,8 @@ class Shift:
         self._gaps = gaps
         self.damage = f"the latest moment of {', '.join(lost)} needs a new snapshot" if lost else ""
         if self._has_all_bases and await context.offload(files.has_identity):
-            self._confirmed_at = begun
+            if not self.suspension:
+                self._confirmed_at = begun
             starts = (each.entries.since for each in followed.values())
             self._since = self._since or max((each for each in starts if each != FOREVER), default=0)
 

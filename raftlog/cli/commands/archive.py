@@ -20,7 +20,14 @@ from raftlog.archive.stored.keys import Keys, new_key
 from raftlog.archive.stored.store import Store, open_store
 from raftlog.archive.writing.archiver import run_archiver
 from raftlog.archive.writing.context import ArchiverOptions
-from raftlog.archive.writing.removal import KeepRule, Removal, dry_run_of, forget_in, preview_thinning
+from raftlog.archive.writing.removal import (
+    KeepRule,
+    Removal,
+    describe_suspension,
+    dry_run_of,
+    forget_in,
+    preview_thinning,
+)
 from raftlog.cli.exits import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, from_environment, json_option, node_arguments, tls_options
 from raftlog.cli.parameters import FILE, GroupWithDefault, Seconds
@@ -136,16 +143,26 @@ def follow_command(
             raise CommandFailed("it was ended before the archive was complete")
         return
     present = [each for each in mark.groups.values() if not (each.ended or each.left_out)]
-    until = time_text(min(each.complete_until for each in present))
+    end = min(each.complete_until for each in present)
+    until, forgotten = time_text(end), ArchiveFiles.open(store, keys).forgotten()
+    suspension = describe_suspension(forgotten, [each.name for each in present], end)
+    left_out = [each.name for each in mark.groups.values() if each.left_out and not each.ended]
+    summary = (
+        f"is not complete: {suspension}" if suspension else f"has all that was acknowledged before {until}"
+    )
     value = {
         "place": store.place,
         "complete_until": until,
         "entries": {each.name: each.index for each in present},
     }
+    warnings = {"suspended": suspension, "left_out": left_out}
     removal = sum(removals, Removal())
     invocation.report(
-        value | {"keep": rules, "removed": removal_value(removal)},
-        f"{store.place} has all that was acknowledged before {until}",
+        value
+        | {"keep": rules, "removed": removal_value(removal)}
+        | {key: each for key, each in warnings.items() if each},
+        f"{store.place} {summary}",
+        *(f"{name} is left out" for name in left_out),
         *(removal_lines(removal) if keep or removal.files else ()),
     )
 
