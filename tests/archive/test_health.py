@@ -15,7 +15,7 @@ from raftlog.archive.stored.keys import Keys
 from raftlog.archive.writing import health
 from raftlog.archive.writing.removal import KeepRule
 from raftlog.testing.memory_store import MemoryStore
-from tests.archive.world import SECOND, Archiver, archiving, count, counted
+from tests.archive.world import SECOND, Archiver, archiving, count, counted, damage_in
 from tests.simulation.cluster import add, cluster_test
 from tests.simulation.world import World
 
@@ -151,3 +151,14 @@ async def test_status_says_that_a_forgotten_range_suspends_the_archive(world: Wo
         assert "writes to tally are not archived until" in status(world).trouble
         assert status(world).confirmed_seconds > 7
     assert (status(world).trouble, status(world).confirmed_seconds < 3) == ("", True)
+
+
+@cluster_test()
+async def test_a_copy_without_marks_is_not_sound(world: World, tmp_path) -> None:
+    await add(world, 1)
+    await Archiver(world, tmp_path, once=True).start().task
+    shutil.rmtree(tmp_path / "marks")
+    (problem,) = damage_in(tmp_path)
+    assert "marks/ is missing" in problem
+    with pytest.warns(UserWarning, match="the newest entries may be missing"):
+        assert counted(Archive(tmp_path), "latest") == 1

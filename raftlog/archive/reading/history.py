@@ -12,6 +12,7 @@ from raftlog.archive.stored.catalog import GroupFiles
 from raftlog.archive.stored.files import ArchiveFiles
 from raftlog.archive.stored.format import (
     FOREVER,
+    MARKS,
     Batch,
     Gap,
     GroupMark,
@@ -43,8 +44,9 @@ class History:
         self._on_note = on_note
         self.on_progress = on_progress
         self._noted: set[str] = set()
+        number = None
         try:
-            self.mark = files.newest_mark()[1]
+            number, self.mark = files.newest_mark()
         except ArchiveDamaged as error:
             on_note(f"{error}; how far the archive goes is known from its entries alone")
             self.mark = Mark()
@@ -53,6 +55,13 @@ class History:
         for name in files.store.names("groups/"):
             if len(parts := name.split("/")) == 4 and parts[1].isdecimal():
                 names.setdefault(GroupId(int(parts[1])), []).append(name)
+        self.missing_mark = ""
+        """A warning if the archive has files of state machines but no mark."""
+        if number == 0 and names:
+            self.missing_mark = (
+                f"{files.store.place}/{MARKS} is missing or empty, so the newest entries may be missing too: "
+                "copy the whole archive, or run an archiver on it"
+            )
         self.machines = {
             group: MachineHistory(
                 self, GroupFiles(group, self.mark.groups.get(group, GroupMark()), names[group])
@@ -193,6 +202,8 @@ class MachineHistory:
     def _latest(self) -> Position:
         if not (spans := self.found.spans()):
             raise self._absent("any moment", None)
+        if self.whole.missing_mark:
+            self.whole.note_once(self.whole.missing_mark)
         if hole := next((each for each in self.found.holes() if each[0].last > spans[-1].last), None):
             if not self.explains(*hole):
                 raise self._absent("the latest moment", hole)

@@ -21,6 +21,8 @@ def problems(history: History, *, contents: bool = True) -> Iterator[str]:
         history.files.newest_mark()
     except ArchiveDamaged as error:
         yield str(error)
+    if history.missing_mark:
+        yield history.missing_mark
     for machine in history.machines.values():
         yield from dict.fromkeys(_MachineCheck(machine, contents).problems())
 
