@@ -3,8 +3,8 @@
 import heapq
 import os
 import warnings
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, nullcontext
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -145,7 +145,7 @@ class Archive:
         is_one = bool(machine or name)
         chosen = [self._choose(end, machine, name)] if is_one else self.history.at(end)
         with ExitStack() as stack:
-            lists = []
+            lists: list[Iterator[PastCommand]] = []
             for each in (each for each in chosen if is_one or each.found.snapshots):
                 first, last = self._range(each, start, end, clamp=True)
                 if first < last:
@@ -155,6 +155,9 @@ class Archive:
                         else None
                     )
                     lists.append(list_commands(each, first, last, wanted, past))
+            for each in self._predecessors(chosen, machine):
+                listed = self._commands_of_removed(each, start, end, wanted, answers=answers)
+                lists.append(stack.enter_context(closing(listed)))
             yield from heapq.merge(*lists, key=lambda each: each.time)
 
     def find(
@@ -279,6 +282,40 @@ class Archive:
         if isinstance(machine, str):
             return self.history.choose(moment, name or machine)
         return self.history.choose(moment, name, machine.name)
+
+    def _predecessors(self, chosen: Sequence[MachineHistory], machine: Which) -> Iterator[MachineHistory]:
+        """Yield the removed state machines whose names were given again to the chosen ones."""
+        for each in self.history.machines.values():
+            fits = isinstance(machine, str) or machine.name in each.served.classes
+            if fits and any(each.name == later.name and each.group < later.group for later in chosen):
+                yield each
+
+    def _commands_of_removed(
+        self,
+        history: MachineHistory,
+        start: When | None,
+        end: Moment,
+        wanted: CommandFilter,
+        *,
+        answers: bool,
+    ) -> Generator[PastCommand, None, None]:
+        """List the commands of a state machine whose name was given again, or warn that they cannot be listed."""
+        which = f"an earlier state machine named {history.name} (group {history.group})"
+        try:
+            # A command id means the last state machine of that name, so only its time applies here.
+            since = None if start is None else self.history.as_time(moment_of(start))
+            first, last = self._range(history, since, self.history.as_time(end), clamp=True)
+            if first >= last:
+                return
+            with self.open(history, first, code_at=last) if answers else nullcontext() as past:
+                for command in list_commands(history, first, last, wanted, past):
+                    self.history.note_once(
+                        f"the list includes {which}. Other commands take an id to mean the last {history.name}: "
+                        "use times for the earlier one"
+                    )
+                    yield command
+        except ArchiveError as error:
+            self.history.note_once(f"the list may lack commands of {which}: {error}")
 
     def _range(
         self, history: MachineHistory, start: When | None, until: When, *, clamp: bool

@@ -119,3 +119,22 @@ async def test_a_removal_waits_for_running_archivers_and_warns_of_others(world: 
     await asyncio.sleep(20)
     (warning,) = await wait_for_archives(members, "tally", timeout=10)
     assert "no archiver runs. It will lack the writes to tally of the last 2" in warning
+
+
+@cluster_test()
+async def test_the_commands_of_an_earlier_machine_of_the_same_name_are_listed(world: World, tmp_path) -> None:
+    async with archiving(world, tmp_path):
+        start = now(world)
+        for line in ("old", "new"):
+            await add_machine(world, "notes", Notes)
+            await asyncio.sleep(3)
+            async with client_of(world, line) as client:
+                await client.call(Notes.note, line)
+            if line == "old":
+                await remove_machine(world, "notes")
+    notes: list[str] = []
+    archive = Archive(tmp_path, on_note=notes.append)
+    for options in ({}, {"machine": "notes"}, {"machine": Notes, "start": start}):
+        listed = archive.commands(method="note", **options)
+        assert [list(each.arguments.values()) for each in listed] == [["old"], ["new"]]
+    assert ["an earlier state machine named notes" in each for each in notes] == [True]
