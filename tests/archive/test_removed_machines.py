@@ -138,3 +138,12 @@ async def test_the_commands_of_an_earlier_machine_of_the_same_name_are_listed(wo
         listed = archive.commands(method="note", **options)
         assert [list(each.arguments.values()) for each in listed] == [["old"], ["new"]]
     assert ["an earlier state machine named notes" in each for each in notes] == [True]
+
+
+@cluster_test()
+async def test_the_latest_moment_of_a_machine_that_is_left_out_has_a_warning(world: World, tmp_path) -> None:
+    await add_machine(world, "notes", Notes)
+    await Archiver(world, tmp_path, once=True).start().task
+    await Archiver(world, tmp_path, once=True, leave_out=frozenset({"notes"})).start().task
+    with pytest.warns(UserWarning, match="notes is left out of the archive: its latest moment is"):
+        Archive(tmp_path).at("latest", Notes)

@@ -210,6 +210,10 @@ class MachineHistory:
             self.whole.note_once(
                 f"{self.name} is had up to {time_text(spans[-1].end)} only: {self.explains(*hole)}"
             )
+        elif self.found.mark.left_out:
+            self.whole.note_once(
+                f"{self.name} is left out of the archive: its latest moment is {time_text(spans[-1].end)}"
+            )
         return Position(spans[-1].last + 1)
 
     def earliest_before(self, position: Position) -> Position:
