@@ -162,7 +162,7 @@ class Archives:
                 place=known.place,
                 lag_seconds=max(0, self._clock.wall() - known.current_at) / 1e6,
                 host=archivers[0].host[:_LONGEST_TEXT] if archivers else "",
-                standing_by=len(archivers[1:]),
+                standing_by=sum(not each.cannot_write for each in archivers[1:]),  # not single runs
                 trouble=archivers[0].trouble[:_LONGEST_TEXT] if archivers else "",
                 confirmed_seconds=confirmed_seconds if known.confirmed_at else None,
                 gaps=known.gaps,

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from raftlog import Archive
+from raftlog import Archive, ArchiveError
 from tests.archive.world import Archiver, archiving, counted, damage_in
 from tests.simulation.cluster import add, cluster_test
 from tests.simulation.world import World
@@ -50,3 +50,17 @@ async def test_a_moved_or_shared_archive_stays_one_archive(world: World, tmp_pat
         assert places(world) == ["b"]
     await Archiver(world, link, once=True).start().task
     assert places(world) == ["link"]
+
+
+@cluster_test()
+async def test_a_single_run_does_not_create_a_lost_directory(world: World, tmp_path) -> None:
+    archiver = Archiver(world, tmp_path / "volume" / "a", once=True)
+    await archiver.start().task
+    shutil.rmtree(tmp_path / "volume")
+    with pytest.raises(ArchiveError, match="is gone: mount its volume"):
+        await archiver.start().task
+    assert not (tmp_path / "volume").exists()
+    archiver.place.mkdir(parents=True)
+    for _ in range(2):
+        await archiver.start().task
+    assert [each.standing_by for each in world.hosts[0].archives.statuses()] == [0]

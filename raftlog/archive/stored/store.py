@@ -90,6 +90,11 @@ class DirectoryStore:
         self._directory = Path(os.path.abspath(directory))
         self.place = str(self._directory)
 
+    def exists(self) -> bool:
+        """Return whether the directory is there."""
+        with self._failing("read"):
+            return self._directory.exists()
+
     def create(self, name: str, content: bytes) -> bool:
         """See `Store.create`."""
         file = self._directory / name

@@ -13,7 +13,7 @@ from raftlog.archive.errors import ArchiveDamaged, ArchiveError, StoreFailed
 from raftlog.archive.stored.files import ArchiveFiles
 from raftlog.archive.stored.format import MARKS, Mark, numbers_in
 from raftlog.archive.stored.keys import Keys
-from raftlog.archive.stored.store import Store, is_url
+from raftlog.archive.stored.store import DirectoryStore, Store, is_url
 from raftlog.archive.writing.context import ArchiverContext, ArchiverOptions, ArchiveSource, now
 from raftlog.archive.writing.presence import Presence
 from raftlog.archive.writing.removal import Removal
@@ -57,6 +57,15 @@ async def run_archiver(
     known = [each for each in archives if each.place == store.place]
     own = [each.archive for each in known if _is_at(each, store)]
     id = next(iter(own), clock.entropy())
+    if known and isinstance(store, DirectoryStore) and not await offload(store.exists):
+        if own:
+            raise ArchiveError(
+                f"the directory of the archive {store.place} is gone: mount its volume, or create the directory "
+                "to continue without the lost files"
+            )
+        on_event(
+            f"{store.place} was written from another host, and does not exist here: a new archive begins"
+        )
     files = await offload(
         lambda: ArchiveFiles.open_to_write(store, keys or Keys(), cluster, id, is_known=bool(known))
     )
