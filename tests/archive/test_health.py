@@ -162,3 +162,13 @@ async def test_a_copy_without_marks_is_not_sound(world: World, tmp_path) -> None
     assert "marks/ is missing" in problem
     with pytest.warns(UserWarning, match="the newest entries may be missing"):
         assert counted(Archive(tmp_path), "latest") == 1
+
+
+@cluster_test()
+async def test_the_first_state_is_as_old_as_the_first_entry(world: World, tmp_path) -> None:
+    archiver = Archiver(world, tmp_path, once=True, snapshot_every=60 * SECOND)
+    for pause, snapshots in ((0, 1), (1, 1), (60, 2)):
+        await asyncio.sleep(pause)
+        await add(world, 1)
+        await archiver.start().task
+        assert len(list(tmp_path.glob("groups/0/snapshots/*"))) == snapshots

@@ -62,6 +62,9 @@ class SnapshotArchiver:
             self._newest = max(newest, key=lambda each: (each[1].keys == files.keys.fingerprint, each[0]))
             if before is not None and before[0].last == self._newest[0].last == 0:
                 self._newest = before  # the name of the first state lacks the time when it was written
+            elif self._newest[0].last == 0 and found.entries:
+                file, info = self._newest
+                self._newest = file._replace(taken=found.entries[0].first_time), info
 
     def why_due(self) -> str:
         """Empty: none is."""
