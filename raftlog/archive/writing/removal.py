@@ -43,10 +43,10 @@ class KeepRule(NamedTuple):
             raise ValueError(
                 f"{text!r} is no rule: write {step}/{span} to keep a moment every {span} for {step}"
             )
-        if rule.span < _SHORTEST or ("/" in text and rule.span > MOST_MOMENTS * rule.step):
-            raise ValueError(
-                f"{text!r} is no rule: keep 1 to {MOST_MOMENTS:,} moments, for a minute at least"
-            )
+        if rule.span < _SHORTEST:
+            raise ValueError(f"{text!r} is no rule: keep moments for a minute at least")
+        if "/" in text and rule.span > MOST_MOMENTS * rule.step:
+            raise ValueError(f"{text!r} is no rule: keep 1 to {MOST_MOMENTS:,} moments, with a longer step")
         return rule
 
     def __str__(self) -> str:

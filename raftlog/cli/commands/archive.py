@@ -254,7 +254,7 @@ def verify_command(invocation: Invocation, place: str, key: Path | None) -> None
     "--until",
     type=UNTIL,
     help="A time, which may lie ahead. A date means the start of that day, "
-    "unless --from is on the same day.  [default: for ever]",
+    "unless --from is on the same day. Required without --machine.  [default with --machine: for ever]",
 )
 @click.option("--machine", default="", metavar="NAME", help="Only this machine.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
@@ -276,7 +276,7 @@ def forget_command(
     state stays in later snapshots: delete it there first. It needs no key.
     """
     if until is None and not machine:
-        raise click.UsageError("say until when, or which machine")
+        raise click.UsageError("say until when with --until, or which machine with --machine")
     now = SystemClock().wall()
     first, last = _range_to_forget(start, until, now)
     with open_archive(place) as (archive, _):

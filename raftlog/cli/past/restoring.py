@@ -34,6 +34,8 @@ def machine_lines(machines: Sequence[RestoredMachine]) -> Iterator[str]:
     for each in machines:
         if not each.before:
             yield f"{each.name} begins empty: the archive does not have it"
+            if each.spec.startswith("statemachines.topics"):
+                yield f"the links of {each.name} are lost with it: create them again (`raftlog docs links`)"
         else:
             time = (
                 ""
