@@ -5,7 +5,7 @@ from raftlog.admin.values import StartProgress
 from raftlog.core.digests import Difference, Finding, Origin
 from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership
-from raftlog.core.status import PeerStatus, Status
+from raftlog.core.status import ClockOffset, PeerStatus, Status
 from raftlog.core.versions import Versions
 from raftlog.machine.directory import ServedMachine
 from raftlog.node.snapshots.retention import Retention
@@ -46,6 +46,7 @@ GROUP = Status(
     is_member=False,
     preferred=B,
     peers=(PeerStatus(B, "probe", 4, 5, ready=True, silent=True),),
+    clock_offsets=(ClockOffset(B, 1),),
 )
 NODE = NodeStatus(
     node_id=A,
