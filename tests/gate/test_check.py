@@ -40,7 +40,7 @@ def test_no_check_writes_to_the_sources() -> None:
 @pytest.mark.parametrize("failing, code", [("none", 0), ("check", 1), ("test-slow", 1)])
 def test_ci_runs_every_part_and_fails_when_one_fails(tmp_path: pathlib.Path, failing: str, code: int) -> None:
     make = tmp_path / "make"
-    make.write_text(f'#!/bin/sh\necho "ran $1"\n[ "$1" != {failing} ]\n')
+    make.write_text(f'#!/bin/sh\nshift 4\necho "ran $*"\n[ "$1" != {failing} ]\n')  # after the options
     make.chmod(0o755)
     (tmp_path / "micromamba").symlink_to(shutil.which("false"))  # or the test would download programs
     path = f"{tmp_path}{os.pathsep}{os.environ['PATH']}"
@@ -52,6 +52,7 @@ def test_ci_runs_every_part_and_fails_when_one_fails(tmp_path: pathlib.Path, fai
         check=False,
     )
     assert done.returncode == code
-    parts = ["check", "site", "test", "sim", "test-slow", "test-lowest", "test-pythons"]
-    ends = [f"make {part}: exit code {int(part == failing)}" for part in parts]
-    assert done.stdout.splitlines() == [*(f"ran {part}" for part in parts), *ends]
+    parts = ["check site sim", "test", "test-slow", "test-lowest test-pythons"]
+    ends = [f"make {part}: exit code {int(part.split()[0] == failing)}" for part in parts]
+    lines = [line.partition(" after ")[0] for line in done.stdout.splitlines()]
+    assert lines == [*(f"ran {part}" for part in parts), *ends]
