@@ -111,8 +111,7 @@ class RowWriter:
         if not key and (row is None or change.op == "u"):
             names = ", ".join(self._keys) or _ROW_ID
             raise Unfit(f"it changes or deletes a row, and does not say which: its key needs {names}")
-        # A plain row may leave its key to the table, as with `{"id": null}` for an integer primary key.
-        if None in key.values() and (row is None or change.op or None in (change.key_fields or {}).values()):
+        if None in key.values() and (row is None or change.op == "u"):
             raise Unfit("its primary key has a null, which does not identify one row")
         if row is None:
             return RowStatement(f"delete from {self._name} where {_matching(key)}", list(key.values()))
@@ -264,14 +263,12 @@ def _as_decimal(value: object, column: Column, affinity: str) -> object:
     declared = column.type.upper()
     is_numeric = not affinity and declared not in ("", "ANY") and "BLOB" not in declared
     match value:
-        case LongNumber() if affinity == "text" or (
+        case LongNumber() if affinity in ("text", "real") or (
             affinity != "integer" and not is_numeric and value.is_printed_float
         ):
             return float(value)
         case LongNumber():
             text = value.text
-        case int() if affinity == "real" and value in _INTEGERS and float(value) != value:
-            text = str(value)
         case str() if is_numeric and _NUMBER.fullmatch(value):
             text = value
         case _:

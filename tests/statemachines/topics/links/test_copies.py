@@ -215,13 +215,13 @@ async def test_deletions_that_release_0_2_wrote_after_the_snapshot_remove_no_row
     await assert_equal(world)
 
 
-async def test_rows_with_a_null_in_their_key_are_refused_with_a_warning():
+async def test_deleting_a_row_with_a_null_in_its_key_is_refused_with_a_warning():
     world = source(KEYS["wider"])
     await world.settle()
     world.sql("insert into t values (5, null), (5, null); delete from t where rowid = 5")
     await world.settle()
-    assert world.rows(ALL, "copy") == world.rows(ALL)[:4]
-    assert ["has a null" in reason for _, reason in world.refusals()] == [True] * 3
+    assert world.rows(ALL, "copy") == [*world.rows(ALL), [5, None]]
+    assert ["has a null" in reason for _, reason in world.refusals()] == [True]
     assert "null in its primary key" in world.status("out").warning
 
 
