@@ -139,6 +139,7 @@ class OperatorCalls:
 def _group_status(node: Node, id: GroupId) -> GroupStatus:
     status = node.status(id)
     group = GroupStatus(group=id, role=status.role, applied=status.applied, snapshot=status.snapshot)
+    group.membership_index = status.membership_index
     for each in status.membership.members:
         group.members.add(id=each.id, name=each.name, client_address=each.client_address)
     return group
