@@ -99,6 +99,7 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     mark: int = 0
     witnesses: tuple[Witness, ...] = ()
     health: ArchiveHealth | None = None
+    single_run: bool = False
 
 
 class ArchiveAnswer(msgspec.Struct, frozen=True, kw_only=True):

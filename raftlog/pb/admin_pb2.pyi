@@ -215,6 +215,7 @@ class ReportArchiveRequest(_message.Message):
     MARK_FIELD_NUMBER: _builtins.int
     WITNESSES_FIELD_NUMBER: _builtins.int
     HEALTH_FIELD_NUMBER: _builtins.int
+    SINGLE_RUN_FIELD_NUMBER: _builtins.int
     cluster: _builtins.int
     archive: _builtins.int
     place: _builtins.str
@@ -234,6 +235,8 @@ class ReportArchiveRequest(_message.Message):
     """the archive needs the whole log of every group with a higher id"""
     mark: _builtins.int
     """the number of the last mark that this archiver wrote"""
+    single_run: _builtins.bool
+    """the archiver runs with --once, and has not finished yet"""
     @_builtins.property
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchivedGroup]: ...
     @_builtins.property
@@ -260,10 +263,11 @@ class ReportArchiveRequest(_message.Message):
         mark: _builtins.int = ...,
         witnesses: _abc.Iterable[Global___Witness] | None = ...,
         health: Global___ArchiveHealth | None = ...,
+        single_run: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "_last_group", b"_last_group", "health", b"health", "lag_seconds", b"lag_seconds", "last_group", b"last_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "_last_group", b"_last_group", "archive", b"archive", "archiver", b"archiver", "cannot_write", b"cannot_write", "cluster", b"cluster", "ended", b"ended", "groups", b"groups", "health", b"health", "host", b"host", "lag_seconds", b"lag_seconds", "last_group", b"last_group", "mark", b"mark", "place", b"place", "runs", b"runs", "trouble", b"trouble", "witnesses", b"witnesses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "_last_group", b"_last_group", "archive", b"archive", "archiver", b"archiver", "cannot_write", b"cannot_write", "cluster", b"cluster", "ended", b"ended", "groups", b"groups", "health", b"health", "host", b"host", "lag_seconds", b"lag_seconds", "last_group", b"last_group", "mark", b"mark", "place", b"place", "runs", b"runs", "single_run", b"single_run", "trouble", b"trouble", "witnesses", b"witnesses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__lag_seconds: _TypeAlias = _typing.Literal["lag_seconds"]  # noqa: Y015
     _WhichOneofArgType__lag_seconds: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds"]  # noqa: Y015
@@ -405,7 +409,7 @@ class ReportArchiveReply(_message.Message):
     group_changes: _builtins.int
     """of two lists of groups, the later has more"""
     running: _builtins.bool
-    """an archiver writes this archive continuously"""
+    """another archiver is writing this archive"""
     node: _builtins.int
     saved_mark: _builtins.int
     """the highest mark number that this node has saved"""

@@ -148,9 +148,10 @@ class Archives:
         """Return when an archive first had all state machines, or 0. Archivers need it after a total loss."""
         return self._known[archive].since if archive in self._known else 0
 
-    def has_running_archiver(self, archive: int) -> bool:
-        """Whether an archiver writes this archive continuously."""
-        return any(each.runs for each in self._archivers(archive))
+    def has_other_writer(self, report: ArchiveReport) -> bool:
+        """Whether another archiver than the sender of this report is writing the same archive."""
+        others = (each for each in self._archivers(report.archive) if each.archiver != report.archiver)
+        return any(each.runs or each.single_run for each in others)
 
     def statuses(self) -> Iterator[ArchiveStatus]:
         """One for each archive."""

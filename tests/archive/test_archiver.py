@@ -1,22 +1,26 @@
 """The archiver beside a simulated cluster: what it has after faults, which one runs, and what it says."""
 
 import asyncio
+from random import Random
 
 import pytest
 
 from raftlog import Archive, ArchiveError
+from raftlog.admin.archive_values import ArchiveReport
 from raftlog.archive import NotArchived
 from raftlog.archive.writing import entries
 from raftlog.archive.writing.context import HistoryRewritten
 from raftlog.node.snapshots.retention import Retention
 from raftlog.operations.backup.checking import check_backup
 from raftlog.server.archives import Archives
+from raftlog.testing.disk import SimDisk
 from raftlog.testing.network import NetworkConditions
 from tests.archive.world import SECOND, Archiver, archiving, count, counted, damage_in, now
 from tests.groups.machines import Notes, Purse, add_machine, remove_machine
 from tests.simulation.cluster import SMALL, add, client_of, cluster_test, current_leader, until
 from tests.simulation.tally import Tally
 from tests.simulation.world import World
+from tests.storage.tracked_storage import FixedClock
 
 
 def lags(world: World) -> list[float]:
@@ -267,3 +271,14 @@ async def test_a_copy_that_has_dropped_its_log_does_not_take_over(world: World, 
             await Archiver(copy, tmp_path, once=True).start().task
     await copy.stop()
     assert sorted(tmp_path.rglob("*")) == files
+
+
+def test_an_unfinished_single_run_counts_as_another_writer() -> None:
+    archives = Archives(SimDisk(Random(1)), FixedClock(Random(1)))
+    first, second = (ArchiveReport(cluster=1, archive=7, archiver=id, single_run=True) for id in (1, 2))
+    archives.note(first)
+    assert not archives.has_other_writer(first)
+    archives.note(second)
+    assert archives.has_other_writer(first)
+    archives.note(ArchiveReport(cluster=1, archive=7, archiver=2))
+    assert not archives.has_other_writer(first)

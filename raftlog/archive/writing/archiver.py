@@ -121,6 +121,7 @@ class _Archiver:
         context.report = self._presence.report
         self._shift: Shift | None = None
         self._yields_until = now()
+        self._is_finished = False
 
     async def run(self) -> Mark:
         await self._presence.report()
@@ -201,6 +202,7 @@ class _Archiver:
                 break
             await asyncio.sleep(_POLL_SECONDS)
         await self._write_mark(shift)
+        self._is_finished = True
         await self._presence.report()
 
     async def _write_mark(self, shift: Shift) -> None:
@@ -240,6 +242,7 @@ class _Archiver:
             archiver=self._id,
             host=socket.gethostname(),
             runs=shift is not None and not context.options.once,
+            single_run=context.options.once and not self._is_finished,
             cannot_write=now() < self._yields_until or context.options.once,
             trouble=self._trouble or ("" if shift is None else shift.damage or shift.suspension),
             health=None if shift is None else shift.health,

@@ -83,7 +83,7 @@ class ArchiverContext:
     last_group: int = 0
     """The highest group id that the cluster has given out."""
     is_alone: bool = False
-    """No other archiver runs continuously."""
+    """No other archiver is writing the archive."""
     troubles: dict[str, Exception] = field(default_factory=dict)
     """What keeps a part from going on, by what it does."""
 

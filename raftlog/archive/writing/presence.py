@@ -58,7 +58,7 @@ class Presence:
                 self._context.last_group = max(added, *answer.groups)
         if answers:
             self.is_chosen = 2 * sum(each.chosen == report.archiver for each in answers) >= len(answers)
-            self._context.is_alone = self.is_chosen or not any(each.running for each in answers)
+            self._context.is_alone = not any(each.running for each in answers)
             self._changed.set()
 
     async def _tell(self, address: str, report: ArchiveReport) -> ArchiveAnswer | Exception:

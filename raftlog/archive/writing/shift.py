@@ -429,7 +429,7 @@ class Shift:
             )
             if thinning is not None or context.forgotten:
                 groups[at] = await load(found.group)
-            if context.is_alone:  # otherwise the running archiver may be writing these parts, and prunes them
+            if context.is_alone:  # otherwise these parts may belong to a snapshot that is being written
                 context.on_removed(
                     await context.offload(
                         removal.remove_unnamed_parts, context.files, groups[at], context.infos

@@ -118,7 +118,7 @@ class ArchiveService:
             saved_mark=saved,
             heard_mark=self._archives.heard_marks.get(report.archive, 0),
             since=self._archives.since(report.archive),
-            running=self._archives.has_running_archiver(report.archive),
+            running=self._archives.has_other_writer(report),
         )
 
     def _member(self, cluster: ClusterId, group: GroupId) -> Node:
