@@ -203,13 +203,17 @@ class _Checker:
             self._check_steps(archive.history.machines[META_GROUP], copy)
 
     def _check_steps(self, machine: MachineHistory, copy: ArchiveCopy) -> None:
-        """A rule with a step keeps the first moment of each step."""
+        """A rule with a step keeps a moment of each step: the first, or after a gap a later one."""
         assert self._record.complete_at is not None, "the archive has been complete"
         for span, step in (each for each in self._options.keep if each[1]):
             first = max(self._record.complete_at, copy.at - span) + _SLACK
             for moment in range(first - first % step + step, self._record.pruned_from - 2 * _SLACK, step):
-                if machine.found.chain(moment) is None:
-                    raise self._violation(copy, f"the moment {moment} is missing, although a rule keeps it")
+                if not any(
+                    each.start < moment + step and moment <= each.end for each in machine.found.spans()
+                ):
+                    raise self._violation(
+                        copy, f"the step from {moment} on is missing, although a rule keeps it"
+                    )
 
     def _check_entries(
         self, archive: Archive, copy: ArchiveCopy, group: GroupId, entries: Sequence[Entry]

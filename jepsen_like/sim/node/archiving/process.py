@@ -12,6 +12,7 @@ from raftlog.archive.stored.keys import Keys
 from raftlog.archive.stored.store import Store
 from raftlog.archive.writing.archiver import run_archiver
 from raftlog.archive.writing.context import ArchiverOptions, ArchiveSource
+from raftlog.archive.writing.removal import Removal
 from raftlog.testing.clock import SimClock
 
 
@@ -46,6 +47,7 @@ class ArchiverProcess:
             keys=keys,
             options=options,
             on_event=self._log,
+            on_removed=self._log_removal,
             offload=self._offload,
         )
         self.task = context.loop.create_task(
@@ -90,3 +92,7 @@ class ArchiverProcess:
 
     def _log(self, text: str) -> None:
         self._context.trace.note(self._name, "event", text)
+
+    def _log_removal(self, removal: Removal) -> None:
+        if removal.files:
+            self._log(f"removes {removal.files} files")

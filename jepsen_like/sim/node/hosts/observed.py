@@ -119,8 +119,10 @@ class ObservedNode(Node):
 
     async def close_group(self, group: GroupId) -> None:
         """See `Node.close_group`."""
-        self._observers[group].observe()
+        observer = self._observers[group]
+        observer.observe()
         await super().close_group(group)
+        observer.observe()  # a write that ends meanwhile may commit entries, which an archiver then copies
 
     def send(self, frame: Frame, to: NodeId) -> bool:
         """See `Node.send`."""
