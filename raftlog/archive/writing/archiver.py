@@ -194,6 +194,7 @@ class _Archiver:
 
     async def _finish(self, shift: Shift) -> None:
         """Write the mark of a single run, let the nodes save its number, and record them as witnesses."""
+        shift.finish()
         await self._write_mark(shift)
         deadline = now() + _SAVE_SECONDS
         while now() < deadline:

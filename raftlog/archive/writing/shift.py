@@ -82,6 +82,7 @@ class Shift:
         """What was to be forgotten at the last review, and the groups that were followed."""
         self._reviewed_at = -math.inf
         self._requests = 0
+        self._is_finishing = False
         self._thinned: removal.Thinning | None = None
         """The last plan that was carried out."""
         self._scrubber = Scrubber(context.files)
@@ -355,8 +356,12 @@ class Shift:
 
     # -- snapshots and removals
 
+    def finish(self) -> None:
+        """Begin no further snapshot or review: the end of a single run would interrupt them, and leave parts behind."""
+        self._is_finishing = True
+
     async def _keep_snapshots(self) -> None:
-        while True:
+        while not self._is_finishing:
             is_fine = True
             if self._is_review_due:
                 is_fine = await self._attempt("the review of all files", self._review)
