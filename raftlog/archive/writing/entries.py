@@ -129,7 +129,7 @@ class EntryArchiver:
     async def _ask_any_node(self) -> None:
         """One round, with the first node that is up to date and has the next entry."""
         errors: list[Exception] = []
-        compacted: list[Index] = []
+        compacted: list[tuple[Index, int]] = []  # where a node's log begins, and the turn of that node
         members, begun = self._context.members, now()
         for _ in members:
             address = members[self._turn % len(members)]
@@ -137,16 +137,21 @@ class EntryArchiver:
                 if (first := await self._copy_from(address)) is None:
                     self._compacted_since = 0.0
                     return
-                compacted.append(first)
+                compacted.append((first, self._turn))
             except NODE_ERRORS as error:
                 errors.append(error)
                 self._address = ""
             self._turn += 1
         self._compacted_since = (self._compacted_since or now()) if compacted else 0.0
         if compacted and (not errors or now() - self._compacted_since >= _GAP_SECONDS):
-            await self._leap_to(min(compacted))
+            # Go on with that node at once. While nodes that hang are asked, it could drop the next entries too.
+            first, self._turn = min(compacted)
+            while first is not None:
+                await self._leap_to(first)
+                first = await self._copy_from(members[self._turn % len(members)])
             return
-        if now() - begun >= self._timeout and all(isinstance(each, Unreachable) for each in errors):
+        are_all_slow = not compacted and all(isinstance(each, Unreachable) for each in errors)
+        if are_all_slow and now() - begun >= self._timeout:
             self._timeout = min(1.5 * self._timeout, _TIMEOUTS[1])
         raise Refused("; ".join(dict.fromkeys(map(str, errors))))
 
