@@ -77,5 +77,6 @@ def test_only_later_seeds_have_another_machine() -> None:
 def test_a_commit_whose_answers_have_changed_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("statemachines.sql.steps.digest_of", lambda answer: 0)
     made = scene("sql")
-    found = run(msgspec.structs.replace(made, workload=msgspec.structs.replace(made.workload, open=0.9)))
+    workload = msgspec.structs.replace(made.workload, open=0.9)
+    found = run(msgspec.structs.replace(made, seed=2, workload=workload))
     assert (found.outcome, found.oracle) == ("failed", "list-append")
