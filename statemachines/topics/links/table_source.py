@@ -21,7 +21,7 @@ from statemachines.topics.links.repairs import Correction, missing_rows, undone_
 from statemachines.topics.links.worker import UNSTORED_POSITIONS, Shipment, Worker
 
 _CONFIRM_SECONDS = 30.0
-_NULL_KEY = "a row has a null in its primary key: such rows can share a key in the topic, and copies refuse their changes"
+_NULL_KEY = "a row has a null in its primary key: such rows can share a key, so copies refuse their changes"
 
 
 class Cursor(msgspec.Struct, frozen=True):
