@@ -21,6 +21,7 @@ from raftlog.archive.stored.format import (
     Mark,
     SnapshotFile,
     folder,
+    mark_name,
     numbered,
     numbers_in,
 )
@@ -150,7 +151,7 @@ class ArchiveFiles:
         identity = msgspec.structs.replace(self.identity, id=f"{id:016x}")
         # The witnesses have saved marks of the old id only. The mark comes first, as it restores a lost identity file.
         mark = msgspec.structs.replace(mark, identity=identity, witnesses={})
-        self.write_json(f"{MARKS}{numbered(number + 1)}-{identity.id}.json.zst", mark)
+        self.write_json(mark_name(number + 1, identity.id), mark)
         self.store.remove([IDENTITY])
         self.identity = identity
         self._write_identity()

@@ -111,7 +111,7 @@ class GroupMark(msgspec.Struct, frozen=True, kw_only=True):
     left_out: bool = False
     ended: bool = False
     checksum: int = 0
-    """Of the entry `index`; 0: unknown."""
+    """The checksum of the entry at `index`; 0 if unknown."""
     ended_at: Micros = 0
     """When the group was removed, at the latest. The time from `complete_until` to here is a gap."""
     since: Micros = 0
@@ -208,3 +208,13 @@ def numbers_in(name: str) -> tuple[int, ...]:
     """Those that a file's name begins with."""
     found = _NUMBERS.match(name.rpartition("/")[2])
     return () if found is None else tuple(map(int, found[0].split("-")))
+
+
+def mark_name(number: int, writer: str) -> str:
+    """Return the file name of a mark. `writer` keeps apart the marks that two processes give the same number."""
+    return f"{MARKS}{numbered(number)}-{writer}.json.zst"
+
+
+def highest_mark(names: list[str]) -> int:
+    """Return the highest number among these file names of marks, or 0."""
+    return max((number for name in names for number in numbers_in(name)[:1]), default=0)

@@ -11,7 +11,7 @@ from raftlog.admin.archive_values import ArchivedGroup, ArchiveReport, Witness
 from raftlog.admin.messages import ArchiveStatus
 from raftlog.archive.errors import ArchiveDamaged, ArchiveError, StoreFailed
 from raftlog.archive.stored.files import ArchiveFiles
-from raftlog.archive.stored.format import MARKS, Mark, numbers_in
+from raftlog.archive.stored.format import MARKS, Mark, highest_mark
 from raftlog.archive.stored.keys import Keys
 from raftlog.archive.stored.store import DirectoryStore, Store, is_url
 from raftlog.archive.writing.context import ArchiverContext, ArchiverOptions, ArchiveSource, now
@@ -172,11 +172,7 @@ class _Archiver:
             return
         with suppress(StoreFailed, ArchiveDamaged):  # a shift reports and repairs these
             names = await context.offload(files.store.names, MARKS)
-            if (
-                not 0
-                < max((number for each in names for number in numbers_in(each)[:1]), default=0)
-                < reported
-            ):
+            if not 0 < highest_mark(names) < reported:
                 return
             known = known_archives(await ask_cluster(context.nodes, context.members))
             original = next((each for each in known if each.archive == int(id, 16)), None)

@@ -75,7 +75,7 @@ class ArchiverContext:
     damaged: set[str] = field(default_factory=set)
     """See `Mark.damaged`."""
     answers: list[ArchiveAnswer] = field(default_factory=list)
-    """To the last report."""
+    """The nodes' responses to the last report."""
     witnesses: dict[int, int] = field(default_factory=dict)
     """See `Mark.witnesses`."""
     report: Callable[[], Awaitable[None]] = field(init=False)

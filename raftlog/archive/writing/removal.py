@@ -264,9 +264,8 @@ def _needed(found: GroupFiles, thinning: Thinning) -> set[SnapshotFile | Entries
     for base in bases + ([] if found.mark.ended or found.mark.left_out else found.snapshots[-1:]):
         needed.update((base, *(each for each in found.entries if each.last > base.last)))
     if not (found.snapshots or found.mark.ended or found.mark.left_out) and found.file_with(1):
-        needed.update(
-            found.entries
-        )  # the first state of a new group is still to come, and these entries follow it
+        # The first state of a new group is still to come, and these entries follow it.
+        needed.update(found.entries)
     return needed
 
 

@@ -21,7 +21,8 @@ from raftlog.archive.stored.format import (
     GroupMark,
     Mark,
     SnapshotInfo,
-    numbered,
+    highest_mark,
+    mark_name,
     numbers_in,
 )
 from raftlog.archive.writing import removal
@@ -76,7 +77,7 @@ class Shift:
         self.mark = Mark()
         """The one that was written last."""
         self.mark_number = 0
-        """Of the last mark that this shift has written."""
+        """The number of the last mark that this shift has written."""
         self._marking = asyncio.Lock()
         self._reviewed: tuple[object, tuple[GroupId, ...]] = None, ()
         """What was to be forgotten at the last review, and the groups that were followed."""
@@ -91,7 +92,7 @@ class Shift:
         self._gaps: dict[GroupId, list[ArchiveGap]] | None = None
         self._confirmed_at: float | None = None
         self.damage = ""
-        """What the last review found to be lost, if the latest moment needs it."""
+        """A sentence that names the state machines whose latest moment the last review found lost; empty if none."""
 
     @property
     def health(self) -> ArchiveHealth | None:
@@ -257,13 +258,18 @@ class Shift:
                 break
             waited_for = self._number
             await asyncio.sleep(MARK_SECONDS + _RETRY_SECONDS)
-        context.witnesses = {each.node: each.saved_mark for each in context.answers if each.saved_mark}
+        self._record_witnesses()
         context.damaged, self._scrubber.last = set(self.mark.damaged), self.mark.scrubbed
         # The nodes remember an archive whose marks are lost.
         self._number = max([self._number, heard, *context.witnesses.values()])
         self._since = min(
             filter(None, (self.mark.since, *(each.since for each in context.answers))), default=0
         )
+
+    def _record_witnesses(self) -> None:
+        """Note the mark number that each node has saved, according to its last response."""
+        context = self._context
+        context.witnesses = {each.node: each.saved_mark for each in context.answers if each.saved_mark}
 
     async def _verify(self, mark: Mark) -> bool:
         """Compare each group's newest archived entry with the cluster's. Return whether all could be compared."""
@@ -289,9 +295,7 @@ class Shift:
             self._number, self.mark = await offload(files.newest_mark)
         except ArchiveDamaged as error:
             self._context.on_event(str(error))
-            self._number = max(
-                each for name in await offload(files.store.names, MARKS) for each in numbers_in(name)[:1]
-            )
+            self._number = highest_mark(await offload(files.store.names, MARKS))
         if not self.mark.groups:
             folders = {name.split("/")[1] for name in await offload(files.store.names, "groups/")}
             self._stored = {GroupId(int(each)) for each in folders if each.isdecimal()}
@@ -318,9 +322,7 @@ class Shift:
             groups = self._resting | {id: self._mark_of(each) for id, each in self._groups.items()}
             context = self._context
             if check_witnesses(context, compared=True) and context.answers:
-                context.witnesses = {
-                    each.node: each.saved_mark for each in context.answers if each.saved_mark
-                }
+                self._record_witnesses()
             mark = replace(
                 self.mark,
                 groups=groups,
@@ -337,11 +339,11 @@ class Shift:
                 mark = replace(mark, thinned_until=self._thinned.until, kept=self._thinned.kept)
             if mark != self.mark or not has_identity:
                 self._number += 1
-                name = f"{MARKS}{numbered(self._number)}-{self._id:016x}.json.zst"
+                name = mark_name(self._number, f"{self._id:016x}")
                 await offload(files.write_json, name, mark)
                 self.mark, self.mark_number = mark, self._number
                 names = await offload(files.store.names, MARKS)
-                self._number = max(numbers_in(each)[0] for each in (name, *names) if numbers_in(each))
+                self._number = highest_mark([name, *names])
                 await offload(
                     files.store.remove, [each for each in names if numbers_in(each) and each < name]
                 )

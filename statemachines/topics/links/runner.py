@@ -52,7 +52,7 @@ class LinkRunner:
         self._statuses: dict[str, LinkStatus] = {}
         """Both by the ids of their links."""
         self._watchers: dict[int, Watcher] = {}
-        """By `OwnNode.machine_id`."""
+        """The watcher of each source state machine, by `OwnNode.machine_id`."""
         self._tasks = asyncio.TaskGroup()
         self._round_due = asyncio.Event()
         self._sweep_due = asyncio.Event()

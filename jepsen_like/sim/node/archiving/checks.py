@@ -81,18 +81,16 @@ class _Checker:
             archive = self._open(copy)
             for machine in archive.history.machines.values():
                 self._compare_entries(machine)
-                located = [self._locate(machine, time) for time in self._claimed(machine, copy)]
+                located = [self._locate(machine, time) for time in self._claimed(machine)]
                 if located:
                     self._restore(archive, machine, self._random.choice(located))
-            if (first := archive.history.machines.get(META_GROUP)) and (
-                times := [*self._claimed(first, copy)]
-            ):
+            if (first := archive.history.machines.get(META_GROUP)) and (times := [*self._claimed(first)]):
                 self._back_up(archive, Moment(self._random.choice(times)), may_be_absent=True)
         except ArchiveError as error:
             if not copy.has_losses:
                 raise self._violation(copy, f"a moment that it claims cannot be read: {error}") from error
 
-    def _claimed(self, machine: MachineHistory, copy: ArchiveCopy) -> Iterator[Micros]:
+    def _claimed(self, machine: MachineHistory) -> Iterator[Micros]:
         for span in machine.found.spans():
             yield from (span.start, span.end)
             yield from (self._random.randint(span.start, span.end) for _ in range(_MOMENTS_PER_SPAN))
@@ -149,8 +147,9 @@ class _Checker:
 
     def check_restore_without_removal(self, copy: ArchiveCopy) -> None:
         """Leaving out a change of the list of groups gives a valid backup, or an error."""
+        archive = self._open(copy)
         changes = [
-            f"{self._open(copy).history.machines[META_GROUP].name}:{entry.index}.{ordinal}"
+            f"{archive.history.machines[META_GROUP].name}:{entry.index}.{ordinal}"
             for entry in self._logs[META_GROUP]
             if entry.kind is EntryKind.COMMANDS
             for ordinal, command in enumerate(decode_commands(entry.payload))
@@ -158,7 +157,7 @@ class _Checker:
         ]
         try:
             if changes:
-                self._back_up(self._open(copy), LATEST, may_be_absent=False, without=changes[-1:])
+                self._back_up(archive, LATEST, may_be_absent=False, without=changes[-1:])
         except ArchiveError:
             self._count("restore-without-rejected")
 
