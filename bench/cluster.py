@@ -10,7 +10,7 @@ from bench.process_group import ProcessGroup
 from bench.processes import START_SECONDS, Child, ChildFailed, python
 from bench.watched import LoopGap, read_gaps
 from raftlog.admin import Operator, Refused, StatusReply, Unreachable
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.operations.bootstrap import initialise
 
 _POLL_SECONDS = 0.05
@@ -40,7 +40,7 @@ class RaftlogNodes(ProcessGroup):
         self._source = source
 
     def start(self) -> None:
-        for number, port in enumerate(free_ports(self._count), 1):
+        for number, port in enumerate(reserve_ports(self._count), 1):
             self._start(f"n{number}", f"127.0.0.1:{port}")
         try:
             self.addresses = self._leader_first(asyncio.run(initialise_cluster(tuple(self._nodes))))
@@ -62,7 +62,7 @@ class RaftlogNodes(ProcessGroup):
 
     def join(self) -> str:
         """Start one more node, which joins the cluster; returns its address."""
-        address = f"127.0.0.1:{free_ports(1)[0]}"
+        address = f"127.0.0.1:{reserve_ports(1)[0]}"
         self._count += 1
         self._start(f"n{self._count}", address, "--join", self.addresses[0])
         self.addresses += (address,)

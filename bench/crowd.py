@@ -15,7 +15,7 @@ import click
 
 from bench.processes import Child, python
 from raftlog.client import Client, Ok
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from statemachines.kv import KeyValue
 
 CONNECTING_AT_ONCE = 12
@@ -48,7 +48,7 @@ async def _connect(address: str, clients: int) -> None:
 
 
 def _measure(files: int, clients: int, processes: int, folder: pathlib.Path) -> Counter[str]:
-    address = f"127.0.0.1:{free_ports(1)[0]}"
+    address = f"127.0.0.1:{reserve_ports(1)[0]}"
     raftlog = [sys.executable, "-m", "raftlog"]
     serve = ["serve", "--data-dir", str(folder / "node"), "--listen", address, "--parent-fd", "0"]
     limited = ["bash", "-c", f'ulimit -n {files}; exec "$@"', "node", *raftlog, *serve]

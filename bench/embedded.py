@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from bench.client_load import RaftlogTarget
 from bench.cluster import RaftlogNodes, initialise_cluster
 from raftlog.admin import Operator
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.core.ids import META_GROUP
 from raftlog.node.collecting import Collector
 from raftlog.server import Address, ServeOptions, Server
@@ -18,7 +18,7 @@ class EmbeddedFollowers(RaftlogNodes):
     """Two nodes that wait for the third; `addresses` has that one first, which is the load generator's."""
 
     def start(self) -> None:
-        self.addresses = tuple(f"127.0.0.1:{port}" for port in free_ports(3))
+        self.addresses = tuple(f"127.0.0.1:{port}" for port in reserve_ports(3))
         for number, address in enumerate(self.addresses[1:], 1):
             self._start(f"follower-{number}", address)
 

@@ -15,7 +15,7 @@ import click
 
 from bench.process_group import ProcessGroup
 from bench.processes import START_SECONDS, Child, ChildFailed
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 
 SOURCE = pathlib.Path(__file__).with_name("etcd_load.go")
 LIBRARIES = pathlib.Path("/usr/share/gocode")
@@ -97,7 +97,7 @@ class EtcdNodes(ProcessGroup):
     """Three members of etcd."""
 
     def start(self) -> None:
-        ports = free_ports(2 * len(NODES))
+        ports = reserve_ports(2 * len(NODES))
         peers = dict(zip(NODES, ports, strict=False))
         for name, port in zip(NODES, ports[len(NODES) :], strict=True):
             self._start(name, f"127.0.0.1:{port}", peers)

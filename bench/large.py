@@ -37,7 +37,7 @@ from bench.writers import Writers
 from raftlog import Client
 from raftlog.admin import Operator, StatusReply
 from raftlog.client.outcome import Ok
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.node.snapshots.retention import Retention
 from statemachines.kv import KeyValue
 
@@ -128,7 +128,7 @@ class Large(msgspec.Struct, frozen=True):
 
 def measure_long_log(directory: pathlib.Path, entries: int, keys: int, steps: Steps) -> LongLog:
     """Write a log with the default retention, then restart the node."""
-    (port,) = free_ports(1)
+    (port,) = reserve_ports(1)
     home, address = directory / "long", f"127.0.0.1:{port}"
     home.mkdir()
     steps.begin(f"write {entries:,} entries", entries)
@@ -206,7 +206,7 @@ def measure_snapshots(
     directory: pathlib.Path, by: str, keys: int, seconds: float, rounds: int, steps: Steps
 ) -> Snapshots:
     """Put load on a node with `keys` keys, alternately without a snapshot and while one is taken."""
-    (port,) = free_ports(1)
+    (port,) = reserve_ports(1)
     home, address = directory / f"state-{by}", f"127.0.0.1:{port}"
     command = python("bench.large_node", "watched", str(home), address, by)
     with Child("the node", command, directory / "watched.stderr") as child:

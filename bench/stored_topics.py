@@ -19,7 +19,7 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined] # it is there, and documented
 
 from raftlog.admin import Operator
-from raftlog.cluster import LocalCluster, free_ports
+from raftlog.cluster import LocalCluster, reserve_ports
 from raftlog.core.ids import META_GROUP
 from raftlog.operations.snapshot import take_snapshot
 from statemachines.topics.cli import MACHINE
@@ -31,7 +31,7 @@ _SECONDS = 600
 async def main(gigabytes: float) -> None:
     """Start the nodes, fill them, and print each figure as soon as it is known."""
     with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
-        (port,) = free_ports(1)
+        (port,) = reserve_ports(1)
         async with (
             LocalCluster(Path(directory), nodes=3, machine=MACHINE, front_end_port=port) as cluster,
             Operator() as operator,

@@ -4,7 +4,7 @@ import importlib.util
 
 from bench.process_group import ProcessGroup
 from bench.processes import Child, python
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 
 
 def missing_packages() -> str | None:
@@ -16,7 +16,7 @@ class SyncObjFollowers(ProcessGroup):
     """Two followers; `addresses` has the leader's first, which is the load generator's."""
 
     def start(self) -> None:
-        self.addresses = tuple(f"127.0.0.1:{port}" for port in free_ports(3))
+        self.addresses = tuple(f"127.0.0.1:{port}" for port in reserve_ports(3))
         for number, address in enumerate(self.addresses[1:], 1):
             others = [each for each in self.addresses if each != address]
             name = f"follower-{number}"

@@ -14,7 +14,7 @@ from pathlib import Path
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined] # it is there, and documented
 
-from raftlog.cluster import LocalCluster, free_ports
+from raftlog.cluster import LocalCluster, reserve_ports
 from statemachines.topics.cli import MACHINE
 
 BYTES, PARTITIONS, ROUNDS = 100, 3, 5
@@ -26,7 +26,7 @@ _SECONDS = 120
 async def main() -> None:
     """Start the nodes, measure, and print a table."""
     with tempfile.TemporaryDirectory() as directory:
-        (port,) = free_ports(1)
+        (port,) = reserve_ports(1)
         async with LocalCluster(Path(directory), nodes=3, machine=MACHINE, front_end_port=port) as cluster:
             await cluster.until_serving()
             await asyncio.to_thread(measure, ",".join(cluster.front_ends))

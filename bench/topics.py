@@ -16,7 +16,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined] # it is there, and documented
 
 from raftlog import Client
-from raftlog.cluster import LocalCluster, free_ports
+from raftlog.cluster import LocalCluster, reserve_ports
 from statemachines.topics import Topics
 from statemachines.topics.cli import MACHINE
 
@@ -30,7 +30,7 @@ Settings: TypeAlias = dict[str, str | int | float | bool]
 async def main() -> None:
     """Start the nodes, measure, and print a table."""
     with tempfile.TemporaryDirectory() as directory:
-        (port,) = free_ports(1)
+        (port,) = reserve_ports(1)
         async with LocalCluster(Path(directory), nodes=3, machine=MACHINE, front_end_port=port) as cluster:
             await cluster.until_serving()
             await asyncio.to_thread(measure, ",".join(cluster.front_ends))

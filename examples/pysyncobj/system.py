@@ -21,7 +21,7 @@ from jepsen_like.real.trial import Trial
 from jepsen_like.sim.faults import AnyFault, Transfer
 from jepsen_like.workloads.workload import CheckerVerdict, Request, Workload
 from raftlog import CallFailed, CallUnknown
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.core.ids import Index
 from raftlog.machine.result import Refusal
 
@@ -119,7 +119,7 @@ class SyncObjNodes(NodeCluster[Host]):
 
     def __init__(self, trial: Trial, directory: Path, random: Random) -> None:
         names = [f"n{number}" for number in range(1, trial.nodes + 1)]
-        addresses = [f"127.0.0.1:{port}" for port in free_ports(2 * trial.nodes)]
+        addresses = [f"127.0.0.1:{port}" for port in reserve_ports(2 * trial.nodes)]
         raft = addresses[: trial.nodes]
         self.network = Network(dict(zip(names, raft, strict=True)), random)
         self.hosts = {

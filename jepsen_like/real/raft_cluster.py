@@ -25,7 +25,7 @@ from jepsen_like.sim.faults import LEADER
 from jepsen_like.sim.nemesis.links import between
 from raftlog import BlockingClient, StateMachine
 from raftlog.clock import SystemClock
-from raftlog.cluster import LOCALHOST, free_ports
+from raftlog.cluster import LOCALHOST, reserve_ports
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.naming import MachineFlag, default_name, name_objection, why_not_importable
 from raftlog.server import BadMachine, load_machine
@@ -293,7 +293,7 @@ def raft_cluster(
                 host.setting, machine_name=name, further_machines=dict(further)
             )
         if has_front_end:
-            for host, port in zip(cluster.hosts.values(), free_ports(nodes), strict=True):
+            for host, port in zip(cluster.hosts.values(), reserve_ports(nodes), strict=True):
                 host.setting = msgspec.structs.replace(host.setting, front_end=f"{LOCALHOST}:{port}")
         _wait(loop, cluster.__aenter__())
         try:

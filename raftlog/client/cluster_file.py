@@ -75,7 +75,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise ClusterFailed(f"{directory} is not empty and holds no {FILE}: take another directory")
         except OSError as error:
             raise ClusterFailed(f"{directory} cannot be used: {error.strerror}") from None
-        ports = free_ports(3 if nodes is None else nodes)
+        ports = reserve_ports(3 if nodes is None else nodes)
         entries = (NodeEntry(f"n{n}", f"{LOCALHOST}:{port}") for n, port in enumerate(ports, 1))
         return cls(FORMAT, tuple(entries), machine)
 
@@ -96,7 +96,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of loopback on which no process listens now."""
+    """Return loopback ports that are free now. Prefer `reserve_ports`: another process may choose the same ports."""
     random = Random(SystemClock().entropy())
     found: list[int] = []
     while len(found) < count:
@@ -106,3 +106,20 @@ def free_ports(count: int) -> list[int]:
             if port not in found:
                 found.append(port)
     return found
+
+
+def reserve_ports(count: int) -> list[int]:
+    """Return free loopback ports, which `free_ports` then skips for about a minute, in every process.
+
+    Each port is left with a connection in TIME_WAIT, so a server must set `SO_REUSEADDR`, as gRPC and asyncio do.
+    """
+    ports = free_ports(count)
+    for port in ports:
+        with (
+            suppress(OSError),  # a port that cannot be reserved is still free
+            socket.create_server((LOCALHOST, port)) as listener,
+            socket.create_connection((LOCALHOST, port), timeout=1),
+        ):
+            listener.settimeout(1)
+            listener.accept()[0].close()  # the side that closes first enters TIME_WAIT
+    return ports

@@ -11,6 +11,7 @@ from raftlog.client.cluster_file import (
     ClusterFile,
     NodeEntry,
     free_ports,
+    reserve_ports,
 )
 from raftlog.cluster.local import LocalCluster
 
@@ -23,4 +24,5 @@ __all__ = [
     "LocalCluster",
     "NodeEntry",
     "free_ports",
+    "reserve_ports",
 ]

@@ -14,7 +14,14 @@ import msgspec
 from raftlog.admin import Operator, StatusReply, Unreachable
 from raftlog.admin.messages import read_start
 from raftlog.admin.values import StartProgress
-from raftlog.client.cluster_file import FORMAT, LOCALHOST, ClusterFailed, ClusterFile, NodeEntry, free_ports
+from raftlog.client.cluster_file import (
+    FORMAT,
+    LOCALHOST,
+    ClusterFailed,
+    ClusterFile,
+    NodeEntry,
+    reserve_ports,
+)
 from raftlog.clock import SystemClock
 from raftlog.cluster.foreign import refuse_foreign_nodes
 from raftlog.cluster.process import NodeProcess
@@ -308,7 +315,7 @@ class LocalCluster:
         """
         names = (f"n{number}" for number in range(1, len(self) + 1_000))
         name = next(name for name in names if name not in self.names and not (self.directory / name).exists())
-        (port,) = free_ports(1)
+        (port,) = reserve_ports(1)
         process = NodeProcess(self.directory, NodeEntry(name, f"{LOCALHOST}:{port}", joins=True))
         self._processes.append(process)
         self._write()
@@ -429,7 +436,7 @@ class LocalCluster:
         if self._http_port != 0:
             return _counted_from(self._http_port, entry)
         while entry.name not in self._free_http_ports:
-            (port,) = free_ports(1)
+            (port,) = reserve_ports(1)
             if port not in self._free_http_ports.values() and f"{LOCALHOST}:{port}" not in self.addresses:
                 self._free_http_ports[entry.name] = port
         return f"{LOCALHOST}:{self._free_http_ports[entry.name]}"

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from raftlog.cli.exits import Exit
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from tests.cli.running import raftlog, running_node, serving_node
 
 pytestmark = pytest.mark.real
@@ -36,7 +36,7 @@ def founder(tmp_path: Path) -> Iterator[str]:
 
 @pytest.mark.slow
 def test_the_command_that_joins_a_node_also_restarts_it(founder: str, tmp_path: Path) -> None:
-    (port,) = free_ports(1)
+    (port,) = reserve_ports(1)
     flags = (*QUICK, "--join", founder, "--listen", f"127.0.0.1:{port}")
     with running_node(tmp_path / "n2", *flags) as node:
         node.event("is a member now")

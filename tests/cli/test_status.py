@@ -9,7 +9,7 @@ from rich.console import Console
 
 from raftlog.admin import Forbidden, GroupStatus, StatusReply, Unreachable
 from raftlog.cli.commands.status import as_table
-from raftlog.cluster import FORMAT, ClusterFile, NodeEntry, free_ports
+from raftlog.cluster import FORMAT, ClusterFile, NodeEntry, reserve_ports
 from raftlog.operations.status import Answers, as_values, remarks, verdict
 from raftlog.pb.admin_pb2 import Can, ClockOffset, Member
 from raftlog.server.runtime import runtime
@@ -39,7 +39,7 @@ def test_problems_of_nodes_stand_below_the_table() -> None:
 
 
 def test_a_node_of_a_directory_is_shown_with_the_error_that_ended_it(tmp_path: Path) -> None:
-    ports = free_ports(2)
+    ports = reserve_ports(2)
     entries = tuple(NodeEntry(f"n{n}", f"127.0.0.1:{port}") for n, port in enumerate(ports, 1))
     ClusterFile(FORMAT, entries).write(tmp_path)
     (tmp_path / "n1.log").write_text("event=started\nraftlog: Shop.sell(5) answered 5, and now answers 0\n")

@@ -11,7 +11,7 @@ from examples.pysyncobj.system import OnSyncObj, SyncObjClient
 from jepsen_like.workloads.registers import Registers
 from jepsen_like.workloads.workload import Request
 from raftlog import CallFailed, CallUnknown
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 
 pytestmark = pytest.mark.real
 
@@ -64,7 +64,7 @@ async def test_each_answer_of_a_node_has_its_outcome() -> None:
 
 
 async def test_a_call_fails_if_the_node_cannot_be_reached_and_the_next_one_uses_another() -> None:
-    (closed,) = free_ports(1)
+    (closed,) = reserve_ports(1)
     async with node({"ok": 1}) as address, SyncObjClient([f"127.0.0.1:{closed}", address]) as client:
         with pytest.raises(CallFailed):
             await client.call("add", 1)

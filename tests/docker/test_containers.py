@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT = 180.0
@@ -40,7 +40,7 @@ class Containers:
 
     def __init__(self) -> None:
         self._compose = [*compose_command(), "--project-name", f"raftlogtest{os.getpid()}"]
-        ports = free_ports(3)
+        ports = reserve_ports(3)
         self._environ = os.environ | {f"RAFTLOG_PORT_{n}": str(port) for n, port in enumerate(ports, 1)}
         self._environ["RAFTLOG_NODES"] = ",".join(f"127.0.0.1:{port}" for port in ports)
 

@@ -87,7 +87,7 @@ class _Reader:
 
 
 def _three_ports() -> int:
-    """The first of three free ones in a row, below those that the system and `free_ports` give out."""
+    """The first of three free ones in a row, below those that the system and `reserve_ports` give out."""
     random = Random(os.getpid())
     while True:
         first = random.randrange(12_000, 15_000)

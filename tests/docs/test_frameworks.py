@@ -15,7 +15,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from jepsen_like.real.raft_cluster import raft_cluster
-from raftlog.client.cluster_file import FORMAT, ClusterFile, NodeEntry, free_ports
+from raftlog.client.cluster_file import FORMAT, ClusterFile, NodeEntry, reserve_ports
 from raftlog.machine.contract import SESSIONS
 from raftlog.machine.session_table.sessions import Sessions
 from tests.cli.running import TIMEOUT
@@ -121,7 +121,7 @@ def sell(port, item):
 
 
 def test_ctrl_c_ends_uvicorn_whether_web_sockets_were_closed_or_are_open(folder, sessions):
-    (port,) = free_ports(1)
+    (port,) = reserve_ports(1)
     url = f"ws://127.0.0.1:{port}/sales"
     with running(folder, f"uvicorn with_fastapi:app --port {port}", signal.SIGINT) as server:
         sell(port, "history")
@@ -151,7 +151,7 @@ def test_a_program_leaves_no_session(folder, sessions, program):
 
 @pytest.mark.parametrize("app", ["--preload with_flask:app", "project:application"], ids=["Flask", "Django"])
 def test_each_worker_of_gunicorn_opens_a_session_and_closes_it(folder, sessions, app):
-    (port,) = free_ports(1)
+    (port,) = reserve_ports(1)
     with running(folder, f"gunicorn --workers 2 --no-control-socket --bind 127.0.0.1:{port} {app}"):
         assert sell(port, "tea")["takings"] + 3 == sell(port, "tea")["takings"]
         assert sessions() in (1, 2)

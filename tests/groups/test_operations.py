@@ -13,7 +13,7 @@ import pytest
 
 from raftlog import CallFailed, CallUnknown, Client, Machine, command, query
 from raftlog.admin import Operator, StatusReply
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from statemachines.kv import KeyValue
 from tests.cli.running import ROOT, TIMEOUT, RunningNode, raftlog, running_node
 from tests.groups.machines import Notes
@@ -77,7 +77,7 @@ class Nodes:
     def __init__(self, folder: Path, stack: ExitStack) -> None:
         self._folder, self._stack = folder, stack
         names = "n1", "n2", "n3", "n4", "restored"
-        self.address = {name: f"127.0.0.1:{port}" for name, port in zip(names, free_ports(5), strict=True)}
+        self.address = {name: f"127.0.0.1:{port}" for name, port in zip(names, reserve_ports(5), strict=True)}
         self.running: dict[str, RunningNode] = {}
 
     async def start(self, name: str, source: str, *flags: str) -> None:

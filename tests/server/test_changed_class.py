@@ -17,7 +17,7 @@ from raftlog import CheckFailed, check_upgrade
 from raftlog.admin import Operator
 from raftlog.client import Client
 from raftlog.clock import SystemClock
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.core.ids import META_GROUP
 from raftlog.core.settings import Settings
 from raftlog.core.versions import MANY_GROUPS
@@ -137,7 +137,7 @@ async def test_an_imported_constant_is_a_part_of_the_class(shop: Edit, tmp_path:
 
 
 async def test_what_a_node_missed_is_compared_once_it_has_it(shop: Edit, tmp_path: Path) -> None:
-    addresses = [Address("127.0.0.1", port) for port in free_ports(3)]
+    addresses = [Address("127.0.0.1", port) for port in reserve_ports(3)]
     old, places = shop(), [str(each) for each in addresses]
     served = {"machine": old.Shop, "settings": Settings()}
     async with AsyncExitStack() as others, Operator() as operator:

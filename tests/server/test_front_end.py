@@ -6,7 +6,7 @@ import ssl
 import pytest
 
 from raftlog import Machine, command, query
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.operations.certificates import Authority
 from raftlog.operations.discovery import InitialCluster
 from raftlog.server import Address, BadOptions, CannotServe, ServeOptions, Server
@@ -56,7 +56,7 @@ class LinesFrontEnd:
 
 
 def options(tmp_path, **more):
-    (port,) = free_ports(1)
+    (port,) = reserve_ports(1)
     initial = InitialCluster((f"127.0.0.1:{port}",), 1)
     more = {"machine": Lines, "listen": Address("127.0.0.1", port), "initial": initial, **more}
     return node_options(tmp_path / "data", front_end=HERE, **more)

@@ -11,7 +11,7 @@ from grpc_reflection.v1alpha import reflection_pb2
 
 from raftlog.admin import Forbidden, Operator
 from raftlog.client import Client
-from raftlog.client.cluster_file import free_ports
+from raftlog.client.cluster_file import reserve_ports
 from raftlog.client.subscription import SubscriptionRefused
 from raftlog.clock import SystemClock
 from raftlog.core.ids import ClusterId
@@ -170,7 +170,7 @@ async def test_nodes_with_different_access_lists_stay_connected(directory):
 
 async def test_nodes_form_a_cluster_without_being_in_an_access_list(directory):
     (directory / "access.toml").write_text('[admin]\nnames = ["ops"]')
-    ports = free_ports(2)
+    ports = reserve_ports(2)
     addresses = [f"127.0.0.1:{port}" for port in ports]
     async with AsyncExitStack() as stack:
         for port in ports:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftlog.admin import StatusReply
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.core.settings import Settings
 from raftlog.operations.bootstrap import CannotInitialise, NotReady
 from raftlog.operations.discovery import InitialCluster, record
@@ -32,7 +32,7 @@ def options(root: Path, host: str, port: int, initial: InitialCluster) -> ServeO
 async def test_three_nodes_discover_each_other_and_form_a_cluster(
     shared: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (port,) = free_ports(1)
+    (port,) = reserve_ports(1)
     initial = InitialCluster(tuple(f"{host}:{port}" for host in HOSTS), 3)
     if shared:
         up: list[str] = []  # a name service lists pods as they come up
@@ -58,7 +58,7 @@ async def test_three_nodes_discover_each_other_and_form_a_cluster(
 @pytest.mark.real
 @pytest.mark.linux
 async def test_a_wiped_node_waits_and_reports_the_reason(tmp_path: Path) -> None:
-    (port,) = free_ports(1)
+    (port,) = reserve_ports(1)
     initial = InitialCluster(tuple(f"{host}:{port}" for host in HOSTS[:2]), 2)
     async with Server(options(tmp_path, HOSTS[0], port, initial)):
         async with Server(options(tmp_path, HOSTS[1], port, initial)):

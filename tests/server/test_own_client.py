@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from raftlog import AnswerLater, CallFailed, Machine, query
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.core.ids import META_GROUP
 from raftlog.core.settings import Settings
 from raftlog.operations.discovery import InitialCluster
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.real
 
 
 async def test_it_needs_no_connection_to_its_own_node_and_follows_the_leader(tmp_path):
-    addresses = tuple(f"127.0.0.1:{port}" for port in free_ports(2))
+    addresses = tuple(f"127.0.0.1:{port}" for port in reserve_ports(2))
     async with AsyncExitStack() as stack:
         more = {"initial": InitialCluster(addresses, 2), "settings": Settings()}
         own, other = [

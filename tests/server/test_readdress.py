@@ -8,7 +8,7 @@ import pytest
 
 from raftlog.admin import Operator, StatusReply
 from raftlog.client import Client
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.operations.bootstrap import initialise
 from raftlog.server import Address, Server
 from statemachines.counter import Counter
@@ -22,7 +22,7 @@ NAMES = ("n1", "n2", "n3")
 
 
 def free_addresses(count: int) -> list[str]:
-    return [f"127.0.0.1:{port}" for port in free_ports(count)]
+    return [f"127.0.0.1:{port}" for port in reserve_ports(count)]
 
 
 def node(directory: Path, address: str) -> Server:

@@ -12,7 +12,7 @@ import pytest
 from raftlog.admin import Operator, Unreachable
 from raftlog.client import Client, Failed
 from raftlog.clock import Clock
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.server import Address, Server
 from raftlog.server.start import Start
 from raftlog.testing.loop import run
@@ -78,7 +78,7 @@ def test_the_progress_of_a_start_counts_all_groups() -> None:
 
 @pytest.mark.real
 async def test_a_node_that_reads_its_log_reports_progress_and_refuses_calls(tmp_path: Path) -> None:
-    listen, http = (Address("127.0.0.1", port) for port in free_ports(2))
+    listen, http = (Address("127.0.0.1", port) for port in reserve_ports(2))
     async with member(tmp_path, KeyValue):
         pass
     (tmp_path / "wait").touch()

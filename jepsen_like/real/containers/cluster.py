@@ -13,7 +13,7 @@ from jepsen_like.real.containers.engine import compose_command, docker, run_comm
 from jepsen_like.real.network.network import Network
 from jepsen_like.real.nodes.raftlog_cluster import RaftlogCluster
 from jepsen_like.real.system import HostFailed
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.core.ids import Index
 
 NODES = ("n1", "n2", "n3")
@@ -32,7 +32,7 @@ class ContainerCluster(RaftlogCluster[Container]):
         self._file = file
         self._directory = directory
         self._project = f"{PREFIX}{os.getpid()}-{random.randrange(1 << 16):04x}"
-        ports = free_ports(len(NODES))
+        ports = reserve_ports(len(NODES))
         self._environment = {"RAFTLOG_MACHINE": machine}
         self._environment |= {f"RAFTLOG_PORT_{number}": str(port) for number, port in enumerate(ports, 1)}
         self._compose: Sequence[str] = ()

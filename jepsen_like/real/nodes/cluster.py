@@ -17,7 +17,7 @@ from jepsen_like.real.nodes.host import Host
 from jepsen_like.real.nodes.membership import MemberChanges
 from jepsen_like.real.nodes.raftlog_cluster import RaftlogCluster
 from jepsen_like.sim.faults import How
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.operations.bootstrap import initialise
 
 
@@ -94,4 +94,4 @@ class ProcessCluster(RaftlogCluster[Host]):
 
 
 def _loopback_addresses(names: Sequence[str]) -> dict[str, str]:
-    return {name: f"127.0.0.1:{port}" for name, port in zip(names, free_ports(len(names)), strict=True)}
+    return {name: f"127.0.0.1:{port}" for name, port in zip(names, reserve_ports(len(names)), strict=True)}

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftlog.client import Client
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.core.settings import Settings
 from raftlog.operations.discovery import InitialCluster
 from raftlog.server import Address, Server
@@ -28,7 +28,7 @@ async def start(stack: AsyncExitStack, root: Path, name: str, ports: dict[str, i
 
 
 async def test_the_console_shows_and_controls_the_cluster(tmp_path: Path) -> None:
-    ports = dict(zip(NODES, free_ports(3), strict=True))
+    ports = dict(zip(NODES, reserve_ports(3), strict=True))
     async with (
         AsyncExitStack() as rest,
         AsyncExitStack() as second,

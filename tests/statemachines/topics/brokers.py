@@ -5,7 +5,7 @@ import threading
 from contextlib import AsyncExitStack, contextmanager
 
 from raftlog import decode_result, encode_call
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from raftlog.core.settings import Settings
 from raftlog.operations.discovery import InitialCluster
 from raftlog.server import Address, ServeOptions, Server
@@ -15,7 +15,7 @@ from statemachines.topics import Topics
 @contextmanager
 def brokers(directory, count=1, **options):
     """Run so many nodes; gives the addresses for clients. `options` are those of `ServeOptions`."""
-    ports = free_ports(2 * count)
+    ports = reserve_ports(2 * count)
     nodes, fronts = ports[:count], ports[count:]
     started, stop = threading.Event(), asyncio.Event()
     loop = asyncio.new_event_loop()

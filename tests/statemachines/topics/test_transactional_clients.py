@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from raftlog.cluster import free_ports
+from raftlog.cluster import reserve_ports
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka import transaction_requests
 from tests.cli.running import raftlog
@@ -178,8 +178,8 @@ def test_an_abandoned_transaction_ends_by_its_timeout_or_by_an_operator(address)
 
 def test_status_names_the_oldest_transaction_and_a_command_aborts_it(tmp_path, monkeypatch):
     monkeypatch.setattr(transaction_requests, "_SHORT_SECONDS", 0)
-    ports = free_ports(2)
-    monkeypatch.setattr("tests.statemachines.topics.brokers.free_ports", lambda _: ports)
+    ports = reserve_ports(2)
+    monkeypatch.setattr("tests.statemachines.topics.brokers.reserve_ports", lambda _: ports)
     with brokers(tmp_path) as (address,), Connection(address) as connection:
         node, producer = f"--node=127.0.0.1:{ports[0]}", Producer(connection, "hanging")
         producer.write()

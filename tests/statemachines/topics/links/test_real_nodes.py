@@ -12,7 +12,7 @@ import pytest
 from bench.links import MACHINES, follow_and_replay
 from raftlog import BlockingClient
 from raftlog.cli.exits import Exit
-from raftlog.cluster import LocalCluster, free_ports
+from raftlog.cluster import LocalCluster, reserve_ports
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql, Statement
 from statemachines.topics import Topics
@@ -113,7 +113,7 @@ class Load:
 
 
 async def on_cluster(directory, work, **options):
-    front_end, http = free_ports(2)
+    front_end, http = reserve_ports(2)
     flags = ("--http", f"127.0.0.1:{http}")
     async with LocalCluster(directory, nodes=1, front_end_port=front_end, flags=flags, **options) as cluster:
         await cluster.until_serving()
