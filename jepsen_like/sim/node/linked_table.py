@@ -66,6 +66,10 @@ class LinkedTable:
         self._versions = itertools.count(1)
         self._changes: deque[TableChange] = deque()
         self._has_tables = self._has_links = False
+        self._relinked_at = 0
+        """The next version of a row when the table was last linked again."""
+        self._stale_before = 0
+        """The topic may have missed the deletion of rows with a lower version; see `_rows_after`."""
 
     def request(self, fault: ChangeTable) -> str:
         """Queue a change of the table for the client."""
@@ -132,8 +136,11 @@ class LinkedTable:
         )
 
     async def _change(self, caller: Caller, how: TableChange) -> None:
+        if how not in ("relink", "empty"):
+            self._stale_before = self._relinked_at
         match how:
             case "relink":
+                self._relinked_at = next(self._versions)
                 self._has_links = False  # also if the outcome is unknown
                 await caller.call(Topics.remove_link, _TO_TOPIC.name)
             case "empty":
@@ -205,7 +212,8 @@ class LinkedTable:
         if not all(map(_has_caught_up, statuses.values())):
             return f"the links are {statuses}"
         source = await self._rows(caller, SOURCE)
-        if (in_topic := _rows_after(await self._records(caller, _TOPIC, self._options.partitions))) != source:
+        records = await self._records(caller, _TOPIC, self._options.partitions)
+        if (in_topic := _rows_after(records, self._stale_before)) != source:
             return f"the topic has the rows {in_topic}, and the source has {source}"
         if (copy := await self._rows(caller, COPY)) != source:
             return f"the copy has the rows {copy}, and the source has {source}"
@@ -260,8 +268,12 @@ def _comparable(rows: Iterator[Row]) -> list[Row]:
     return sorted(((int(row[0]), *row[1:]) for row in rows), key=lambda row: (row[0], repr(row)))
 
 
-def _rows_after(records: list[Message]) -> list[Row]:
+def _rows_after(records: list[Message], stale_before: int = 0) -> list[Row]:
     """Return the rows that a consumer of the topic ends with.
+
+    A new link's snapshot deletes the rows that vanished while no link recorded changes. If the table is rebuilt before
+    that snapshot is complete, the next snapshot deletes them, and an insert may meet such a row first. The versions of
+    those rows are below `stale_before`.
 
     Raises:
         Violation: a change does not begin where the previous change of its key ended, so one was lost or repeated.
@@ -274,7 +286,12 @@ def _rows_after(records: list[Message]) -> list[Row]:
                 raise Violation("link", f"the topic has a tombstone for {record.key!r} without a deletion")
             continue
         change = json.loads(record.value)
-        if change["op"] != "r" and change["before"] != previous:
+        replaces_stale_row = (
+            change["op"] == "c"
+            and previous
+            and previous["version"] < stale_before <= change["after"]["version"]
+        )
+        if change["op"] != "r" and change["before"] != previous and not replaces_stale_row:
             raise Violation("link", f"in the topic, {change} follows the row {previous}")
         if change["after"] is not None:
             rows[record.key] = change["after"]

@@ -36,6 +36,7 @@ SOURCE, COPY = "source", "copy"
 UNLIMITED_LOG = 1_000_000
 """A `Snapshotting.most` that no run reaches: the nodes keep every entry that an archive needs."""
 _MAX_OTHER_GROUPS = 2
+_BETWEEN_RUNS = "between-runs"
 _TROUBLES: tuple[Literal["down", "full", "slow", "lost-replies", "conflicts"], ...] = (
     "down",
     "full",
@@ -74,6 +75,8 @@ def with_archive_or_links(plan: Plan) -> Plan:
         archive = _archiving(random)
         plan = replace(plan, archive=archive)
         faults += _archive_faults(random, archive, plan.span)
+        if not (archive.archivers or has_links) and random.random() < 0.5:
+            plan, faults = _with_group_between_runs(random, plan, faults)
     return replace(plan, faults=tuple(sorted(faults, key=lambda fault: fault.at)))
 
 
@@ -99,6 +102,19 @@ def _lighter(plan: Plan) -> Plan:
             takes=tuple(min(each, 50_000) for each in snapshot.takes),
         ),
     )
+
+
+def _with_group_between_runs(
+    random: Random, plan: Plan, faults: list[AnyFault]
+) -> tuple[Plan, list[AnyFault]]:
+    """Model a nightly `--once`: between two runs, a group is added, compacts its log, and may be removed again."""
+    faults = [each for each in faults if _is_restart(each) and each.at > plan.span // 2]
+    faults += [ArchiveOnce(at=TIME_BEFORE_FAULTS), AddGroup(at=plan.span // 3, name=_BETWEEN_RUNS)]
+    if random.random() < 0.5:
+        faults.append(RemoveGroup(at=plan.span * 9 // 10, name=_BETWEEN_RUNS))
+    snapshot = replace(plan.snapshot, entries=10, keep=0, most=UNLIMITED_LOG, whole=())
+    workload = replace(plan.workload, clients=2, rate=5.0)
+    return replace(plan, last_release=(), snapshot=snapshot, workload=workload), faults
 
 
 def _is_restart(fault: AnyFault) -> bool:

@@ -32,8 +32,8 @@ _CHECK_EVERY: Micros = 2_000_000
 _SETTLE: Micros = 120_000_000
 """Within this time after the faults, the archive must be complete and confirmed, or `status` must say why not."""
 _CLONE_ARCHIVER = "archiver of the clone"
-_CLONE_SECONDS = 4.0
-"""How long the clone's archiver runs."""
+_CLONE_SECONDS = 2 * MARK_SECONDS
+"""How long the clone's archiver runs. An archiver that starts waits for the next mark before it writes."""
 _EndLater = Callable[[int, Micros, Callable[[], None]], None]
 """Takes a fault's serial number, its duration, and the function that ends the fault."""
 
