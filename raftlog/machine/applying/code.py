@@ -19,6 +19,8 @@ from types import ModuleType
 import xxhash
 
 _INSTALLED = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})
+_OWN_PACKAGES = ("raftlog", "jepsen_like")
+"""These never count as the user's code, not even in a checkout: a test file imports the whole simulator."""
 
 
 @cache
@@ -114,4 +116,4 @@ def _is_users_module(module: ModuleType, packages: set[str]) -> bool:
     if package in packages:
         return True
     place = getattr(module, "__file__", None)
-    return package != "raftlog" and place is not None and not place.startswith(_INSTALLED)
+    return package not in _OWN_PACKAGES and place is not None and not place.startswith(_INSTALLED)

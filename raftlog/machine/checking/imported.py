@@ -128,13 +128,20 @@ def import_libraries(file: str) -> None:
         with open(file, encoding="utf-8") as source:
             tree = ast.parse(source.read())
         for node in ast.walk(tree):
-            names = [each.name for each in node.names] if isinstance(node, ast.Import) else []
-            if isinstance(node, ast.ImportFrom) and node.module and not node.level:
-                names = [node.module]
+            if isinstance(node, ast.Import):
+                for each in node.names:
+                    _import_library(each.name)
+            elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+                _import_library(node.module, *(each.name for each in node.names))
+
+
+def _import_library(module: str, *names: str) -> None:
+    """Import a module unless it is the user's, and look up names in it, because a package may load them lazily."""
+    if module.partition(".")[0] in _HEAVY:
+        with suppress(Exception):
+            imported = importlib.import_module(module)
             for name in names:
-                if name.partition(".")[0] in _HEAVY:
-                    with suppress(Exception):
-                        importlib.import_module(name)
+                getattr(imported, name, None)
 
 
 _HEAVY = sys.stdlib_module_names | {

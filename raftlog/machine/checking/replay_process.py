@@ -10,6 +10,7 @@ from functools import partial
 import msgspec
 
 from raftlog.core.entry import Entry
+from raftlog.machine.applying.code import thread_locals
 from raftlog.machine.checking.altered import alter
 from raftlog.machine.checking.imported import ImportedValue, ImportWatch, import_libraries
 from raftlog.machine.checking.steps import StepTrace, apply_in_steps
@@ -57,6 +58,8 @@ def main() -> None:
     except Exception as error:  # noqa: BLE001 - whatever an import raises is for the caller to show
         caller.send(ReplayReply(problem=describe_error(error)))
         return
+    if isinstance(make, type):
+        thread_locals(make)  # fills a cache of parsed modules, which every fork would otherwise fill again
     gc.disable()  # every fork would collect at the same command, and call that command slow
     caller.send(ReplayReply(imported=watch.values()))
     while (request := caller.receive(ReplayRequest)) is not None:
