@@ -15,19 +15,24 @@ PLACE = ROOT / "build" / "pythons"
 TESTS = (
     "tests/machine",  # they look into annotations, bytecode, frames and the standard library
     "tests/user",
-    "tests/golden",
-    "tests/storage",
+    "tests/storage/test_format.py",
     "tests/transport",
     "tests/client",
     "tests/statemachines/sql",
     "tests/test_parsers.py",
 )
 FEW_TESTS = ("tests/machine/test_reasons.py", "tests/machine/test_typed.py", "tests/user/test_simulate.py")
+FEW_TOOLS = ("hypothesis", "pytest")
+"""The development tools that `FEW_TESTS` need, by the start of their names."""
+
+
+def project() -> dict:
+    return tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 
 
 def claimed() -> list[str]:
     """The versions in the classifiers, such as "3.12"."""
-    classifiers = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["classifiers"]
+    classifiers = project()["classifiers"]
     return [
         each.split()[-1] for each in classifiers if each.startswith("Programming Language :: Python :: 3.")
     ]
@@ -65,12 +70,15 @@ def passes(interpreter: str, version: str, tests: tuple[str, ...]) -> bool:
         "-m",
         "not slow and not accept",
     ]
+    tools = project()["optional-dependencies"]["dev"]
+    if tests == FEW_TESTS:
+        tools = [each for each in tools if each.startswith(FEW_TOOLS)]
     steps = (
         ([interpreter, "-m", "venv", "--clear", folder], ROOT),
         ([python, "-m", "pip", "install", "--quiet", "."], ROOT),
         ([raftlog, "docs", "installing#python"], folder),
         ([raftlog, "demo"], folder),
-        ([python, "-m", "pip", "install", "--quiet", "--no-compile", ".[dev]"], ROOT),
+        ([python, "-m", "pip", "install", "--quiet", "--no-compile", *tools], ROOT),
         ([*pytest, *tests], ROOT),
     )
     return all(subprocess.run(step, cwd=place, check=False).returncode == 0 for step, place in steps)

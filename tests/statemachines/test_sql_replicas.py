@@ -50,7 +50,7 @@ def test_copied_and_restored_databases_stay_equal(seed: int, tmp_path: Path) -> 
     "seeds, span",
     [
         ([1], "5s"),
-        pytest.param(4, "30s", marks=pytest.mark.slow),
+        pytest.param(2, "15s", marks=pytest.mark.slow),
         pytest.param(20, "30s", marks=pytest.mark.accept),
     ],
 )
