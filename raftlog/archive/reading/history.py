@@ -64,7 +64,8 @@ class History:
             )
         self.machines = {
             group: MachineHistory(
-                self, GroupFiles(group, self.mark.groups.get(group, GroupMark()), names[group])
+                self,
+                GroupFiles(group, self.mark.groups.get(group, GroupMark()), names[group], self.mark.damaged),
             )
             for group in sorted(names)
         }
@@ -72,7 +73,7 @@ class History:
             self.machines.values()
         ):  # a listing that meets a merge may have neither the old files nor the new
             if not all(each.explains(*hole) for hole in each.found.holes()):
-                each.found = GroupFiles.load(files, each.group, each.found.mark)
+                each.found = GroupFiles.load(files, each.group, each.found.mark, self.mark.damaged)
 
     def note_once(self, text: str) -> None:
         """Say what people should know."""

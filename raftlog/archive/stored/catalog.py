@@ -1,7 +1,7 @@
 """`GroupFiles`: which files an archive has of one group, and which of them a moment needs. It goes by names alone."""
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple, Self
 
@@ -30,8 +30,18 @@ class Chain(NamedTuple):
 class GroupFiles:
     """Invariant: `entries` are sorted, and each begins and ends later than the one before."""
 
-    def __init__(self, group: GroupId, mark: GroupMark, names: Sequence[str]) -> None:
-        """`names` are those in the group's folder. They were listed after the mark was read."""
+    def __init__(
+        self, group: GroupId, mark: GroupMark, names: Sequence[str], damaged: Collection[str] = ()
+    ) -> None:
+        """`names` are the files in the group's folder, listed after the mark was read.
+
+        A file of entries that is in `damaged` is ignored if other files have all its entries.
+        """
+        if suspects := [name for name in damaged if name.startswith(folder(group, "entries"))]:
+            intact = GroupFiles(group, mark, [name for name in names if name not in suspects])
+            ranges = {name: numbers_in(name) for name in suspects}
+            redundant = {name for name, each in ranges.items() if intact.reach(each[0] - 1) >= each[1]}
+            names = [name for name in names if name not in redundant]
         found: dict[str, list[tuple[int, ...]]] = {"entries": [], "snapshots": [], "gaps": []}
         for name in names:
             found.get(name.removeprefix(folder(group)).partition("/")[0], []).append(numbers_in(name))
@@ -53,9 +63,11 @@ class GroupFiles:
                 self._run_ends[at] = self._run_ends[at + 1]
 
     @classmethod
-    def load(cls, files: ArchiveFiles, group: GroupId, mark: GroupMark) -> Self:
-        """List them. Raises StoreFailed."""
-        return cls(group, mark, files.store.names(folder(group)))
+    def load(
+        cls, files: ArchiveFiles, group: GroupId, mark: GroupMark, damaged: Collection[str] = ()
+    ) -> Self:
+        """List a group's files. Raises StoreFailed."""
+        return cls(group, mark, files.store.names(folder(group)), damaged)
 
     def file_with(self, index: Index) -> EntriesFile | None:
         """The one that has an entry."""

@@ -11,7 +11,7 @@ from raftlog.admin import Refused, Unreachable
 from raftlog.admin.archive_values import LogRead, LogWanted
 from raftlog.archive.errors import StoreFailed
 from raftlog.archive.stored.files import compress
-from raftlog.archive.stored.format import Batch, Checkpoint, EntriesFile, GroupMark, folder, numbered
+from raftlog.archive.stored.format import FOREVER, Batch, Checkpoint, EntriesFile, GroupMark, folder, numbered
 from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
 from raftlog.archive.writing.continuity import check_entry, check_witnesses
 from raftlog.core.entry import CommandId, Entry
@@ -264,6 +264,8 @@ class EntryArchiver:
         frames = await self._context.offload(write)
         assert unwritten.last is not None, "a file has an entry"
         self.index, self.time = file.last, file.last_time
+        if file.first == 1 and self.since not in (0, FOREVER):
+            self.since = file.first_time  # it was estimated by the log time of group 0, which may differ
         self._checksum, self._last_size = unwritten.last.checksum, unwritten.last.size
         self.written += unwritten.size
         unwritten.file, unwritten.batches, unwritten.size = None, [], 0

@@ -87,7 +87,8 @@ def find_gaps(
     if group.left_out or not mark.since:
         return []
     born = next((each.first_time for each in usable.entries[:1] if each.first == 1), 0)
-    start, end = max(group.since or mark.since, born), group.ended_at or group.complete_until
+    start = max(group.since or mark.since, born)
+    end = max(group.ended_at or group.complete_until, group.time)  # a node's clock may be behind the log time
     if group.ended_at and not usable.snapshots:
         start = min(start, end)  # however short its life was, the whole state machine is missing
     ranges = [(each, each) for each in mark.kept if start <= each <= end and usable.chain(each) is None]

@@ -193,6 +193,9 @@ class _Checker:
                 raise self._violation(copy, f"nothing was lost, and `status` reports {gap}")
         for group in self._world.groups.values():
             own = [gap for gap in gaps if gap.group == group.id]
+            machine = archive.history.machines.get(group.id)
+            if own and not self._has_right_clocks and not (machine and machine.found.snapshots):
+                continue  # the whole group is reported, in times that need not be those of its own log
             required = self._required(group, copy)
             promised = [
                 each for each in required if not any(gap.start <= each.log_time <= gap.end for gap in own)
