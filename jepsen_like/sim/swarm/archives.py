@@ -114,7 +114,11 @@ def _with_group_between_runs(
         faults.append(RemoveGroup(at=plan.span * 9 // 10, name=_BETWEEN_RUNS))
     snapshot = replace(plan.snapshot, entries=10, keep=0, most=UNLIMITED_LOG, whole=())
     workload = replace(plan.workload, clients=2, rate=5.0)
-    return replace(plan, last_release=(), snapshot=snapshot, workload=workload), faults
+    assert plan.archive is not None, "the plan has an archive"
+    archive = replace(
+        plan.archive, keep=()
+    )  # the rules of these short runs would exclude the group's whole life
+    return replace(plan, last_release=(), snapshot=snapshot, workload=workload, archive=archive), faults
 
 
 def _is_restart(fault: AnyFault) -> bool:
