@@ -112,6 +112,10 @@ class SnapshotArchiver:
             info = msgspec.structs.replace(
                 self._info(running, read, (), 0), birth=decode_membership(read.birth)
             )
+            if self._entries.resumed_at:
+                # An earlier archiver may have encrypted the first entries for other keys. Unknown keys make
+                # a full snapshot due, after which the latest moment needs the current keys only.
+                info = msgspec.structs.replace(info, keys="")
         else:
             manifest, parts = await self._copy_snapshot(address)
             file = SnapshotFile(manifest.meta.last.index, manifest.meta.log_time, read.current_at)
@@ -128,8 +132,6 @@ class SnapshotArchiver:
         """Whether the archive begins with the group's first entry, and the class has never changed."""
         if self.newest_name or not read.birth or read.origin.lineage or self._entries.run_start:
             return False
-        if self._context.files.identity.encrypted and self._entries.resumed_at:
-            return False  # earlier entries may be encrypted for other keys
         found = await self._context.offload(
             GroupFiles.load, self._context.files, self._group, self._entries.mark
         )
