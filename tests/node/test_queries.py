@@ -151,3 +151,13 @@ async def test_a_slow_one_among_many_ends_their_slice(runner: Runner) -> None:
     asked.waiting, asked._postponed = asked._postponed, []
     asked.ask_waiting()
     assert (await postponed).body == wait[1], "the one that waited is asked again"
+
+
+async def test_a_cancelled_query_delivers_nothing_and_raises_nothing() -> None:
+    loop, seen = asyncio.get_running_loop(), []
+    loop.set_exception_handler(lambda loop, context: seen.append(context))
+    answer = loop.create_future()
+    queries.deliver_answer(answer, seen.append)
+    answer.cancel()
+    await asyncio.sleep(0)
+    assert seen == []

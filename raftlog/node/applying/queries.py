@@ -42,11 +42,11 @@ _ASK_AGAIN = refusal(
 
 
 def deliver_answer(answer: Answer, done: Callable[[Result], None]) -> None:
-    """Call `done` with the result, now or once it is there."""
+    """Call `done` with the result, now or once it is there; never if the caller cancels the query."""
     if isinstance(answer, Result):
         done(answer)
     else:
-        answer.add_done_callback(lambda ready: done(ready.result()))
+        answer.add_done_callback(lambda ready: None if ready.cancelled() else done(ready.result()))
 
 
 class LateResult(Result, frozen=True, array_like=True, gc=False):
