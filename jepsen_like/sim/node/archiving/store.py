@@ -43,7 +43,8 @@ class FaultyStore:
         if "full" in self._troubles.values() and len(self.files) >= self._capacity:
             raise self._failure("full")
         self._fail_by_chance("conflicts")
-        if is_new := self._memory.create(name, content):
+        is_new = self._memory.create(name, content)
+        if is_new and name != IDENTITY:  # whoever opens the archive restores that file from the newest mark
             self._on_change("create")
         self._fail_by_chance("lost-replies")
         return is_new
@@ -115,7 +116,9 @@ class FaultyStore:
                 self.files.clear()
                 return "all files"
             case "damage":
-                self._damaged[name] = self.files[name] = self.files[name][:-5]
+                # Without a secret key, an archiver can check only the header of an encrypted file.
+                length = 5 if name.endswith(".age") else -5
+                self._damaged[name] = self.files[name] = self.files[name][:length]
             case _:
                 self.files.pop(name, None)
         # The names of parts contain checksums of scratch files, which are not part of the trace.
