@@ -11,6 +11,7 @@ from typing import Any, Literal, NoReturn, Self
 from raftlog import BlockingCalls, SqlScript, TlsFiles, parse_duration
 from statemachines.sql.dbapi.clients import CLIENTS
 from statemachines.sql.dbapi.cursor import Convert, Cursor
+from statemachines.sql.dbapi.limits import LIMITS
 from statemachines.sql.dbapi.statements import Kind, kind_of
 from statemachines.sql.dbapi.transaction import ClientTransaction, new_transaction, run_alone
 from statemachines.sql.steps import Step, StepAnswer
@@ -28,6 +29,7 @@ class Connection:
         timeout: float | str = 30.0,
         detect_types: int = 0,
         isolation_level: str | None = "",
+        check_same_thread: bool = False,
         *,
         tls: TlsFiles | None = None,
         machine: str = "",
@@ -35,7 +37,7 @@ class Connection:
         """`database`: `10.0.0.1:7001,10.0.0.2:7001`, the directory of a cluster on this machine, or a client.
         `timeout`: seconds, or text such as `2min`, for each call, the wait for another transaction included.
         `isolation_level` and `detect_types`: as in `sqlite3`. `machine`: the name of the database, where the cluster
-        has several."""
+        has several. `check_same_thread` is ignored: any thread may use the connection."""
         timeout = parse_duration(timeout) if isinstance(timeout, str) else timeout
         self.isolation_level = isolation_level
         self.detect_types = detect_types
@@ -121,6 +123,13 @@ class Connection:
             self.rollback()
             self._closed = True
             self._give_back()
+
+    def getlimit(self, category: int, /) -> int:
+        """Return the limit of a category such as `sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER`."""
+        self.check()
+        if category not in LIMITS:
+            raise sqlite3.ProgrammingError("'category' is out of bounds")
+        return LIMITS[category]
 
     def __enter__(self) -> Self:
         return self
