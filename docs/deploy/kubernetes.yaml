@@ -83,7 +83,9 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
-            requests: {cpu: "1", memory: 512Mi}
+            # For a state of up to 500 MB in memory. A snapshot needs the state three times in all, and a container
+            # that exceeds its limit is killed as a whole.
+            requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}
           volumeMounts:
             - {name: data, mountPath: /data}

@@ -30,6 +30,10 @@ def test_the_flags_of_the_kubernetes_pods_exist() -> None:
     assert {container[probe]["httpGet"]["path"] for probe in ("livenessProbe", "readinessProbe")} <= paths
 
 
+def test_systemd_leaves_a_node_running_whose_snapshot_process_was_killed() -> None:
+    assert "OOMPolicy=continue" in (DEPLOY / "raftlog.service").read_text().splitlines()
+
+
 def test_systemd_does_not_restart_a_node_that_needs_an_operator() -> None:
     unit = (DEPLOY / "raftlog.service").read_text()
     never = re.search(r"^RestartPreventExitStatus=(.*)$", unit, re.MULTILINE)
