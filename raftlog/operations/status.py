@@ -3,6 +3,7 @@
 `raftlog status`, the console and backups ask for it.
 """
 
+import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from typing import Protocol
@@ -124,6 +125,19 @@ def remarks(answers: Answers, *, if_unreachable: str = "") -> Iterator[str]:
             yield from (f"{answer.name}: {impairment}" for impairment in answer.impairments)
         else:
             yield f"{answer}{if_unreachable if isinstance(answer, Unreachable) else ''}"
+
+
+async def settled_status(operator: StatusSource, addresses: Sequence[str], seconds: float = 5.0) -> Answers:
+    """Return the status of a cluster that has just started, once it has no warnings or `seconds` have passed.
+
+    A new state machine takes a moment to start on every node and to commit its first membership.
+    """
+    deadline = asyncio.get_running_loop().time() + seconds
+    while True:
+        answers = await ask_cluster(operator, addresses)
+        if not any(remarks(answers)) or asyncio.get_running_loop().time() >= deadline:
+            return answers
+        await asyncio.sleep(0.05)
 
 
 def known_archives(answers: Answers) -> list[ArchiveStatus]:

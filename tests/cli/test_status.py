@@ -10,7 +10,7 @@ from rich.console import Console
 from raftlog.admin import Forbidden, GroupStatus, StatusReply, Unreachable
 from raftlog.cli.commands.status import as_table
 from raftlog.cluster import FORMAT, ClusterFile, NodeEntry, reserve_ports
-from raftlog.operations.status import Answers, as_values, remarks, verdict
+from raftlog.operations.status import Answers, as_values, remarks, settled_status, verdict
 from raftlog.pb.admin_pb2 import Can, ClockOffset, Member
 from raftlog.server.runtime import runtime
 from tests.cli.running import raftlog
@@ -184,3 +184,16 @@ def test_status_warns_when_log_time_differs_from_a_clock(seconds: tuple[int, ...
     assert len(found) == bool(warning)
     assert all(each.startswith(f"warning: log time is {warning}") for each in found)
     assert tuple(row["log_time_offset_seconds"] for row in as_values(answers)) == seconds
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("failures, is_settled", [(3, True), (1_000, False)])
+async def test_a_new_cluster_is_shown_once_its_warnings_have_passed(failures, is_settled) -> None:
+    class Nodes:
+        asked = 0
+
+        async def statuses(self, addresses):
+            self.asked += 1
+            return {each: Unreachable(each, "starting") for each in addresses if self.asked <= failures}
+
+    assert (await settled_status(Nodes(), ["n1:1"]) == {}) == is_settled

@@ -20,7 +20,7 @@ from raftlog.cli.parameters import DIRECTORY, ELECTION_TIMEOUT, HEARTBEAT
 from raftlog.cli.terminal import busy, remark
 from raftlog.cluster import ClusterFailed, LocalCluster
 from raftlog.operations.groups import GroupView, group_views
-from raftlog.operations.status import ask_cluster
+from raftlog.operations.status import settled_status
 
 _EXAMPLES = {
     "KeyValue": ("kv put greeting hello {flags}", "kv get greeting {flags}"),
@@ -100,8 +100,8 @@ async def _run(cluster: LocalCluster, invocation: Invocation) -> None:
         with busy("starting the nodes"):
             await stack.enter_async_context(cluster)
             await until_serving(cluster)
-        async with Operator() as operator:
-            answers = await ask_cluster(operator, list(cluster.addresses))
+            async with Operator() as operator:
+                answers = await settled_status(operator, list(cluster.addresses))
         invocation.report(
             {"dir": str(cluster.directory), **as_document(answers)},
             as_table(answers),
