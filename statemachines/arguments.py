@@ -1,8 +1,11 @@
 """Arguments and flags that `raftlog kv` and `raftlog sql` share."""
 
+import os
 import re
+import stat
+import sys
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import BinaryIO, Generic, TypeVar
 
 import click
 
@@ -12,6 +15,8 @@ T = TypeVar("T")
 
 _UNKNOWN_FLAG = re.compile(r"--[a-z][a-z-]*(=.*)?", re.DOTALL)
 """What a mistyped flag looks like."""
+_HAS_SEPARATOR = "statemachines.has_separator"
+"""The key in `click.Context.meta` that is set if the command line has `--`."""
 
 
 class ParsedType(click.ParamType[T], Generic[T]):
@@ -44,6 +49,7 @@ class TextCommand(click.Command):
             flag = known.get(word.partition("=")[0] if word.startswith("--") else word)
             if word == "--":
                 texts.extend(rest)
+                ctx.meta[_HAS_SEPARATOR] = True
             elif isinstance(flag, click.Option):
                 flags.append(word)
                 if not flag.is_flag and "=" not in word:
@@ -55,6 +61,20 @@ class TextCommand(click.Command):
             else:
                 texts.append(word)
         return super().parse_args(ctx, [*flags, "--", *texts])
+
+
+def piped_input(argument: str | None) -> BinaryIO | None:
+    """Return standard input if the argument is `-` and a pipe or a file is redirected to the command.
+
+    On a command line with `--`, and without a redirection, `-` is ordinary text.
+    """
+    if argument != "-" or click.get_current_context().meta.get(_HAS_SEPARATOR):
+        return None
+    try:
+        is_device = stat.S_ISCHR(os.fstat(sys.stdin.fileno()).st_mode)  # a terminal, or /dev/null
+    except (OSError, AttributeError):  # standard input is closed
+        return None
+    return None if is_device else sys.stdin.buffer
 
 
 level_option = click.option(

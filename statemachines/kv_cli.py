@@ -13,7 +13,7 @@ from typing import BinaryIO
 import click
 
 from raftlog import Client, Invocation, Level, Now, Position, Seconds, parse_start, printable
-from statemachines.arguments import ParsedType, TextCommand, level_option
+from statemachines.arguments import ParsedType, TextCommand, level_option, piped_input
 from statemachines.kv import MAX_TTL, KeyValue, Mismatch
 from statemachines.kv_watch import Watch
 
@@ -57,14 +57,12 @@ def kv() -> None:
 @_ttl_option
 @click.pass_obj
 def put(raftlog: Invocation, key: str, value: str | None, file: BinaryIO | None, ttl: float | None) -> None:
-    """Write VALUE under KEY."""
+    """Write VALUE under KEY. The value `-` stands for what is piped to the command."""
     if (value is None) == (file is None):
         raise click.UsageError(
             "give the value either as an argument or with --file; write -- before one that looks like a flag"
         )
-    content = file.read(_MOST_BYTES + 1) if file is not None else _encoded(value or "")
-    if len(content) > _MOST_BYTES:
-        raise raftlog.refuse("the value is over the limit of 1 MiB for a call; nothing was written")
+    content = _read_value(raftlog, value or "", file)
     with raftlog.connect(KeyValue) as client:
         if ttl is None:
             version = client.call(KeyValue.put, key, content)
@@ -105,7 +103,7 @@ def delete(raftlog: Invocation, key: str) -> None:
 @click.option("--if-value", help="Only if it holds this value.")
 @click.option("--if-version", type=click.IntRange(0), help="Only if it is at this version.")
 @click.option("--if-absent", is_flag=True, help="Only if there is no such key.")
-@click.option("--set", "value", help="Write this value.")
+@click.option("--set", "value", help="Write this value; - stands for what is piped to the command.")
 @click.option("--delete", "remove", is_flag=True, help="Remove the key.")
 @_ttl_option
 @click.pass_obj
@@ -126,7 +124,7 @@ def cas(
         raise click.UsageError("say what to do with one of --set and --delete")
     if ttl is not None and (remove or if_value is not None):
         raise click.UsageError("--ttl goes with --set, and with --if-absent or --if-version")
-    new = _encoded(value) if value is not None else None
+    new = _read_value(raftlog, value) if value is not None else None
     try:
         with raftlog.connect(KeyValue) as client:
             if if_value is not None:
@@ -202,6 +200,14 @@ def count(raftlog: Invocation, prefix: str, level: Level) -> None:
     with raftlog.connect(KeyValue) as client:
         keys = client.at(level).call(KeyValue.count, prefix)
     raftlog.answer({"prefix": prefix, "count": keys}, str(keys))
+
+
+def _read_value(raftlog: Invocation, argument: str, file: BinaryIO | None = None) -> bytes:
+    file = file or piped_input(argument)
+    content = _encoded(argument) if file is None else file.read(_MOST_BYTES + 1)
+    if len(content) > _MOST_BYTES:
+        raise raftlog.refuse("the value is over the limit of 1 MiB for a call; nothing was written")
+    return content
 
 
 def _milliseconds(seconds: float) -> int:

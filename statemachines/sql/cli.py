@@ -55,6 +55,8 @@ def sql(raftlog: Invocation, statements: tuple[str, ...], file: BinaryIO | None,
     On a terminal and without statements it is a shell. The cluster has the machine `sql`. A shell's
     command may be given too: `raftlog sql .import data.csv people`. `raftlog sql .help` lists them.
     """
+    if statements == ("-",) and file is None:
+        statements, file = (), sys.stdin.buffer
     if statements and file is not None:
         raise click.UsageError("give the statements either as arguments or with --file")
     if statements == (".help",):
@@ -176,7 +178,8 @@ class Shell:
                 case [".tables"]:
                     self._list(
                         "select name from sqlite_schema where type in ('table', 'view') "
-                        f"and name not like 'sqlite~_%' escape '~' and name not in {OWN_TABLES} order by name"
+                        f"and name not like 'sqlite~_%' escape '~' and name not in {OWN_TABLES} order by name",
+                        one_line_each=True,
                     )
                 case [".schema"]:
                     self._list("select sql || ';' from sqlite_schema where sql is not null")
@@ -204,13 +207,13 @@ class Shell:
         except CannotImport as error:
             raise StatementRefused(str(error)) from error
 
-    def _list(self, query: str, *parameters: Value) -> None:
+    def _list(self, query: str, *parameters: Value, one_line_each: bool = False) -> None:
         [rows] = self._reader.call(Sql.select, [Statement(query, list(parameters))])
         texts = [str(text) for (text,) in rows.rows]
         if parameters and not texts:
             raise StatementRefused(f"there is no table {parameters[0]!r}")
-        lines = (printable(line) for text in texts for line in text.splitlines())
-        self._raftlog.answer(texts, "\n".join(lines) or None)
+        lines = texts if one_line_each else [line for text in texts for line in text.splitlines()]
+        self._raftlog.answer(texts, "\n".join(map(printable, lines)) or None)
 
     def run_interactively(self) -> None:
         """Run what is typed, until `.quit` or the end of the input."""

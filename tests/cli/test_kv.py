@@ -66,6 +66,19 @@ def test_texts_may_begin_with_a_hyphen(node: str) -> None:
     assert kv(node, "range", "-h2").out == "-h2o\t--json\n"
 
 
+def test_a_hyphen_stands_for_piped_input(node: str, tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "input").write_bytes(b"piped\n")
+    for arguments, expected in (
+        (["put", "--node", node, "piped", "-"], "piped\n"),
+        (["put", "--node", node, "--", "piped", "-"], "-"),
+        (["cas", "--node", node, "piped", "--if-value", "-", "--set", "-"], "piped\n"),
+    ):
+        with (tmp_path / "input").open() as file:
+            monkeypatch.setattr("sys.stdin", file)
+            assert raftlog("kv", *arguments).code == 0
+        assert kv(node, "get", "piped").out == expected
+
+
 def test_what_the_store_refuses(node: str, tmp_path: Path) -> None:
     large = tmp_path / "large"
     large.write_bytes(bytes(2 << 20))

@@ -53,6 +53,12 @@ def test_statements_run_one_by_one_up_to_the_first_that_fails(address: str) -> N
     ]
 
 
+def test_a_table_is_listed_on_one_line(address: str) -> None:
+    assert sql(address, 'create table "old\norders" (id)').code == 0
+    assert "old\\norders" in sql(address, ".tables").out.splitlines()
+    assert sql(address, 'drop table "old\norders"').code == 0
+
+
 def test_a_database_is_exported_as_a_file_and_as_statements(address: str, tmp_path: Path) -> None:
     assert sql(address, "create table kept (name text)", "insert into kept values ('é')").code == 0
     assert "kept" in sql(address, ".tables").out.split()
