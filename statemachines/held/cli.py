@@ -13,6 +13,7 @@ from statemachines.held.acquisition import Request
 from statemachines.held.block import TTL, held
 from statemachines.held.command import CommandEnd, handling, run_command
 from statemachines.held.errors import LockBusy, LockLost
+from statemachines.held.guard import STOP_LINGER
 from statemachines.held.holders import Holder, watch_holder
 from statemachines.lock import Locks
 
@@ -75,6 +76,16 @@ def _seconds(*names: str, help: str, default: float | None = None) -> click.Opti
         _seconds(
             "--grace", help="From SIGTERM to SIGKILL when the lease runs out.  [default: a fifth of --ttl]"
         ),
+        _seconds(
+            "--linger",
+            help="How long processes may outlive COMMAND before they get SIGTERM."
+            f"  [default: no limit; {STOP_LINGER:g} s after SIGTERM or Ctrl-C]",
+        ),
+        click.Option(
+            ["-o", "--close"],
+            is_flag=True,
+            help="Release the lock when COMMAND exits, and let daemons that it started run on.",
+        ),
     ],
 )
 @click.argument("name")
@@ -93,6 +104,8 @@ def lock(
     at_least: float,
     ttl: float,
     grace: float | None,
+    linger: float | None,
+    close: bool,
     value: str | None,
     show: bool,
     watch: bool,
@@ -100,7 +113,8 @@ def lock(
     """Run a command on one server at a time.
 
     Waits for the lock NAME, runs COMMAND with the fencing token in RAFTLOG_LOCK_TOKEN, and ends with its exit code.
-    If the lease cannot be renewed, the command's process group is ended before it is over, and the exit code is 75.
+    The lock is held until every process that COMMAND started has exited. If the lease cannot be renewed, these
+    processes are ended before it is over, and the exit code is 75.
 
     \b
     A service:   raftlog lock scheduler -- python scheduler.py
@@ -110,6 +124,8 @@ def lock(
         raise click.UsageError("give either a command after --, or one of --show and --watch")
     if no_wait and wait is not None:
         raise click.UsageError("give either --no-wait or --wait")
+    if close and linger is not None:
+        raise click.UsageError("give either --close or --linger")
     timeout = 0 if no_wait else wait
     try:
         Request(name=name, value=value or "", ttl=ttl, timeout=timeout, at_least=at_least)
@@ -130,13 +146,13 @@ def lock(
     end = None
     try:
         with (
-            handling((signal.SIGTERM, signal.SIGHUP), _raise_signalled),
+            handling((signal.SIGTERM, signal.SIGHUP, signal.SIGINT), _raise_signalled),
             raftlog.connect(Locks, session_ttl=_SESSION_TTL) as client,
             held(
                 client, name, ttl=ttl, timeout=timeout, value=value, at_least=at_least, interrupt=False
             ) as hold,
         ):
-            end = run_command(command, hold, grace=grace)
+            end = run_command(command, hold, grace=grace, linger=linger, close=close)
     except LockBusy as busy:
         if conflict_exit_code:
             raise _Failed(f"{busy}; the command was not run", conflict_exit_code) from None
@@ -146,9 +162,20 @@ def lock(
             raise _Failed(f"{lost}; {_fate(end)}", LOST) from None
         click.echo(printable(f"raftlog: {lost}; the command had ended by itself"), err=True)
     except _Signalled as signalled:
+        if signalled.args[0] == signal.SIGINT:
+            return _die_of_sigint()
         if end is None:
             return 128 + int(signalled.args[0])
+    if end.interrupted and end.code is not None and not end.overdue:
+        return _die_of_sigint()
     return _exit_code(end, name, command[0])
+
+
+def _die_of_sigint() -> int:
+    """End as Ctrl-C ends `flock`. After any exit code, even 130, a shell would go on with its loop or script."""
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.raise_signal(signal.SIGINT)
+    return 128 + signal.SIGINT  # the first process of a container is immune
 
 
 def _exit_code(end: CommandEnd, name: str, program: str) -> int:
@@ -162,7 +189,9 @@ def _exit_code(end: CommandEnd, name: str, program: str) -> int:
 
 
 def _fate(end: CommandEnd | None) -> str:
-    return "the command was ended" if end is not None and end.group else "the command was not run"
+    if end is None or not end.pid:
+        return "the command was not run"
+    return "the command was ended" + (f": sent SIGKILL to {end.killed}" if end.killed else "")
 
 
 def _refuse_command(program: str, number: int) -> NoReturn:

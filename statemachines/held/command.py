@@ -1,67 +1,119 @@
 """Runs a command while a lock is held, under a `guard` that gets each new end of the lease."""
 
+import fcntl
+import json
 import os
+import selectors
 import signal
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 
 from statemachines.held import guard
 from statemachines.held.tenure import HeldLock
 
 _CHECK_SECONDS = 0.05
+_PYTHON = (sys.executable, "-I", "-S")
+_WITNESS = """
+import os, signal
+while asked := os.read(0, 1):
+    if seen := asked[0] in signal.sigpending():
+        signal.sigwait(asked)
+    os.write(0, b"%s %d\\n" % (b"group-signal" if seen else b"signal", asked[0]))
+"""
+"""A program that waits in our process group with signals blocked, and answers whether it has got a signal too.
+
+The command shares that group, so it gets Ctrl-C and `kill %1` directly, and must not get them from us again. Nothing
+else tells a process whether a signal was sent to its group or to it alone.
+"""
 
 
 @dataclass(slots=True)
 class CommandEnd:
-    """What the guard has reported of a command."""
+    """How a command has ended."""
 
-    group: int = 0
-    """Its process group; 0: it was not started."""
+    pid: int = 0
+    """0: the command was not started."""
     start_error: int = 0
-    """The errno with which it could not be started."""
+    """The errno with which the command could not be started."""
     code: int | None = None
-    """Its exit code, 128 and the number for a signal. None: the guard has not seen its end."""
+    """The exit code, 128 and the number for a signal. None: the guard has not reported the end."""
     overdue: bool = False
-    """It was ended, or not started, because the lease was about to end."""
+    """The command was ended, or not started, because the lease was about to end."""
+    interrupted: bool = False
+    """Our process group got SIGINT, as from Ctrl-C."""
+    killed: str = ""
+    """Names the processes that were killed because the guard had died."""
 
 
-def run_command(command: Sequence[str], lock: HeldLock, *, grace: float) -> CommandEnd:
-    """Run a command with the token in its environment, until no process of its group is left. For the main thread.
+def run_command(
+    command: Sequence[str], lock: HeldLock, *, grace: float, linger: float | None = None, close: bool = False
+) -> CommandEnd:
+    """Run a command with the token in its environment, until all of its processes have exited. For the main thread.
 
-    The group gets SIGTERM `grace` seconds before `lock.valid_until`, and SIGKILL at that time or when the lock is lost.
+    The processes get SIGTERM `grace` seconds before `lock.valid_until`, and SIGKILL at that time or when the lock is
+    lost. `guard.Options` describes `linger` and `close`.
     """
     environment = guard.initial_environment()
     environment |= {b"RAFTLOG_LOCK_NAME": lock.name.encode(), b"RAFTLOG_LOCK_TOKEN": b"%d" % lock.token}
-    ours, theirs = socket.socketpair()
-    theirs.set_inheritable(True)
-    arguments = [str(theirs.fileno()), repr(grace), repr(lock.valid_until), *command]
     end = CommandEnd()
-    with ours, handling(guard.FORWARDED, lambda number: _send(ours, f"signal {number}")):
-        with theirs:
-            process = subprocess.Popen(
-                [sys.executable, "-I", "-S", guard.__file__, *arguments],
-                env=environment,
-                close_fds=False,
-                process_group=0,  # what kills or stops our group must spare it
-            )
+    with ExitStack() as stack:
+        link, guard_end = map(stack.enter_context, socket.socketpair())
+        witness, witness_end = map(stack.enter_context, socket.socketpair())
+
+        def on_signal(number: int) -> None:
+            end.interrupted |= number == signal.SIGINT  # until the witness says otherwise
+            try:
+                witness.sendall(bytes([number]))
+            except OSError:  # the witness was killed
+                _send(link, b"signal %d\n" % number)
+
+        def start() -> None:
+            # The command's process exists and the command has not begun: it has every signal that the witness has.
+            with witness_end, _signals_blocked():
+                process = subprocess.Popen(
+                    [*_PYTHON, "-c", _WITNESS], stdin=witness_end, stderr=subprocess.DEVNULL
+                )
+            strangers.add(process.pid)
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            _send(link, b"start\n")
+
+        stack.enter_context(handling(guard.FORWARDED, on_signal))
+        # If the guard dies, this process adopts the command's processes. Children from before `exec` are not those.
+        strangers = {each.pid for each in guard.descendants(guard.process_table(), {os.getpid()})}
+        guard.set_subreaper(True)
+        stack.callback(guard.set_subreaper, False)
+
+        with guard_end, _signals_blocked() as blocked:
+            # The copy is inheritable, and does not take the place of a closed standard stream.
+            descriptor = fcntl.fcntl(guard_end, fcntl.F_DUPFD, 3)
+            options = guard.Options(lock.valid_until, grace, linger, close, blocked)
+            arguments = [*_PYTHON, guard.__file__, str(descriptor), json.dumps(options), *command]
+            try:
+                process = subprocess.Popen(arguments, env=environment, close_fds=False)
+            finally:
+                os.close(descriptor)
         try:
-            _feed_guard(ours, lock, end)
+            _feed_guard(link, witness, lock, end, start)
         finally:
-            ours.shutdown(socket.SHUT_RDWR)  # the guard kills what is left
+            link.close()  # the guard kills what is left
             process.send_signal(signal.SIGCONT)
-            if process.wait() != 0 and end.group:  # it has died itself
-                with suppress(ProcessLookupError, PermissionError):
-                    os.killpg(end.group, signal.SIGKILL)
+            process.wait()
+            if end.code is None and end.pid and (process.returncode or not end.overdue):
+                if sys.platform != "linux":  # nothing was adopted, and the command has outlived its parent
+                    guard.send_signal(_tree_of(end.pid), signal.SIGKILL)
+                end.killed = _kill_adopted(strangers)
     return end
 
 
 @contextmanager
 def handling(numbers: Sequence[signal.Signals], handle: Callable[[int], None]) -> Iterator[None]:
-    """Handle these signals for a block, but for those that are ignored, as SIGHUP is under `nohup`."""
+    """Handle these signals for a block, except those that are ignored, as SIGHUP is under `nohup`."""
     before = {
         number: signal.signal(number, lambda number, frame: handle(number))
         for number in numbers
@@ -74,42 +126,83 @@ def handling(numbers: Sequence[signal.Signals], handle: Callable[[int], None]) -
             signal.signal(number, handler)
 
 
-def _feed_guard(link: socket.socket, lock: HeldLock, end: CommandEnd) -> None:
-    """Send deadlines and receive reports, until the guard has ended or the lock is lost."""
+@contextmanager
+def _signals_blocked() -> Iterator[list[int]]:
+    """Block the forwarded signals, also for the processes started in the block. Yields the previous mask."""
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, guard.FORWARDED)
+    try:
+        yield sorted(before)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+def _feed_guard(
+    link: socket.socket, witness: socket.socket, lock: HeldLock, end: CommandEnd, start: Callable[[], None]
+) -> None:
+    """Send deadlines and signals and receive reports, until the guard has exited or the lock is lost."""
     link.settimeout(_CHECK_SECONDS)
-    deadline, received = 0.0, b""
-    while True:
-        try:
-            data = link.recv(4096)
-        except TimeoutError:
-            if lock.lost:
+    deadline = 0.0
+    with selectors.PollSelector() as selector:
+        received = {selector.register(each, selectors.EVENT_READ).fd: b"" for each in (link, witness)}
+        while True:
+            ready = selector.select(_CHECK_SECONDS)
+            if not ready and lock.lost:
                 end.overdue = True
                 return
-        except ConnectionError:
-            return
-        else:
-            if not data:
-                return
-            *lines, received = (received + data).split(b"\n")
-            for line in lines:
-                _record(line.decode(), end)
-        if lock.valid_until != deadline:
-            deadline = lock.valid_until
-            _send(link, f"until {deadline!r}")
+            for key, _ in ready:
+                try:
+                    data = os.read(key.fd, 4096)
+                except ConnectionError:
+                    data = b""
+                if not data:
+                    if key.fileobj is link:
+                        return
+                    selector.unregister(witness)
+                *lines, received[key.fd] = (received[key.fd] + data).split(b"\n")
+                for line in lines:
+                    match line.decode().split():
+                        case ["forked", pid]:
+                            end.pid = int(pid)
+                            start()
+                        case ["failed", number]:
+                            end.pid, end.start_error = 0, int(number)
+                        case ["ended", code]:
+                            end.code = int(code)
+                            return
+                        case ["overdue"]:
+                            end.overdue = True
+                        case [kind, number]:  # from the witness
+                            if int(number) == signal.SIGINT:
+                                end.interrupted = kind == "group-signal"
+                            _send(link, line + b"\n")
+            if lock.valid_until != deadline:
+                deadline = lock.valid_until
+                _send(link, b"until %r\n" % deadline)
 
 
-def _record(line: str, end: CommandEnd) -> None:
-    match line.split():
-        case ["started", pid]:
-            end.group = int(pid)
-        case ["failed", number]:
-            end.group, end.start_error = 0, int(number)
-        case ["ended", code]:
-            end.code = int(code)
-        case _:
-            end.overdue = True
+def _tree_of(pid: int) -> list[guard.Process]:
+    """The command's process and its descendants. Checks the group, because the pid may have been reused."""
+    table = guard.process_table()
+    root = [each for each in table if (each.pid, each.group) == (pid, os.getpgrp())]
+    return root + guard.descendants(table, {each.pid for each in root})
 
 
-def _send(link: socket.socket, line: str) -> None:
-    with suppress(OSError):  # the guard has ended
-        link.sendall(f"{line}\n".encode())
+def _kill_adopted(strangers: set[int]) -> str:
+    """Kill the processes that a dead guard has left to this process, and wait until they are gone. Names them."""
+    killed: dict[int, guard.Process] = {}
+    while True:
+        table = [each for each in guard.process_table() if each.pid not in strangers]
+        adopted = guard.descendants(table, {os.getpid()})
+        if not adopted:
+            return guard.describe(list(killed.values())) if killed else ""
+        guard.send_signal(adopted, signal.SIGKILL)
+        killed |= {each.pid: each for each in adopted}
+        time.sleep(_CHECK_SECONDS)
+        for each in adopted:
+            with suppress(ChildProcessError):
+                os.waitpid(each.pid, os.WNOHANG)
+
+
+def _send(link: socket.socket, data: bytes) -> None:
+    with suppress(OSError):  # the other process has exited
+        link.sendall(data)

@@ -1,164 +1,330 @@
-"""The process between `raftlog lock` and its command: ends the command's process group before the lease is over.
+"""The parent process of the command of `raftlog lock`: waits for all of its processes, or kills them in time.
 
-It is a process of its own so that it acts also when `raftlog lock` is killed or stopped. It is run by its path, and
-imports the standard library only. Arguments: the descriptor of a socket, seconds of grace, the first deadline, the
-command. The socket carries lines:
+The command stays in the caller's process group and session, as under `flock`, so that terminals and job control need
+no help. The guard moves to a session of its own, and so still acts when that group is killed or stopped.
 
-    to the guard:    until SECONDS (the new deadline, by CLOCK_BOOTTIME), signal NUMBER; its end means "kill now"
-    from the guard:  started PID, failed ERRNO, ended EXIT-CODE, overdue (it has begun to end the command)
+This file is run by its path, and imports the standard library only. Its arguments are a socket's descriptor, `Options`
+as JSON, and the command. The guard starts with the `FORWARDED` signals blocked. The socket carries lines:
+
+    to the guard:    start, until SECONDS (a new deadline), signal NUMBER (sent to `raftlog lock` alone),
+                     group-signal NUMBER (sent to its whole process group); end of file means "kill now"
+    from the guard:  forked PID, failed ERRNO, overdue (the lease is about to end), ended EXIT-CODE (no process is left)
 """
 
 import ctypes
-import glob
+import errno
+import fcntl
+import json
+import math
 import os
 import select
+import shutil
 import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
+from typing import NamedTuple, NoReturn
 
 FORWARDED = (
     signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH,
 )  # fmt: skip
 """Signals to `raftlog lock` that are meant for the command."""
+STOP_LINGER = 5.0
+"""The default of `Options.linger` after a stop signal. With the default grace, it fits `docker stop`'s 10 s."""
 
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
+_IS_LINUX = sys.platform == "linux"
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _CHECK_SECONDS = 0.1
-"""The longest sleep: timeouts stand still while the machine is suspended."""
+"""The longest sleep: timeouts stand still while the host is suspended."""
+_QUIET_SECONDS = 2.0
+"""Leftover processes that exit within this time are not mentioned."""
+_SCAN_SECONDS = 1.0
+_MAX_NAMED = 10
+
+
+class Options(NamedTuple):
+    """What the guard does with a command. Times are in seconds."""
+
+    deadline: float
+    """When the command's processes get SIGKILL, by `CLOCK_BOOTTIME`, unless a later deadline arrives."""
+    grace: float
+    """The time from SIGTERM to SIGKILL."""
+    linger: float | None = None
+    """How long leftover processes may outlive the command. None: no limit, or `STOP_LINGER` after a stop signal."""
+    close: bool = False
+    """Do not wait for the processes that the command leaves behind, unless the lease is ending."""
+    blocked: Collection[int] = ()
+    """The signal mask that the command starts with."""
+
+
+class Process(NamedTuple):
+    """A row of the host's process table."""
+
+    pid: int
+    parent: int
+    group: int
+    name: str
 
 
 class Guard:
-    """Runs one command. Invariant: no process of its group is left when `run` returns."""
+    """Runs one command.
 
-    def __init__(self, link: socket.socket, grace: float, deadline: float) -> None:
+    Invariants:
+    - "ended" is sent only when all processes that the command started have exited, unless `Options.close` is set.
+    - While any of them runs, nothing here blocks for longer than `_CHECK_SECONDS`, not even a full standard error.
+    """
+
+    def __init__(self, link: socket.socket, options: Options) -> None:
         self._link = link
         self._received = b""
-        self._grace = grace
-        self._deadline = deadline
-        """When the group is killed. It gets SIGTERM `grace` seconds earlier."""
-        self._terminating = self._overdue = False
-        self._group = 0
+        self._options = options
+        self._deadline = options.deadline
+        self._callers_group = os.getpgrp()
+        self._pid = 0
         self._code: int | None = None
-        self._parents_group = os.getpgid(os.getppid())
-        self._wants_terminal = False
+        self._exited_at = self._stop_signal_at = self._kill_at = math.inf
+        self._killing = self._announced = False
+        self._messages: list[threading.Thread] = []
+        # Without a subreaper, `init` adopts orphans. Then a pipe that all processes inherit shows whether any is left,
+        # and regular scans remember which processes to kill.
+        self._lifeline: int | None = None
+        self._known: set[int] = set()
+        self._next_scan = 0.0
 
     def run(self, command: list[str]) -> None:
-        """Start the command, and return when its group has ended."""
-        wakeups = _wake_on_signals()
-        _prctl(
-            _PR_SET_CHILD_SUBREAPER, 1
-        )  # orphans of the group are reaped here, so that it does become empty
-        if _now() >= self._deadline - self._grace:
-            self._report_overdue()
-            return
-        try:
-            process = _start(command, self._before_exec)
-        except OSError as error:
-            self._send(f"failed {error.errno}")
-            return
-        self._group, process.returncode = process.pid, 0  # `_reap` waits for it
+        """Start the command, and return when all of its processes have exited."""
+        set_subreaper(True)
+        gate = self._fork(command)
+        os.setsid()  # in the same session, this parent would keep the caller's group from being orphaned
+        for number in FORWARDED:
+            take_pending(number)
+        wakeups = _wake_on_child_exit()
+        self._send(f"forked {self._pid}")
         while self._reap():
-            self._enforce_deadline()
-            self._lend_terminal()
-            self._wait(wakeups)
-        if not self._terminating and _now() >= self._deadline:  # this process was paused with the command
-            self._report_overdue()
-        if self._overdue:
-            _kill_descendants()
-        _move_terminal(self._group, self._parents_group)
+            self._enforce_limits()
+            self._wait(wakeups, gate)
+        if self._kill_at == math.inf and _now() >= self._deadline:  # this process was paused with the command
+            self._send("overdue")
         self._send(f"ended {self._code}")
+        for message in self._messages:
+            message.join(_QUIET_SECONDS)
 
-    def _before_exec(self) -> None:
-        """In the command's process. It reports itself: the guard may be killed before it could."""
-        _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-        self._send(f"started {os.getpid()}")
+    def _fork(self, command: list[str]) -> socket.socket:
+        """Fork the command's process. It executes the command once a byte is sent to the returned socket."""
+        gate, childs_gate = socket.socketpair()
+        inherited = None
+        if not _IS_LINUX:
+            self._lifeline, writer = os.pipe()
+            inherited = fcntl.fcntl(writer, fcntl.F_DUPFD, 10)  # scripts use descriptors up to 9
+            os.close(writer)
+        self._pid = os.fork()
+        if not self._pid:
+            try:
+                gate.close()
+                _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+                if childs_gate.recv(1):
+                    _execute(command, self._options.blocked)
+            except OSError as error:
+                self._send(f"failed {error.errno}")
+            finally:
+                os._exit(1)
+        childs_gate.close()
+        if inherited is not None:
+            os.close(inherited)
+        return gate
 
     def _reap(self) -> bool:
-        """Collect the children that have ended or stopped. Returns whether the group has processes left."""
-        with suppress(ChildProcessError):
-            while (child := os.waitpid(-1, os.WNOHANG | os.WUNTRACED))[0]:
-                if os.WIFSTOPPED(child[1]):
-                    self._handle_stop(os.WSTOPSIG(child[1]))
-                elif child[0] == self._group:
+        """Collect the children that have exited. Returns whether there are processes left to wait for."""
+        has_children = True
+        try:
+            while (child := os.waitpid(-1, os.WNOHANG))[0]:
+                if child[0] == self._pid and self._code is None:
                     code = os.waitstatus_to_exitcode(child[1])
-                    self._code = code if code >= 0 else 128 - code
-        return self._signal(0) or self._code is None
+                    self._code, self._exited_at = code if code >= 0 else 128 - code, _now()
+        except ChildProcessError:
+            has_children = False
+        if self._code is None:
+            return True
+        if self._options.close and self._kill_at == math.inf:
+            return False
+        if self._lifeline is None:
+            return has_children
+        return not _readable([self._lifeline], 0) or bool(self._processes())
 
-    def _handle_stop(self, number: int) -> None:
-        if number in (signal.SIGTTIN, signal.SIGTTOU):
-            self._wants_terminal = True
-        elif number == signal.SIGTSTP:  # Ctrl-Z: the shell knows nothing of this group, and would hang
-            self._signal(signal.SIGCONT)
-
-    def _lend_terminal(self) -> None:
-        """Only a command that uses the terminal gets it: another one in the pipeline may need it."""
-        if self._wants_terminal and _move_terminal(self._parents_group, self._group):
-            self._wants_terminal = False
-            self._signal(signal.SIGCONT)
-
-    def _enforce_deadline(self) -> None:
+    def _enforce_limits(self) -> None:
         now = _now()
-        overdue = now >= self._deadline - self._grace
-        if not self._terminating and (overdue or self._code is not None):  # or has left processes behind
-            if self._code is None:
-                self._report_overdue()
-            self._terminating, self._deadline = True, min(self._deadline, now + self._grace)
-            if now < self._deadline:
-                self._signal(signal.SIGTERM)
-                self._signal(signal.SIGCONT)
-        if now >= self._deadline:
-            self._signal(signal.SIGKILL)
-            if self._overdue:
-                _kill_descendants()
+        if self._lifeline is not None and now >= self._next_scan:
+            self._next_scan = now + _SCAN_SECONDS
+            self._processes()
+        if self._kill_at == math.inf:
+            if now >= self._deadline - self._options.grace:
+                self._send("overdue")
+                self._terminate("the lease of the lock is about to end")
+            elif now >= self._linger_until():
+                self._terminate("the command has left processes behind, and their time (--linger) is over")
+            elif now >= self._exited_at + _QUIET_SECONDS and not self._announced:
+                self._announced = True
+                self._say(f"the command has exited; keeping the lock for {describe(self._processes())}")
+        if now >= min(self._kill_at, self._deadline):
+            processes = self._processes()
+            send_signal(processes, signal.SIGKILL)
+            if processes and not self._killing:
+                self._killing = True
+                self._say(f"sent SIGKILL to {describe(processes)}")
 
-    def _wait(self, wakeups: socket.socket) -> None:
-        left = self._deadline - (0 if self._terminating else self._grace) - _now()
-        sockets = [wakeups] if self._link.fileno() < 0 else [wakeups, self._link]
-        poll = select.poll()
-        for each in sockets:
-            poll.register(each, select.POLLIN)
-        ready = dict(poll.poll(1000 * (min(left, _CHECK_SECONDS) if left > 0 else _CHECK_SECONDS / 10)))
+    def _linger_until(self) -> float:
+        if self._options.linger is not None:
+            return self._exited_at + self._options.linger
+        return max(self._exited_at, self._stop_signal_at) + STOP_LINGER
+
+    def _terminate(self, reason: str) -> None:
+        self._kill_at = min(self._deadline, _now() + self._options.grace)
+        if _now() < self._deadline and (processes := self._processes()):
+            send_signal(processes, signal.SIGTERM)
+            send_signal(processes, signal.SIGCONT)
+            self._say(f"{reason}; sent SIGTERM to {describe(processes)}")
+
+    def _wait(self, wakeups: socket.socket, gate: socket.socket) -> None:
+        if self._kill_at == math.inf:
+            due = self._deadline - self._options.grace
+        else:
+            due = min(self._kill_at, self._deadline)
+        left = due - _now()
+        descriptors = [each.fileno() for each in (wakeups, self._link) if each.fileno() >= 0]
+        ready = _readable(descriptors, min(left, _CHECK_SECONDS) if left > 0 else _CHECK_SECONDS / 10)
         if wakeups.fileno() in ready:
             wakeups.recv(4096)
         if self._link.fileno() in ready:
-            self._receive()
+            self._receive(gate)
 
-    def _receive(self) -> None:
+    def _receive(self, gate: socket.socket) -> None:
         try:
             data = self._link.recv(4096)
         except ConnectionError:
             data = b""
         if not data:
             self._link.close()
-            self._deadline = 0.0
+            self._deadline = self._kill_at = 0.0
         *lines, self._received = (self._received + data).split(b"\n")
-        for word, number in map(bytes.split, lines):
-            if word == b"signal":
-                self._signal(int(number))
-            elif not self._terminating or float(number) < self._deadline:
-                self._deadline = float(number)
+        for line in lines:
+            match line.decode().split():
+                case ["start"] if _now() < self._deadline - self._options.grace:
+                    with suppress(OSError):  # the process was killed meanwhile
+                        gate.send(b"!")
+                case ["until", seconds]:
+                    self._deadline = float(seconds)
+                case ["signal", number]:
+                    self._forward(int(number), group_has_it=False)
+                case ["group-signal", number]:
+                    # The guard is outside the group. If it has the signal too, the sender chose processes in another
+                    # way, as `pkill python` does, and may have left the command out.
+                    self._forward(int(number), group_has_it=not take_pending(int(number)))
 
-    def _signal(self, number: int) -> bool:
-        """Signal the group; False: it is empty."""
-        try:
-            os.killpg(self._group, number)
-        except ProcessLookupError:
-            return False
-        except PermissionError:  # what is left runs as another user
-            pass
-        return True
+    def _forward(self, number: int, *, group_has_it: bool) -> None:
+        """Pass a signal on to the command's process group or, once the command has exited, to all that it left."""
+        if number in _STOP_SIGNALS:
+            self._stop_signal_at = min(self._stop_signal_at, _now())
+        processes = self._processes()
+        if self._code is None:
+            processes = [each for each in processes if each.group in (self._callers_group, self._pid)]
+        if group_has_it:  # many programs skip their cleanup on a second Ctrl-C
+            processes = [each for each in processes if each.group != self._callers_group]
+        send_signal(processes, number)
+        if processes and self._code is not None and number != signal.SIGWINCH:
+            self._say(f"passed {signal.Signals(number).name} on to {describe(processes)}")
 
-    def _report_overdue(self) -> None:
-        self._overdue = True
-        self._send("overdue")
+    def _processes(self) -> list[Process]:
+        """The processes that the command started, and its own, parents first."""
+        table = process_table()
+        found = descendants(table, {os.getpid(), *self._known})
+        if self._lifeline is not None:
+            found = [each for each in table if each.pid in self._known] + found
+            self._known = {each.pid for each in found}
+        if not table and self._code is None:  # /proc is not mounted, or `ps` has failed
+            return [Process(self._pid, os.getpid(), self._callers_group, "the command")]
+        return found
 
     def _send(self, line: str) -> None:
         with suppress(OSError):
             self._link.sendall(f"{line}\n".encode())
+
+    def _say(self, sentence: str) -> None:
+        """Write to standard error in a thread, because a full pipe or Ctrl-S must not delay SIGKILL."""
+
+        def write() -> None:
+            with suppress(OSError):
+                os.write(2, f"raftlog: {sentence}\n".encode())
+
+        if sys.stderr is not None:  # otherwise it was closed, and 2 is some other descriptor
+            thread = threading.Thread(target=write, daemon=True)
+            with suppress(RuntimeError):  # the command has used up the limit on processes
+                thread.start()
+                self._messages.append(thread)
+
+
+def process_table() -> list[Process]:
+    """List the processes of this host."""
+    table = []
+    if _IS_LINUX:
+        with suppress(FileNotFoundError):
+            for pid in filter(str.isdigit, os.listdir("/proc")):
+                with suppress(OSError, ValueError), open(f"/proc/{pid}/stat", "rb") as file:  # it may be gone
+                    name, _, fields = file.read().partition(b"(")[2].rpartition(b")")
+                    _, parent, group, *_ = fields.split()
+                    table.append(Process(int(pid), int(parent), int(group), name.decode(errors="replace")))
+        return table
+    command = ["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat=", "-o", "comm="]
+    with suppress(OSError), subprocess.Popen(command, stdout=subprocess.PIPE, errors="replace") as ps:
+        rows = [line.split(maxsplit=4) for line in ps.communicate()[0].splitlines()]
+        table = [
+            Process(int(row[0]), int(row[1]), int(row[2]), row[-1])
+            for row in rows
+            if int(row[0]) != ps.pid and not row[3].startswith("Z")
+        ]
+    return table
+
+
+def descendants(table: list[Process], ancestors: set[int]) -> list[Process]:
+    """Find the descendants of some processes. Parents come first: a script must not see its step die and go on."""
+    found: list[Process] = []
+    seen = set(ancestors)
+    while children := [each for each in table if each.parent in seen and each.pid not in seen]:
+        found += children
+        seen.update(each.pid for each in children)
+    return found
+
+
+def send_signal(processes: Iterable[Process], number: int) -> None:
+    """Signal processes, skipping those that have exited or belong to another user."""
+    for process in processes:
+        with suppress(ProcessLookupError, PermissionError):
+            os.kill(process.pid, number)
+
+
+def describe(processes: list[Process]) -> str:
+    """Name processes for a message, as in `'sort' (pid 17), 'gzip' (pid 18)`."""
+    names = ", ".join(f"{each.name!r} (pid {each.pid})" for each in processes[:_MAX_NAMED])
+    more = f" and {len(processes) - _MAX_NAMED} more" if len(processes) > _MAX_NAMED else ""
+    return names + more or "processes that it started"
+
+
+def take_pending(number: int) -> bool:
+    """Consume a blocked signal. Returns whether it was pending."""
+    if number not in signal.sigpending():
+        return False
+    signal.sigwait([number])
+    return True
+
+
+def set_subreaper(enabled: bool) -> None:
+    """Choose whether this process adopts its orphaned descendants. Does nothing outside Linux."""
+    _prctl(_PR_SET_CHILD_SUBREAPER, enabled)
 
 
 def initial_environment() -> dict[bytes, bytes]:
@@ -171,76 +337,52 @@ def initial_environment() -> dict[bytes, bytes]:
     return {name: value for name, equals, value in entries if name and equals}
 
 
-def _start(command: list[str], before_exec: Callable[[], None]) -> "subprocess.Popen[bytes]":
-    return subprocess.Popen(
-        command,
-        env=initial_environment(),
-        close_fds=False,
-        process_group=0,
-        preexec_fn=before_exec,  # noqa: PLW1509 - there is one thread
-    )
+def _execute(command: list[str], blocked: Collection[int]) -> NoReturn:
+    """Replace this process with the command, as execvp(3) does: the shell runs a script that has no `#!` line."""
+    path, environment = shutil.which(command[0]) or command[0], initial_environment()
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these
+        signal.signal(number, signal.SIG_DFL)
+    if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+    try:
+        os.execve(path, command, environment)
+    except OSError as error:
+        if error.errno != errno.ENOEXEC:
+            raise
+    os.execve("/bin/sh", ["/bin/sh", path, *command[1:]], environment)
 
 
-def _kill_descendants() -> None:
-    """Kill also what has left the group, as `timeout` does in a script. Orphans are children of this process."""
-    killed = {os.getpid()}
-    while found := [pid for pid, parent in _parents() if parent in killed and pid not in killed]:
-        for pid in found:
-            with suppress(ProcessLookupError, PermissionError):
-                os.kill(pid, signal.SIGKILL)
-        killed.update(found)
-
-
-def _parents() -> list[tuple[int, int]]:
-    """Each process of this machine, with its parent. Only Linux lists them; elsewhere the group alone is killed."""
-    pairs = []
-    for path in glob.glob("/proc/[0-9]*/stat"):
-        with suppress(OSError, IndexError), open(path, "rb") as file:  # it may have ended
-            pairs.append((int(path.split("/")[2]), int(file.read().rpartition(b")")[2].split()[1])))
-    return pairs
+def _readable(descriptors: list[int], timeout: float) -> set[int]:
+    poll = select.poll()
+    for descriptor in descriptors:
+        poll.register(descriptor, select.POLLIN)
+    return {descriptor for descriptor, _ in poll.poll(1000 * timeout)}
 
 
 def _now() -> float:
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))  # Linux's; macOS's
 
 
-def _wake_on_signals() -> socket.socket:
-    """Outlive signals to all processes of a service. The command would inherit SIG_IGN, and does not a handler."""
+def _wake_on_child_exit() -> socket.socket:
     wakeups, writer = socket.socketpair()
     writer.setblocking(False)
     signal.set_wakeup_fd(writer.detach(), warn_on_full_buffer=False)
-    for number in (signal.SIGCHLD, *FORWARDED):
-        if number == signal.SIGCHLD or signal.getsignal(number) is not signal.SIG_IGN:
-            signal.signal(number, lambda number, frame: None)
+    signal.signal(signal.SIGCHLD, lambda number, frame: None)
     return wakeups
 
 
 def _prctl(option: int, value: int) -> None:
-    """Linux only. Elsewhere `init` adopts orphans, so those that have left the command's group are out of reach."""
-    if sys.platform == "linux":
+    if _IS_LINUX:
         ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value), 0, 0, 0)
 
 
-def _move_terminal(owner: int, to: int) -> bool:
-    """Make another process group the foreground of the terminal, if `owner` is. Returns whether it was."""
-    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTOU])
-    try:
-        with open("/dev/tty", "rb", buffering=0) as terminal:
-            if os.tcgetpgrp(terminal.fileno()) != owner:
-                return False
-            os.tcsetpgrp(terminal.fileno(), to)
-            return True
-    except OSError:
-        return False
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
-
-
-def main(descriptor: str, grace: str, deadline: str, *command: str) -> None:
-    """See the module."""
+def main(descriptor: str, options: str, *command: str) -> None:
+    """Run the guard with the arguments that the module's docstring lists."""
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if the caller ignores it, exit codes are discarded
     with socket.socket(fileno=int(descriptor)) as link:
         link.set_inheritable(False)
-        Guard(link, float(grace), float(deadline)).run(list(command))
+        Guard(link, Options(*json.loads(options))).run(list(command))
 
 
 if __name__ == "__main__":

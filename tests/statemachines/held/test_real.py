@@ -7,7 +7,6 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,23 +15,10 @@ import pytest
 from raftlog import BlockingClient
 from statemachines.held import Holder, LockBusy, LockLost, held, holder_of, watch_holder
 from statemachines.lock import Locks
-from tests.cli.running import ROOT, TIMEOUT, initialise_cluster, raftlog, running_node
+from tests.cli.running import ROOT, TIMEOUT, raftlog
 from tests.statemachines.held.contest import start_lock, wait_for
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with running_node(tmp_path_factory.mktemp("locks") / "node", "--machine", "locks") as server:
-        initialise_cluster(server)
-        yield str(server.event("listening")["address"])
-
-
-@pytest.fixture
-def client(node: str) -> Iterator[BlockingClient]:
-    with BlockingClient([node], deadline=TIMEOUT) as client:
-        yield client
 
 
 def run_program(program: str, node: str) -> str:
@@ -122,6 +108,7 @@ def test_the_holder_is_shown_and_others_give_up(client: BlockingClient, node: st
         ("a -n -w 1 -- true", 2),
         ("a --ttl nan -- true", 2),
         ("a --grace 10 -- true", 2),
+        ("a --close --linger 1 -- true", 2),
         ("a -- no-such-program", 127),
         ("a -- /etc/passwd", 126),
     ],
@@ -139,7 +126,20 @@ def test_the_command_gets_token_input_and_signals_and_leaves_nothing_running(
         read word; echo $word $RAFTLOG_LOCK_NAME $RAFTLOG_LOCK_TOKEN $!; wait"""
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with start_lock(
-        "run", "--node", node, "--ttl", "200", "--grace", "0.1", "--", "sh", "-c", script, **pipes
+        "run",
+        "--node",
+        node,
+        "--ttl",
+        "200",
+        "--linger",
+        "0",
+        "--grace",
+        "0.1",
+        "--",
+        "sh",
+        "-c",
+        script,
+        **pipes,
     ) as process:
         process.stdin.write("hello\n")
         process.stdin.flush()
@@ -153,17 +153,19 @@ def test_the_command_gets_token_input_and_signals_and_leaves_nothing_running(
 
 @pytest.mark.parametrize("victim, code", [("wrapper", -9), ("guard", 75), ("lease", 75)])
 @pytest.mark.linux
-def test_the_whole_group_dies(client: BlockingClient, node: str, victim: str, code: int) -> None:
-    leave_group = "" if victim == "guard" else "setsid sleep 1000 &"
-    script = f"trap '' TERM; {leave_group} sleep 1000 & echo $PPID $RAFTLOG_LOCK_TOKEN; wait"
-    with start_lock(victim, "--node", node, "--", "sh", "-c", script, stdout=subprocess.PIPE) as process:
-        guard, token = map(int, process.stdout.readline().split())
+def test_all_processes_die_and_are_named(client: BlockingClient, node: str, victim: str, code: int) -> None:
+    script = "trap '' TERM; (setsid sleep 1000 &); sleep 1000 & echo $PPID $RAFTLOG_LOCK_TOKEN $!; wait"
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with start_lock(victim, "--node", node, "--", "sh", "-c", script, **pipes) as process:
+        guard, token, child = map(int, process.stdout.readline().split())
         if victim == "lease":
             client.call(Locks.release, victim, token)
         else:
             os.kill(guard if victim == "guard" else process.pid, signal.SIGKILL)
-        assert process.communicate(timeout=TIMEOUT)[0] == "", "the pipe ends with its last writer"
+        out, err = process.communicate(timeout=TIMEOUT)
+    assert out == "", "the pipe ends with its last writer"
     assert process.returncode == code
+    assert f"(pid {child})" in err.partition("sent SIGKILL to")[2]
 
 
 def test_a_short_cron_job_runs_once(node: str) -> None:
