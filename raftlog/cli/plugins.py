@@ -1,5 +1,6 @@
 """The commands that other packages add to `raftlog`, such as `kv`."""
 
+import signal
 from pkgutil import resolve_name
 from typing import Any
 
@@ -36,6 +37,11 @@ def plugin_command(name: str) -> click.Command | None:
     try:
         prefer_ours(plugin.partition(":")[0])
         command: Any = resolve_name(plugin)
+    except KeyboardInterrupt:
+        # Nothing has begun. Die of the signal: after exit code 130, a shell loop would start its next `raftlog lock`.
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGINT)
+        raise
     except Exception as error:
         raise click.ClickException(f"the command {name!r} of {plugin} cannot be loaded: {error}") from error
     if not isinstance(command, click.Command):

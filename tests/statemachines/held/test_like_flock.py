@@ -254,6 +254,18 @@ def test_ctrl_c_while_waiting_ends_the_script(node: str, client: BlockingClient,
     assert not client.call(Locks.holding, "busy-a").waiting
 
 
+def test_ctrl_c_while_starting_ends_the_script() -> None:
+    program = """
+import signal
+from raftlog.cli import main, plugins
+signal.signal(signal.SIGINT, signal.default_int_handler)
+plugins.resolve_name = lambda name: signal.raise_signal(signal.SIGINT)
+main(["lock", "a", "--", "true"])
+"""
+    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, timeout=TIMEOUT, check=False)
+    assert done.returncode == -signal.SIGINT
+
+
 def test_a_signal_is_forwarded_unless_the_command_has_it(node: str, tmp_path: Path) -> None:
     with shell_in(tmp_path / "raftlog", raftlog_lock(node, "once-")) as terminal:
         assert terminal.type("lock a lock b signals &\n", 2) == [OK, "ready"]
