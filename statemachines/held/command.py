@@ -19,11 +19,15 @@ from statemachines.held.tenure import HeldLock
 _CHECK_SECONDS = 0.05
 _PYTHON = (sys.executable, "-I", "-S")
 _WITNESS = """
-import os, signal
+import os, select, signal, time
 while asked := os.read(0, 1):
-    if seen := asked[0] in signal.sigpending():
-        signal.sigwait(asked)
-    os.write(0, b"%s %d\\n" % (b"group-signal" if seen else b"signal", asked[0]))
+    time.sleep(0.05)  # timeout(1) and an outer lock signal us first, and the rest of the group a moment later
+    if select.select([0], [], [], 0)[0]:
+        asked += os.read(0, 4096)
+    for number in dict.fromkeys(asked):
+        if seen := number in signal.sigpending():
+            signal.sigwait([number])
+        os.write(0, b"%s %d\\n" % (b"group-signal" if seen else b"signal", number))
 """
 """A program that waits in our process group with signals blocked, and answers whether it has got a signal too.
 
@@ -76,7 +80,7 @@ def run_command(
             # The command's process exists and the command has not begun: it has every signal that the witness has.
             with witness_end, _signals_blocked():
                 process = subprocess.Popen(
-                    [*_PYTHON, "-c", _WITNESS], stdin=witness_end, stderr=subprocess.DEVNULL
+                    [*_PYTHON, "-c", _WITNESS], stdin=witness_end.fileno(), stderr=subprocess.DEVNULL
                 )
             strangers.add(process.pid)
             stack.enter_context(process)
@@ -175,6 +179,8 @@ def _feed_guard(
                             if int(number) == signal.SIGINT:
                                 end.interrupted = kind == "group-signal"
                             _send(link, line + b"\n")
+                        case _:
+                            raise AssertionError(f"unknown report {line!r}")
             if lock.valid_until != deadline:
                 deadline = lock.valid_until
                 _send(link, b"until %r\n" % deadline)

@@ -225,6 +225,8 @@ class Guard:
                     # The guard is outside the group. If it has the signal too, the sender chose processes in another
                     # way, as `pkill python` does, and may have left the command out.
                     self._forward(int(number), group_has_it=not take_pending(int(number)))
+                case _:  # "start" has come too late
+                    pass
 
     def _forward(self, number: int, *, group_has_it: bool) -> None:
         """Pass a signal on to the command's process group or, once the command has exited, to all that it left."""

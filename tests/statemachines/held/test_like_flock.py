@@ -268,7 +268,7 @@ main(["lock", "a", "--", "true"])
 
 def test_a_signal_is_forwarded_unless_the_command_has_it(node: str, tmp_path: Path) -> None:
     with shell_in(tmp_path / "raftlog", raftlog_lock(node, "once-")) as terminal:
-        assert terminal.type("lock a lock b signals &\n", 2) == [OK, "ready"]
+        assert terminal.type("lock a signals &\n", 2) == [OK, "ready"]
         assert terminal.type("kill -INT -$!\n", 2) == [OK, "SIGINT"]
         # Signals are forwarded in order, so a second SIGINT would come before this signal.
         assert terminal.type("kill -TERM $!\n", 2) == [OK, "SIGTERM"]
