@@ -1,7 +1,9 @@
 """The pages of the key-value store, the queue and the locks in the console."""
 
-from raftlog import ConsolePage
-from statemachines.kv import KeyValue
+import time
+
+from raftlog import ConsolePage, MachineError
+from statemachines.kv import MAX_TTL, KeyValue, Mismatch
 from statemachines.lock import Locks
 from statemachines.queue import Queue
 
@@ -11,6 +13,18 @@ _LONGEST_EDITED = 20_000
 
 async def keys(page: ConsolePage) -> None:
     """A page of keys, or one of them."""
+    page.forms(
+        KeyValue,
+        [KeyValue.get, KeyValue.expires_at, KeyValue.scan, KeyValue.count],
+        destructive=[
+            KeyValue.put,
+            KeyValue.put_with_ttl,
+            KeyValue.set_ttl,
+            KeyValue.delete,
+            KeyValue.compare_and_set,
+            KeyValue.set_if_version,
+        ],
+    )
     if (key := page.get("key")) is not None:
         await _key(page, key)
         return
@@ -26,10 +40,11 @@ async def keys(page: ConsolePage) -> None:
         page.link("Next keys", prefix=prefix, after=found.after) if found.after is not None else None,
         page.action(
             "Put a key",
-            "Write this key, whether it exists or not?",
-            KeyValue.put,
-            {},
+            "Write this key, unless it exists already?",
+            KeyValue.set_if_version,
+            {"version": 0},
             {"key": prefix, "value": ""},
+            errors={Mismatch: "This key exists already. Open it to edit its value."},
         ),
     )
 
@@ -37,33 +52,70 @@ async def keys(page: ConsolePage) -> None:
 async def _key(page: ConsolePage, key: str) -> None:
     page.line(page.link("All keys"))
     if (found := await page.call(KeyValue.get, key)) is None:
-        page.line(f"There is no key {key}")
+        page.line(f"There is no key {key!r}.")
         return
     page.text(key, found.value)
     expires = await page.call(KeyValue.expires_at, key)
     page.line(
         f"Version {found.version}, {len(found.value):,} bytes", expires and "Expires at", page.time(expires)
     )
-    as_seen, text = {"key": key, "version": found.version}, found.value.decode(errors="replace")
-    is_editable = text.encode() == found.value and "\r" not in text and len(text) <= _LONGEST_EDITED
-    change = (
-        f"Write this value to {key}, unless it has changed since?{' It will not expire.' if expires else ''}"
-    )
+    as_seen = {"key": key, "version": found.version}
+    errors: dict[type[MachineError], str] = {Mismatch: "Another client has changed or deleted this key."}
+    # No command keeps an expiry, so Edit writes the time that is left. With `recheck` that is the time left on
+    # confirmation, also if another client has set the expiry since, which does not change the version.
+    ttl = None if expires is None else min((expires - time.time_ns() // 1000) // 1000, MAX_TTL)
+    if obstacle := _why_not_editable(found.value, ttl):
+        edit: object = obstacle if page.may_write else None
+    else:
+        edit = page.action(
+            "Edit",
+            f"Write this value to {key!r}, unless it has changed since?{' It keeps its expiry.' if ttl else ''}",
+            KeyValue.put_with_ttl if ttl else KeyValue.set_if_version,
+            {"key": key, "ttl": ttl, "if_version": found.version} if ttl else as_seen,
+            {"value": found.value.decode()},
+            errors=errors,
+            recheck=f"edit version {found.version}",
+        )
+    question = f"Delete {key!r}, unless it has changed since?"
+    given = {**as_seen, "value": None}
     page.line(
-        page.action("Edit", change, KeyValue.set_if_version, as_seen, {"value": text})
-        if is_editable
-        else None,
-        page.action(
-            "Delete",
-            f"Delete {key}, unless it has changed since?",
-            KeyValue.set_if_version,
-            {**as_seen, "value": None},
-        ),
+        edit, page.action("Delete", question, KeyValue.set_if_version, given, destructive=True, errors=errors)
     )
+
+
+def _why_not_editable(value: bytes, ttl: int | None) -> str:
+    """Say why Edit could change more than what the user types; empty if it cannot."""
+    text = value.decode(errors="replace")
+    if ttl is not None and ttl < 1:
+        return "This key is about to expire, so it cannot be edited."
+    if text.encode() != value or "\0" in text:
+        reason = "is binary"
+    elif "\r" in text:
+        reason = "has carriage returns, which a browser would change"
+    elif len(text) > _LONGEST_EDITED:
+        reason = f"has more than {_LONGEST_EDITED:,} characters"
+    else:
+        return ""
+    return f"This value {reason}, so it cannot be edited here. Use raftlog kv put."
 
 
 async def items(page: ConsolePage) -> None:
     """How many items a queue has, its claims, and the items that are taken next."""
+    page.forms(
+        Queue,
+        [
+            Queue.enqueue,
+            Queue.enqueue_later,
+            Queue.claim,
+            Queue.extend,
+            Queue.size,
+            Queue.claimed,
+            Queue.delayed,
+            Queue.first_items,
+            Queue.oldest_claims,
+        ],
+        destructive=[Queue.dequeue, Queue.done, Queue.put_back, Queue.put_back_later],
+    )
     size, claimed, delayed = [await page.call(each) for each in (Queue.size, Queue.claimed, Queue.delayed)]
     page.table(
         "Items", ["Ready", "Claimed", "Delayed"], [[max(size - claimed - delayed, 0), claimed, delayed]]
@@ -78,7 +130,13 @@ async def items(page: ConsolePage) -> None:
                 claim,
                 item.number,
                 item.value,
-                page.action("Put back", question.format(item.number), Queue.put_back, {"claim": claim}),
+                page.action(
+                    "Put back",
+                    question.format(item.number),
+                    Queue.put_back,
+                    {"claim": claim},
+                    destructive=True,
+                ),
             ]
             for claim, item in claims
         ),
@@ -90,6 +148,11 @@ async def items(page: ConsolePage) -> None:
 
 async def holders(page: ConsolePage) -> None:
     """Who holds which lock, and who waits."""
+    page.forms(
+        Locks,
+        [Locks.acquire, Locks.renew, Locks.look, Locks.holding, Locks.held_locks, Locks.resource],
+        destructive=[Locks.release, Locks.leave, Locks.use],
+    )
     prefix = page.field("prefix", "Locks whose names begin with")
     locks = await page.call(Locks.held_locks, prefix, after=page.get("after"), limit=_ROWS)
     question = (
@@ -111,6 +174,7 @@ async def holders(page: ConsolePage) -> None:
                     question.format(name, lease.holder),
                     Locks.release,
                     {"name": name, "token": lease.token},
+                    destructive=True,
                 ),
             ]
             for name, lease, waiting in locks

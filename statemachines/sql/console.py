@@ -1,5 +1,6 @@
 """The page of `Sql` in the console: a line for statements, the tables with their rows, the slowest statements."""
 
+import re
 import secrets
 import time
 from collections.abc import Iterable, Sequence
@@ -18,11 +19,15 @@ _TABLES = f"""
     select name, type from sqlite_schema where type in ('table', 'view') and name not like 'sqlite~_%' escape '~'
     and name not in {OWN_TABLES} and name > ? order by name limit {_ROWS}
 """
+_ONLY_ADDS = re.compile(
+    r"(create|insert)\b(?!.*\b(replace|update|delete|drop|alter)\b)", re.IGNORECASE | re.DOTALL
+)
 _DEFINITIONS = "select sql || ';' from sqlite_schema where sql is not null and tbl_name = ?"
 
 
 async def view(page: ConsolePage) -> None:
     """What a statement gives, the rows of a table, or else the overview."""
+    page.forms(Sql, [Sql.select], destructive=[Sql.execute, Sql.execute_many, Sql.load, Sql.unfollow])
     if sql := page.field("sql", "SQL", button="Run", lines=3).strip():
         page.refreshes = False
         await _statement(page, sql)
@@ -74,7 +79,7 @@ async def _table(page: ConsolePage, table: str) -> None:
         Sql.ask, _transaction(), Step(f"select * from {quoted(table)} limit {_ROWS + 1} offset {skip}")
     )
     if answer.failure is not None:
-        page.error(answer.failure.reason)
+        page.error(f"The table cannot be read: {answer.failure.reason}.")
         return
     shown = answer.rows[:_ROWS]
     _rows(
@@ -107,13 +112,13 @@ async def _statement(page: ConsolePage, sql: str) -> None:
             return
         answer = await _try_out(page, sql)
     if answer.failure is not None:
-        page.error(answer.failure.reason)
+        page.error(f"The statement was rejected: {answer.failure.reason}.")
     elif answer.changed:
         rows = f"{answer.changes:,} row{'s'[answer.changes == 1 :]}"
         _offer(
             page,
             sql,
-            f"This statement would change {rows} now."
+            f"This statement would change {rows} now, not counting triggers and foreign key actions."
             if answer.changes >= 0
             else "This statement changes the database.",
         )
@@ -145,7 +150,14 @@ def _offer(page: ConsolePage, sql: str, effect: str) -> None:
     question = f"{effect} Run it on all nodes?"
     page.line(
         f"{effect} Nothing is changed yet.",
-        page.action("Run it", question, Sql.execute, {"statements": [Statement(sql)]}),
+        page.action(
+            "Run it",
+            question,
+            Sql.execute,
+            {"statements": [Statement(sql)]},
+            destructive=not _ONLY_ADDS.match(sql),
+            recheck=effect,
+        ),
     )
 
 

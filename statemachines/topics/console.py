@@ -1,25 +1,44 @@
-"""The page of `Topics` in the console: topics with their newest records, and consumer groups with their lag."""
+"""The page of `Topics` in the console: topics with their records, and consumer groups with their lag."""
 
 import asyncio
-from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime
+from itertools import islice
 
 from raftlog import ConsolePage
 from statemachines.topics.codecs import NoCodec
 from statemachines.topics.isolation import committed_batches
-from statemachines.topics.links.messages import decode_batch
+from statemachines.topics.links.messages import Stored, decode_batch
 from statemachines.topics.machine import Topics
 from statemachines.topics.views import Commit, Part, Read
 
 _ROWS = 100
 _RECORDS = 20
 _BYTES = 1 << 20
+_MAX_READS = 8
+"""Reads of `_BYTES` for one page of records."""
 
 Place = tuple[str, int]
 
 
 async def view(page: ConsolePage) -> None:
     """One topic, one group, or else all."""
+    page.forms(
+        Topics,
+        [
+            Topics.create,
+            Topics.extend,
+            Topics.topics,
+            Topics.sizes,
+            Topics.brokers,
+            Topics.offset_since,
+            Topics.groups,
+            Topics.committed,
+            Topics.links,
+        ],
+        destructive=[Topics.configure, Topics.delete, Topics.delete_records],
+    )
+    await _bootstrap_servers(page)
     if (topic := page.get("topic")) is not None:
         await _topic(page, topic)
     elif (group := page.get("group")) is not None:
@@ -28,6 +47,19 @@ async def view(page: ConsolePage) -> None:
         part = page.field("name", "Topics and groups whose names contain")
         await _topics(page, part)
         await _groups(page, part)
+
+
+async def _bootstrap_servers(page: ConsolePage) -> None:
+    brokers = sorted(await page.call(Topics.brokers), key=lambda each: each.id)
+    addresses = ",".join(
+        f"[{each.host}]:{each.port}" if ":" in each.host else f"{each.host}:{each.port}"
+        for each in brokers
+        if not each.away
+    )
+    if addresses:
+        page.line(f"Bootstrap servers for Kafka clients: {addresses}")
+    else:
+        page.line("No node has a Kafka port. Start the nodes with --front-end HOST:PORT.")
 
 
 async def _topics(page: ConsolePage, part: str) -> None:
@@ -85,7 +117,7 @@ async def _groups(page: ConsolePage, part: str) -> None:
 async def _topic(page: ConsolePage, name: str) -> None:
     page.line(page.link("All topics"))
     if not (found := await page.call(Topics.topics, [name])):
-        page.line(f"There is no topic {name}")
+        page.line(f"There is no topic {name!r}.")
         return
     [topic] = found
     ends = await _ends(page, ((name, at) for at in range(topic.partitions)))
@@ -95,16 +127,111 @@ async def _topic(page: ConsolePage, name: str) -> None:
         ([page.link(at, topic=name, partition=at), each.start, each.end] for (_, at), each in ends.items()),
     )
     at = min(page.number("partition"), topic.partitions - 1)
-    first = max(ends[name, at].start, ends[name, at].stable - _RECORDS)
-    [read] = await page.call(Topics.read_committed, [Part(name, at, first, _BYTES)], _BYTES)
     try:
-        newest = await asyncio.to_thread(lambda: deque(_records(page, at, read, first), _RECORDS))
-        page.table(f"Newest records of partition {at}", ["Offset", "Time", "Key", "Value"], reversed(newest))
+        if page.get("record") is not None:
+            await _record(page, name, at, page.number("record"))
+            return
+        await _partition(page, name, at, ends[name, at])
     except NoCodec as error:
-        page.error(f"Its records cannot be shown: {error}")
+        page.error(f"The records cannot be shown: {error}.")
     page.table("Settings", ["Name", "Value"], sorted(topic.settings.items()), empty="All are as by default.")
-    question = f"Delete {name} with all its records, and what groups have read of it?"
-    page.line(page.action("Delete the topic", question, Topics.delete, {"name": name}))
+    page.line(
+        page.action(
+            "Delete the topic",
+            f"Delete {name} with all its records, and the offsets that groups have committed for it?",
+            # `born` spares a new topic of the same name. Topics of earlier releases have none.
+            Topics.delete_born if topic.born else Topics.delete,
+            {"name": name, "born": topic.born} if topic.born else {"name": name},
+            destructive=True,
+            recheck=f"delete {topic.born}",
+        )
+    )
+
+
+async def _partition(page: ConsolePage, topic: str, partition: int, ends: Read) -> None:
+    """Show the records from the chosen offset or time, or else the newest."""
+    here = {"topic": topic, "partition": partition}
+    offset = page.field("offset", f"Read partition {partition} from offset", keep=here).strip()
+    time = page.field("time", "Or from time", keep=here, kind="time")
+    try:
+        first = (
+            int(offset) if offset else await _offset_at(page, topic, partition, time, ends) if time else None
+        )
+    except ValueError:
+        page.error(f"{offset or time!r} is not {'an offset: type a whole number' if offset else 'a time'}.")
+        return
+    start = min(max(ends.start, ends.stable - _RECORDS if first is None else first), ends.end)
+    found, following = await _read(page, topic, partition, start, ends.stable)
+    is_newest = first is None and following >= ends.stable
+    if first is not None and first < ends.start:
+        page.line(f"The partition begins at offset {ends.start}.")
+    page.table(
+        f"Newest records of partition {partition}"
+        if is_newest
+        else f"Records of partition {partition} from offset {start}",
+        ["Offset", "Time", "Key", "Value", "Headers"],
+        (
+            [
+                page.link(at, **here, record=at),
+                page.time(message.time * 1000),
+                message.key,
+                damage or message.value,
+                _headers(message.headers),
+            ]
+            for _, at, message, damage in (found[::-1] if is_newest else found)
+        ),
+        empty="There are no committed records here.",
+    )
+    page.line(
+        page.link("Earlier records", **here, offset=max(start - _RECORDS, ends.start))
+        if start > ends.start
+        else None,
+        page.link("Later records", **here, offset=following) if following < ends.stable else None,
+        page.link("Newest records", **here) if first is not None else None,
+    )
+
+
+async def _record(page: ConsolePage, topic: str, partition: int, offset: int) -> None:
+    """Show one record in full; the table of records shortens its cells."""
+    page.line(page.link("Records from here", topic=topic, partition=partition, offset=offset))
+    found, _ = await _read(page, topic, partition, offset, offset + 1)
+    if not found or found[0].offset != offset:
+        page.line(f"Partition {partition} has no committed record at offset {offset}.")
+        return
+    message = found[0].message
+    page.line(f"Offset {offset} of partition {partition}", page.time(message.time * 1000), found[0].damage)
+    for title, content in ("Key", message.key), ("Value", message.value):
+        if content is None:
+            page.line(f"The {title.lower()} is null.")
+        else:
+            page.text(title, content)
+    page.table("Headers", ["Name", "Value"], message.headers)
+
+
+async def _offset_at(page: ConsolePage, topic: str, partition: int, time: str, ends: Read) -> int:
+    """Return the offset of the first record at or after an ISO 8601 time. Raises ValueError."""
+    parsed = datetime.fromisoformat(time)
+    millis = round(parsed.replace(tzinfo=parsed.tzinfo or UTC).timestamp() * 1000)
+    found = await page.call(Topics.offset_since, topic, partition, max(millis, 0))
+    return ends.end if found is None else found[0]
+
+
+async def _read(
+    page: ConsolePage, topic: str, partition: int, offset: int, end: int
+) -> tuple[list[Stored], int]:
+    """Return a page of committed records from `offset`, and the offset at which the next page begins."""
+    found: list[Stored] = []
+    for _ in range(_MAX_READS):
+        if offset >= end:
+            break
+        [read] = await page.call(Topics.read_committed, [Part(topic, partition, offset, _BYTES)], _BYTES)
+        found += await asyncio.to_thread(
+            list, islice(_records(partition, read, offset), _RECORDS - len(found))
+        )
+        if len(found) == _RECORDS:
+            return found, found[-1].offset + 1
+        offset = max((batch.end for _, batch, _ in committed_batches(read)), default=end)
+    return found, offset
 
 
 async def _group(page: ConsolePage, name: str) -> None:
@@ -144,11 +271,17 @@ def _lag(commit: Commit, ends: Mapping[Place, Read]) -> int:
     return max(read.end - max(commit.committed.offset, read.start), 0)
 
 
-def _records(page: ConsolePage, partition: int, read: Read, first: int) -> Iterator[list[object]]:
+def _records(partition: int, read: Read, first: int) -> Iterator[Stored]:
     for data, batch, is_shown in committed_batches(read):
-        for _, offset, message, damage in decode_batch(partition, data, batch) if is_shown else ():
-            if offset >= first:
-                yield [offset, page.time(message.time * 1000), message.key, damage or message.value]
+        if is_shown:
+            yield from (each for each in decode_batch(partition, data, batch) if each.offset >= first)
+
+
+def _headers(headers: Sequence[tuple[bytes, bytes | None]]) -> str:
+    def text(content: bytes | None) -> str:
+        return "null" if content is None else content.decode(errors="backslashreplace")
+
+    return ", ".join(f"{text(name)}={text(value)}" for name, value in headers) or " "
 
 
 def _title(what: str, count: int) -> str:

@@ -2,6 +2,7 @@
 resources."""
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -35,6 +36,8 @@ OVERRUN_TIMEOUT: Final[Micros] = 1_000_000
 """How long calls wait for a command that is still running; then they are refused."""
 REBUILD_DELAY: Micros = 5_000_000
 """After a failure to apply, the time until the state is built anew from the log."""
+RECENT_ENTRIES: Final = 30
+"""How many of the last applied entries keep their results, for the console."""
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -119,6 +122,8 @@ class ApplyQueue:
         """Why the snapshot that is here cannot be restored by this node."""
         self.held_up = ""
         """Why the state that is waited for does not come."""
+        self.recent_results: deque[tuple[Index, Sequence[Result]]] = deque(maxlen=RECENT_ENTRIES)
+        """The results of the last applied entries, oldest first."""
         self.reports = CommandReports(on_event)
         self.applier = Applier(
             make,
@@ -242,6 +247,7 @@ class ApplyQueue:
     def release(self) -> None:
         """Drop the state after `close`. A replica has cycles, and a node's collector never frees old cycles."""
         self.events = None
+        self.recent_results.clear()
         if self.running:
             self.on_late = self.release
         else:
@@ -328,6 +334,7 @@ class ApplyQueue:
         if ended.defect is not None:
             raise ended.defect
         for done in ended.done:
+            self.recent_results.append((done.entry.index, done.results))
             if self.events is not None:
                 self.events.add_events(done.entry.index, done.emitted, done.emitted_size)
         if ended.done:

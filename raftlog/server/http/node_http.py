@@ -1,19 +1,19 @@
 """`NodeHttp`: the HTTP port of a server, with all its routes."""
 
 import socket
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 
 from raftlog import __version__
 from raftlog.client import Client
-from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId
 from raftlog.server.address import Address
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.port import GrpcPort
 from raftlog.server.http.calls import call_routes
-from raftlog.server.http.console.cluster import ClusterPage
+from raftlog.server.http.console.cluster import ENTRIES_SHOWN, ClusterPage
+from raftlog.server.http.console.entries import entry_rows
 from raftlog.server.http.console.machines import MachinePages
 from raftlog.server.http.console.past import PastReader
 from raftlog.server.http.console.watch import ClusterWatch
@@ -100,9 +100,12 @@ class NodeHttp:
         yield from call_routes(self._machines)
         yield from openapi_routes(self._context.options.machine, self._machines)
 
-    def _newest_entries(self, group: GroupId, most: int) -> Sequence[Entry]:
-        node = self._server.node
-        return node.newest_entries(group, most) if node is not None and node.serves(group) else ()
+    def _newest_entries(self, group: GroupId) -> list[dict[str, object]]:
+        if (node := self._server.node) is None or not node.serves(group):
+            return []
+        replica, entries = node.replica(group), node.newest_entries(group, ENTRIES_SHOWN)
+        results = dict(replica.apply_queue.recent_results)
+        return entry_rows(entries, results, type(replica.applier.machine), ENTRIES_SHOWN)
 
     async def _measure(self) -> ServerMeasures:
         context, grpc, node = self._context, self._grpc, self._server.node

@@ -10,6 +10,7 @@ import shutil
 import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Any
 
 import aiohttp
 import pytest
@@ -46,6 +47,10 @@ class Page:
         raise ConnectionError("the browser has ended")
 
     async def go(self, url: str) -> None:
+        """Load a page anew, and forget the errors of the page before."""
+        await self.send("Page.navigate", url="about:blank")
+        await self.until("location.href == 'about:blank'")
+        self.errors.clear()
         await self.send("Page.navigate", url=url)
         await self.until("location.href != 'about:blank' && document.readyState == 'complete'")
 
@@ -66,19 +71,20 @@ class Page:
         assert "exceptionDetails" not in answer, answer["exceptionDetails"]
         return answer["result"].get("value")
 
-    async def until(self, condition: str) -> None:
-        """Wait until an expression is true."""
+    async def until(self, condition: str) -> Any:
+        """Wait until an expression is true, and return its value."""
         try:
             async with asyncio.timeout(30):
-                while not await self.run(condition):  # noqa: ASYNC110 - the page sets no event of ours
+                while not (value := await self.run(condition)):  # noqa: ASYNC110 - the page sets no event of ours
                     await asyncio.sleep(0.05)
         except TimeoutError:
             text = await self.run("document.body.innerText")
             pytest.fail(f"{condition} never came true; the page says:\n{text}\n{self.errors}")
+        return value
 
     async def press(self, key: str) -> None:
         text = "\r" if key == "Enter" else None
-        code = {"Enter": 13, "Tab": 9, "Escape": 27}[key]
+        code = {"Enter": 13, "Tab": 9, "Escape": 27, "Backspace": 8}[key]
         for kind in ("keyDown", "keyUp"):
             more = {"text": text} if text and kind == "keyDown" else {}
             await self.send(
@@ -91,9 +97,10 @@ class Page:
             f"[...document.querySelectorAll({json.dumps(within + ' :is(a, button, summary, code)')})]"
             f".find(each => each.checkVisibility() && each.innerText.startsWith({json.dumps(label)}))"
         )
-        await self.until(f"Boolean({found})")
-        await self.run(f"{found}.scrollIntoView({{block: 'center'}})")
-        box = await self.run(f"{found}.getClientRects()[0].toJSON()")
+        # One script finds and measures the element, because the page may replace it at any time.
+        box = await self.until(
+            f"(each => each && (each.scrollIntoView({{block: 'center'}}), each.getClientRects()[0].toJSON()))({found})"
+        )
         place = {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2}
         for kind in ("mousePressed", "mouseReleased"):
             await self.send("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **place)
@@ -103,7 +110,7 @@ class Page:
         field = f"document.querySelector({json.dumps(selector)})"
         await self.until(f"Boolean({field}?.checkVisibility())")
         await self.run(f"{field}.focus(), {field}.select()")
-        await self.send("Input.insertText", text=text)
+        await (self.send("Input.insertText", text=text) if text else self.press("Backspace"))
 
     async def shows(self, text: str, within: str = "#view") -> None:
         """Wait for a text; cells are separated by a space."""

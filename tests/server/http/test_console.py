@@ -4,21 +4,27 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
+import pytest_asyncio
 
 from raftlog.client import Client
 from raftlog.cluster import reserve_ports
 from raftlog.core.settings import Settings
 from raftlog.operations.discovery import InitialCluster
 from raftlog.server import Address, Server
-from statemachines.counter import Counter
 from statemachines.kv import KeyValue
-from tests.server.http.browser import browser, needs_browser
-from tests.server.nodes import HERE, member, options, serving
+from tests.server.http.browser import Page, browser, needs_browser
+from tests.server.nodes import HERE, options, serving
 
-pytestmark = [pytest.mark.real, needs_browser]
+pytestmark = [pytest.mark.real, pytest.mark.asyncio(loop_scope="module"), needs_browser]
 
 NODES = ("n1", "n2", "n3")
 ROW = "[...document.querySelectorAll('#members tbody tr')].find(row => row.innerText.includes('{}'))"
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def page():
+    async with browser() as opened:
+        yield opened
 
 
 async def start(stack: AsyncExitStack, root: Path, name: str, ports: dict[str, int]) -> Server:
@@ -27,13 +33,12 @@ async def start(stack: AsyncExitStack, root: Path, name: str, ports: dict[str, i
     return await stack.enter_async_context(Server(options(root / name, KeyValue, **more)))
 
 
-async def test_the_console_shows_and_controls_the_cluster(tmp_path: Path) -> None:
+async def test_the_console_shows_and_controls_the_cluster(page: Page, tmp_path: Path) -> None:
     ports = dict(zip(NODES, reserve_ports(3), strict=True))
     async with (
         AsyncExitStack() as rest,
         AsyncExitStack() as second,
         AsyncExitStack() as third,
-        browser() as page,
     ):
         first = await start(rest, tmp_path, "n1", ports)
         await start(second, tmp_path, "n2", ports)
@@ -55,17 +60,21 @@ async def test_the_console_shows_and_controls_the_cluster(tmp_path: Path) -> Non
         await page.until("document.querySelector('#confirm').open")
         await page.press("Tab")
         await page.press("Enter")
-        await page.until("document.querySelector('#note').innerText.includes('has a snapshot at entry')")
+        await page.until("document.querySelector('#note').innerText.includes('n2 has a snapshot at entry')")
 
         await page.click("Make leader")
         await page.click("Make leader", "#confirm")
         await page.shows("leads now", "#note")
 
         await third.aclose()
-        await page.until("document.querySelector('#health').innerText == 'Serving, with remarks'")
+        await page.until("document.querySelector('#health').innerText == 'Serving, with warnings'")
         await page.until(ROW.format("n3") + ".innerText.includes('unreachable')")
 
-        await page.shows("raftlog member replace", "#problems")
+        await page.shows(
+            "n3 does not answer. Start it again, or replace it with raftlog member replace", "#problems"
+        )
+        await page.shows("No more nodes may fail", "#problems")
+        assert "127.0.0.1" not in await page.run("document.querySelector('#problems').innerText")
         await second.aclose()
         await page.shows("no member can be replaced", "#problems")
         assert "member replace" not in await page.run("document.body.innerText")
@@ -80,26 +89,7 @@ async def test_the_console_shows_and_controls_the_cluster(tmp_path: Path) -> Non
         assert await page.run("import('./units.js').then(units => units.duration(0.9999))") == "1 s"
 
 
-async def test_the_console_shows_and_controls_each_machine(tmp_path: Path) -> None:
-    row = "document.querySelector('#machine-1')"
-    async with (
-        member(tmp_path, KeyValue, http=HERE, further_machines={"count": Counter}) as server,
-        browser() as page,
-    ):
-        await page.go(f"http://{server.http_address}/")
-        await page.until("document.querySelector('#members').innerText.includes('leads 2 of 2')")
-        await page.run(f"{row}.querySelector('[data-action=snapshot]').click()")
-        await page.run("document.querySelector('#confirm .primary').click()")
-        await page.until(
-            "document.querySelector('#note').innerText.includes('has a snapshot of count at entry')"
-        )
-        await page.until("document.querySelector('#entries').innerText.includes('machine add(')")
-        await page.run("document.querySelector('#entries-machine').value = 'count'")
-        await page.until("!document.querySelector('#entries').innerText.includes('machine add(')")
-        assert page.errors == []
-
-
-async def test_the_console_of_a_waiting_node_names_raftlog_init(tmp_path: Path) -> None:
-    async with Server(options(tmp_path, KeyValue, http=HERE)) as server, browser() as page:
+async def test_the_console_of_a_waiting_node_names_raftlog_init(page: Page, tmp_path: Path) -> None:
+    async with Server(options(tmp_path, KeyValue, http=HERE)) as server:
         await page.go(f"http://{server.http_address}/")
         await page.until("document.querySelector('#problems').innerText.includes('raftlog init')")

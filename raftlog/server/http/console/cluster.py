@@ -8,9 +8,9 @@ import msgspec
 from aiohttp import web
 
 from raftlog.admin import Operator, Refused, Unreachable
-from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.machine.directory import NoSuchMachine
+from raftlog.node.applying.apply_queue import RECENT_ENTRIES
 from raftlog.operations.groups import GroupView, group_views, select_groups
 from raftlog.operations.snapshot import NoSnapshot, take_snapshot
 from raftlog.operations.status import (
@@ -23,19 +23,19 @@ from raftlog.operations.status import (
     verdict,
 )
 from raftlog.server.access import AccessRole
-from raftlog.server.http.console.entries import entry_rows
 from raftlog.server.http.console.history import SECONDS
+from raftlog.server.http.console.sentences import sentence
 from raftlog.server.http.console.watch import ClusterWatch
 from raftlog.server.http.routes import CALLER_ROLE, Handler, HttpRefused, Route, json_response
 from raftlog.transport.tls import BadTlsFiles
 from raftlog.units import parse_duration
 
-ENTRIES_SHOWN = 30
+ENTRIES_SHOWN = RECENT_ENTRIES
 _SNAPSHOT_SECONDS = 60.0
-_WITH_QUORUM = ". Start it again, or give its place to another with `raftlog member replace`"
+_WITH_QUORUM = " Start it again, or replace it with `raftlog member replace`."
 _WITHOUT_QUORUM = (
     "Start those nodes again: no member can be replaced while there is no leader. If a majority is gone for good, see "
-    "`raftlog docs lost-quorum`"
+    "`raftlog docs lost-quorum`."
 )
 _TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 
@@ -54,9 +54,9 @@ class ClusterPage:
     """The routes of the page."""
 
     def __init__(
-        self, name: str, watch: ClusterWatch, newest: Callable[[GroupId, int], Sequence[Entry]]
+        self, name: str, watch: ClusterWatch, newest: Callable[[GroupId], Sequence[Mapping[str, object]]]
     ) -> None:
-        """`name` is this node's own; `newest` gives so many of the last applied entries of a group."""
+        """`name` is this node's own; `newest` returns the `entry_rows` of a group."""
         self._name = name
         self._watch = watch
         self._newest = newest
@@ -88,13 +88,13 @@ class ClusterPage:
                 "machine": next((node["machine"] for node in nodes if node.get("machine")), None),
                 "names": list(names),
                 "healthy": trouble is None,
-                "verdict": trouble,
+                "verdict": trouble and sentence(trouble),
                 "problems": list(_problems(answers, views)),
                 "nodes": nodes,
                 **({"machines": machines} if machines else {}),
                 "archives": list(map(archive_sentence, known_archives(answers))),
                 "series": self._watch.history.series(_seconds(request)),
-                "entries": entry_rows(self._newest(shown, ENTRIES_SHOWN), ENTRIES_SHOWN),
+                "entries": self._newest(shown),
                 "may_act": request[CALLER_ROLE] >= AccessRole.ADMIN,
             }
         )
@@ -118,7 +118,7 @@ class ClusterPage:
                 async with Operator(self._watch.tls) as operator:
                     reply = await operator.transfer(asked, view.group, NodeId(int(target.node, 16)))
             except (BadTlsFiles, Unreachable, Refused) as error:
-                raise HttpRefused(503, " ".join([*done, str(error)])) from None
+                raise HttpRefused(503, " ".join([*done, _failure(error, view)])) from None
             if preferred := view.newest.preferred:  # there are several machines
                 returns = (
                     "" if preferred == reply.leader else f", until it returns to {view.name_of(preferred)}"
@@ -140,10 +140,11 @@ class ClusterPage:
                         operator, target.address, view.group, stall_timeout=_SNAPSHOT_SECONDS
                     )
             except (BadTlsFiles, Unreachable, Refused, NoSnapshot) as error:
-                raise HttpRefused(503, str(error)) from None
+                raise HttpRefused(503, _failure(error, view)) from None
             of = f"of {view.name} " if target.machine or len(chosen) > 1 else ""
             taken.append(f"{of}at entry {reply.index}")
-        return json_response({"done": f"{target.address} has a snapshot {', '.join(taken)}."})
+        name = _name_at(target.address, chosen[0])
+        return json_response({"done": f"{name} has a snapshot {', '.join(taken)}."})
 
 
 async def _read(request: web.Request) -> ActionTarget:
@@ -156,11 +157,42 @@ async def _read(request: web.Request) -> ActionTarget:
 
 
 def _problems(answers: Answers, views: Sequence[GroupView]) -> Iterator[str]:
-    """The remarks, with what can be done about nodes that do not answer."""
+    """Name the nodes that are down, say how many more may fail, and add the warnings of `raftlog status`."""
     has_quorum = bool(views) and all(view.is_led for view in views)
-    yield from remarks(answers, if_unreachable=_WITH_QUORUM if has_quorum else "")
-    if not has_quorum and any(isinstance(each, Unreachable) for each in answers.values()):
+    down = [address for address, answer in answers.items() if isinstance(answer, Unreachable)]
+    for address in down:
+        name = _name_at(address, views[0]) if views else address
+        yield f"{name} does not answer.{_WITH_QUORUM if has_quorum else ''}"
+    if down and has_quorum:
+        spare = min(map(_spare_voters, views))
+        if spare > 0:
+            yield f"{spare} more node{'s' * (spare > 1)} may fail before the cluster stops serving."
+        else:
+            yield "No more nodes may fail: the cluster stops serving if one more voter does."
+    elif down:
         yield _WITHOUT_QUORUM
+    yield from remarks({address: answer for address, answer in answers.items() if address not in down})
+
+
+def _spare_voters(view: GroupView) -> int:
+    """Return how many more voters a group can lose. In joint consensus, both sets of voters need a majority."""
+    status = view.newest
+    alive = {node.node_id for node, _ in view.replicas} - {peer.id for peer in status.peers if peer.silent}
+    sets = [voters for voters in (status.voters, status.outgoing) if voters]
+    return min((len(alive.intersection(voters)) - len(voters) // 2 - 1 for voters in sets), default=0)
+
+
+def _name_at(address: str, view: GroupView) -> str:
+    """Return the name of the member at an address, or the address if no node knows the name."""
+    members = (member for each in view.replicas for member in each.status.members)
+    found = (each.name for each in (*view.newest.members, *members) if each.client_address == address)
+    return next(found, "") or address
+
+
+def _failure(error: Exception, view: GroupView) -> str:
+    if isinstance(error, Unreachable):
+        return f"{_name_at(error.address, view)} does not answer."
+    return sentence(str(error))
 
 
 def _seconds(request: web.Request) -> float:

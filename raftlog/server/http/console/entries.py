@@ -1,41 +1,78 @@
 """The newest entries of a log in words, for the console."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
 from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
 from raftlog.core.membership import decode_membership
-from raftlog.machine.contract import GROUPS, SESSIONS, TIMERS
+from raftlog.machine.calls import call_error
+from raftlog.machine.contract import GROUPS, MACHINE, SESSIONS, TIMERS, StateMachine
+from raftlog.machine.result import Kind, Result
+from raftlog.machine.typed import Machine
 from raftlog.machine.wire import split_call
+from raftlog.server.http.console.sentences import explain, sentence
+from raftlog.text import printable
 
 _MAX_CHARACTERS = 160
 """Characters of one argument, and of one line."""
 
 
-def entry_rows(entries: Iterable[Entry], most: int) -> list[dict[str, object]]:
-    """One row for each command, and for each entry of another kind; the newest come first, `most` at most."""
+def entry_rows(
+    entries: Iterable[Entry], results: Mapping[int, Sequence[Result]], kind: type[StateMachine], limit: int
+) -> list[dict[str, object]]:
+    """Return a row for each command and for each entry of another kind, newest first.
+
+    `results` are those of the state machine class `kind`, by log index. The row of a command that did not succeed
+    has an `outcome`: `rejected`, `failed`, or `unknown` if this node got the entry's effects from a snapshot.
+    """
     rows: list[dict[str, object]] = []
     for entry in sorted(entries, key=lambda entry: entry.index, reverse=True):
-        for text in _lines(entry):
-            if len(rows) == most:
+        for row in _rows(entry, results.get(entry.index), kind):
+            if len(rows) == limit:
                 return rows
-            rows.append({"index": entry.index, "time": entry.log_time / 1e6, "text": text})
+            rows.append({"index": entry.index, "time": entry.log_time / 1e6, **row})
     return rows
 
 
-def _lines(entry: Entry) -> Iterator[str]:
+def _rows(
+    entry: Entry, results: Sequence[Result] | None, kind: type[StateMachine]
+) -> Iterator[dict[str, str]]:
     match entry.kind:
         case EntryKind.COMMANDS:
-            yield from (_call(command) for command in reversed(decode_commands(entry.payload)))
+            for ordinal, command in reversed(list(enumerate(decode_commands(entry.payload)))):
+                result = None if results is None else results[ordinal]
+                yield {"text": _call(command), **_outcome(command, result, kind)}
         case EntryKind.MEMBERSHIP:
             membership = decode_membership(entry.payload)
             voters = ", ".join(member.name for member in membership.members if membership.may_vote(member.id))
-            yield f"membership: {voters} vote"
+            yield {"text": f"membership: {voters} vote"}
         case EntryKind.NO_OP:
-            yield f"a leader begins term {entry.term}"
+            yield {"text": f"a leader begins term {entry.term}"}
         case EntryKind.TRUNCATION_MARK:
-            yield "the log was cut"
+            yield {"text": "the log was cut"}
+
+
+def _outcome(command: Command, result: Result | None, kind: type[StateMachine]) -> dict[str, str]:
+    if result is None:
+        return {"outcome": "unknown", "reason": "This node does not have the result."}
+    if result.kind is Kind.OK:
+        return {}
+    try:
+        reason = _reason(command, result, kind)
+    except Exception:  # noqa: BLE001 - decoding an error runs the user's code, which must not end the node
+        reason = ""
+    outcome = "failed" if result.kind is Kind.FAULT else "rejected"
+    return {"outcome": outcome, "reason": printable(_shorten(reason))}
+
+
+def _reason(command: Command, result: Result, kind: type[StateMachine]) -> str:
+    if result.kind is not Kind.ERROR:
+        return sentence(call_error("", result).refusal.reason)
+    method = (
+        kind.method_in(command.body) if command.machine == MACHINE and issubclass(kind, Machine) else None
+    )
+    return "" if method is None else explain(method.call.decode_error(result.body))
 
 
 def _call(command: Command) -> str:

@@ -37,17 +37,21 @@ class Form(msgspec.Struct, frozen=True):
     description: str
     is_query: bool
     fields: Sequence[Field]
+    is_destructive: bool = False
 
-    def arguments(self, given: str, typed: Mapping[str, str]) -> bytes:
-        """A JSON object of the `given` one and the fields. An empty field stands for the default, or else for null.
+    def arguments(self, given: str, typed: Mapping[str, str | None]) -> bytes:
+        """Merge the JSON object `given` with the typed fields, and return a JSON object.
+
+        None stands for null. An empty field stands for the parameter's default if there is one. Otherwise empty
+        text and bytes stay empty, because null often means "delete"; any other empty field is null.
 
         Raises:
             ValueError: a field has what is no value.
         """
         values = msgspec.json.decode(given, type=dict[str, msgspec.Raw])
         for field in self.fields:
-            if (text := typed.get(field.name)) is not None and (text or not field.has_default):
-                values[field.name] = msgspec.Raw(_as_json(field, text))
+            if field.name in typed and (typed[field.name] != "" or not field.has_default):
+                values[field.name] = msgspec.Raw(_as_json(field, typed[field.name]))
         return msgspec.json.encode(values)
 
 
@@ -67,11 +71,11 @@ def forms_of(kind: type[Machine]) -> Mapping[str, Form]:
     return forms
 
 
-def _as_json(field: Field, text: str) -> bytes:
-    if not text and field.may_be_null:
-        return b"null"
-    if field.kind in ("text", "bytes"):
+def _as_json(field: Field, text: str | None) -> bytes:
+    if text is not None and field.kind in ("text", "bytes"):
         return msgspec.json.encode(text if field.kind == "text" else text.encode())
+    if text is None or (not text and field.may_be_null):
+        return b"null"
     try:
         return bytes(msgspec.json.decode(text, type=msgspec.Raw))
     except (ValueError, RecursionError):
@@ -87,7 +91,7 @@ def _field(name: str, schema: Schema, schemas: Schema, *, has_default: bool) -> 
     kind, hint = _kind(only)
     if has_default:
         hint += f"; if empty: {_json(schema['default']) if 'default' in schema else 'the default'}"
-    elif len(present) < len(ways):
+    elif len(present) < len(ways) and kind not in ("text", "bytes"):
         hint += "; if empty: null"
     return Field(
         name=name,

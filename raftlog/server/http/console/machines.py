@@ -1,6 +1,7 @@
 """The console's page of each machine: its view, and the calls of its forms and buttons."""
 
 import inspect
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pkgutil import resolve_name
@@ -20,14 +21,18 @@ from raftlog.machine.typed import Machine
 from raftlog.server.access import AccessRole, Scope
 from raftlog.server.http.calls import refuse_without_role
 from raftlog.server.http.console.forms import Form, forms_of
-from raftlog.server.http.console.page import ConsolePage
+from raftlog.server.http.console.page import RECHECK, Action, ConsolePage, Recheck
 from raftlog.server.http.console.past import NoPast, PastReader
+from raftlog.server.http.console.sentences import explain, sentence
 from raftlog.server.http.console.values import show_value
 from raftlog.server.http.machines import HttpMachines, Reached
 from raftlog.server.http.routes import CALLER_ROLE, PERMIT, HttpRefused, Route, json_response, refuse_if
 from raftlog.text import describe_error
 
 _QUERY_SECONDS = 15.0
+_REJECTED = "The command was rejected, and nothing was changed. "
+_FAILED = "The command failed, and what it changed before that stays. "
+_UNKNOWN = "The command may or may not have run: check before you repeat it. "
 _MOST_QUERIES = 12
 """That the page of a machine without a view asks."""
 
@@ -41,7 +46,7 @@ class Wanted(msgspec.Struct, frozen=True):
     """Of its view."""
     method: str = ""
     given: str = "{}"
-    typed: dict[str, str] = {}
+    typed: dict[str, str | None] = {}
     """See `Form.arguments`."""
 
 
@@ -75,7 +80,16 @@ class MachinePages:
                 "version": machine.kind.version,
                 "description": inspect.cleandoc(machine.kind.__doc__ or "").partition("\n\n")[0],
                 "blocks": page.blocks,
-                "forms": list(forms.values()),
+                "forms": [
+                    msgspec.structs.replace(form, is_destructive=name in page.destructive)
+                    for name, form in forms.items()
+                    if name not in page.internal and not name.startswith("_")
+                ],
+                "action_fields": {
+                    action.method: forms[action.method].fields
+                    for _, action in page.actions
+                    if action.ask and action.method in forms
+                },
                 "may_write": page.may_write,
                 "refreshes": page.refreshes and not wanted.at,
             }
@@ -92,16 +106,39 @@ class MachinePages:
         async def call() -> None:
             method = method_named(kind, form.name)
             try:
-                arguments = decode_arguments(method, form.arguments(wanted.given, wanted.typed))
+                given, recheck = _split_recheck(wanted.given)
+                arguments = decode_arguments(method, form.arguments(given, wanted.typed))
             except (ValueError, RecursionError) as error:
-                page.error(f"Nothing was done: {error}")
+                page.error(f"Nothing was done: {_in_words(error)}.")
                 return
             refuse_without_role(request, machine, method, arguments)
+            if recheck is not None:
+                if (action := await self._current_action(machine, kind, page, recheck)) is None:
+                    page.error(
+                        "Nothing was done: the data has changed since the page showed it. Check it again."
+                    )
+                    return
+                method, (given, _) = method_named(kind, action.method), _split_recheck(action.given)
+                arguments = decode_arguments(
+                    method, forms_of(kind)[method.name].arguments(given, wanted.typed)
+                )
+                refuse_without_role(request, machine, method, arguments)
             run = page.call if form.is_query else machine.client.call
-            show_value(page, f"{form.name} answered", await run(method, *arguments))
+            show_value(page, f"Result of {form.name}", await run(method, *arguments))
 
-        await self._fill(page, machine, call, "" if form.is_query else "Nothing was changed: ")
+        await self._fill(page, machine, call, is_command=not form.is_query)
         return json_response({"blocks": page.blocks})
+
+    @staticmethod
+    async def _current_action(
+        machine: Reached, kind: type[Machine], page: ConsolePage, recheck: Recheck
+    ) -> Action | None:
+        """Run the view again, and return the action that it now offers for the same state."""
+        ask = machine.client.options(deadline=_QUERY_SECONDS).call
+        fresh = ConsolePage(ask, recheck.parameters, may_write=page.may_write, replica=page.replica)
+        if kind.console_view:
+            await resolve_name(kind.console_view)(fresh)
+        return next((action for state, action in fresh.actions if state == recheck.state), None)
 
     async def _begin(self, request: web.Request) -> tuple[Reached, Wanted, ConsolePage]:
         """An empty page for the request. Raises HttpRefused."""
@@ -131,15 +168,31 @@ class MachinePages:
         )
 
     async def _fill(
-        self, page: ConsolePage, machine: Reached, work: Callable[[], Awaitable[None]], failed: str = ""
+        self,
+        page: ConsolePage,
+        machine: Reached,
+        work: Callable[[], Awaitable[None]],
+        *,
+        is_command: bool = False,
     ) -> None:
-        """Run code that fills a page; whatever goes wrong is shown there, after `failed` if it certainly failed."""
+        """Run code that fills a page, and show whatever goes wrong on that page."""
         try:
-            await work()
-        except MachineError as error:
-            page.error(f"{failed}{error!r}")
-        except (CallError, NoPast) as error:
-            page.error(f"{failed if isinstance(error, CallFailed) else ''}{error}")
+            try:
+                await work()
+            except MachineError as error:  # explaining it runs the user's code too
+                page.error(f"{_REJECTED if is_command else ''}{explain(error)}")
+                page.blocks[-1]["name"] = type(error).__name__
+        except CallError as error:
+            outcome = (
+                _REJECTED
+                if isinstance(error, CallFailed)
+                else _FAILED
+                if isinstance(error, MachineFault)
+                else _UNKNOWN
+            )
+            page.error(f"{outcome if is_command else ''}{sentence(error.refusal.reason)}")
+        except NoPast as error:
+            page.error(sentence(str(error)))
         except HttpRefused:
             raise
         except Exception as error:  # noqa: BLE001 - the machine's own code: it would end one node after the other
@@ -158,18 +211,33 @@ class MachinePages:
 async def _ask_all(page: ConsolePage, kind: type[Machine], forms: Mapping[str, Form]) -> None:
     """The view of a machine that has none: the answers of its queries that need no arguments."""
     simple = [
-        each for each in forms.values() if each.is_query and all(one.has_default for one in each.fields)
+        each
+        for each in forms.values()
+        if each.is_query and not each.name.startswith("_") and all(one.has_default for one in each.fields)
     ]
     for form in simple[:_MOST_QUERIES]:
         try:
             show_value(page, f"{form.name}()", await page.call(method_named(kind, form.name)))
         except MachineError as error:
-            page.text(f"{form.name}()", repr(error))
+            page.text(f"{form.name}()", explain(error))
         except MachineFault as error:
-            page.error(str(error))
+            page.error(sentence(str(error)))
             page.refreshes = False  # each time would be a traceback in the node's log
     if not simple:
-        page.line("Here stand the answers of queries that need no arguments. This class has none.")
+        page.line("This page shows the results of queries that need no arguments. This class has none.")
+
+
+def _split_recheck(given: str) -> tuple[str, Recheck | None]:
+    """Take `Action.given` apart into the arguments and the `Recheck`. Raises ValueError."""
+    values = msgspec.json.decode(given, type=dict[str, msgspec.Raw])
+    recheck = msgspec.json.decode(values.pop(RECHECK), type=Recheck) if RECHECK in values else None
+    return msgspec.json.encode(values).decode(), recheck
+
+
+def _in_words(error: Exception) -> str:
+    """Reword msgspec's "Expected `int` >= 1 - at `$.ttl`" as "ttl takes int >= 1"."""
+    found = re.search(r"Expected (.*) - at `\$\.(.*)`", str(error))
+    return f"{found[2]} takes {found[1].replace('`', '').replace(', got', ', not')}" if found else str(error)
 
 
 def _typed(machine: Reached) -> type[Machine] | None:

@@ -4,13 +4,15 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import islice
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, Literal, ParamSpec, TypeVar
 
 import msgspec
 
 from raftlog.machine.calls import is_query
 from raftlog.machine.contract import StateMachine
+from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
+from raftlog.machine.typed import Machine, machine_methods
 from raftlog.text import printable
 
 P = ParamSpec("P")
@@ -18,8 +20,17 @@ R = TypeVar("R")
 
 MOST_ROWS: Final = 200
 """Of a table."""
+RECHECK: Final = "$recheck"
+"""The key of a `Recheck` in `Action.given`. No parameter can have this name."""
 _CELL_CHARACTERS = 200
 _TEXT_CHARACTERS = 100_000
+
+
+class Recheck(msgspec.Struct, frozen=True):
+    """How to find an action again when its view is run anew."""
+
+    state: str
+    parameters: Mapping[str, str]
 
 
 class Action(msgspec.Struct, frozen=True):
@@ -31,6 +42,9 @@ class Action(msgspec.Struct, frozen=True):
     """Arguments by name, as a JSON object. As text, because a browser would round large numbers."""
     ask: Mapping[str, str]
     """The other arguments, each with what its field begins with."""
+    is_destructive: bool = False
+    errors: Mapping[str, str] = {}
+    """Sentences to show for declared errors, by the name of the error's class."""
 
 
 class Cell(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -73,6 +87,12 @@ class ConsolePage:
         self.refreshes = True
         """Set it to False for a page that is too dear to be made again and again."""
         self.blocks: list[dict[str, object]] = []
+        self.actions: list[tuple[str | None, Action]] = []
+        """Each action of the page with its `recheck`."""
+        self.internal: set[str] = set()
+        """The names of the methods that get no form."""
+        self.destructive: set[str] = set()
+        """The names of the methods whose forms have a red button."""
 
     async def call(self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Ask a query. Its errors are shown unless the view catches them.
@@ -94,12 +114,41 @@ class ConsolePage:
         text = self._parameters.get(name, "")
         return int(text) if text.isascii() and text.isdigit() and len(text) < 19 else 0
 
+    def forms(
+        self,
+        kind: type[Machine],
+        methods: Iterable[Method[..., ..., Any]],
+        *,
+        destructive: Iterable[Method[..., ..., Any]] = (),
+    ) -> None:
+        """Of the methods of `kind`, offer forms only for `methods` and, with red buttons, for `destructive`.
+
+        Methods that a subclass of `kind` adds keep their forms. This is no access control: roles are.
+        """
+        self.destructive |= {each.name for each in destructive}
+        self.internal |= machine_methods(kind).keys() - {each.name for each in methods} - self.destructive
+
     # -- what is shown, from top to bottom
 
-    def field(self, name: str, label: str, *, button: str = "Show", lines: int = 1) -> str:
-        """A field whose button opens the page with this parameter alone; returns what was typed."""
+    def field(
+        self,
+        name: str,
+        label: str,
+        *,
+        button: str = "Show",
+        lines: int = 1,
+        keep: Mapping[str, object] | None = None,
+        kind: Literal["text", "time"] = "text",
+    ) -> str:
+        """Add a field whose button opens the page with this parameter and those in `keep`. Return what was typed.
+
+        A field of the kind `time` is filled in the browser's time zone, and returns ISO 8601 text in UTC.
+        """
         value = self._parameters.get(name, "")
-        self._add("field", name=name, label=label, value=value, button=button, lines=lines)
+        kept = {key: str(each) for key, each in (keep or {}).items()}
+        self._add(
+            "field", name=name, label=label, value=value, button=button, lines=lines, keep=kept, type=kind
+        )
         return value
 
     def table(
@@ -153,15 +202,32 @@ class ConsolePage:
         command: Method[..., ..., Any],
         given: Mapping[str, object],
         ask: Mapping[str, str] | None = None,
+        *,
+        destructive: bool = False,
+        errors: Mapping[type[MachineError], str] | None = None,
+        recheck: str | None = None,
     ) -> Cell:
-        """A button that asks the question, and then calls the command. Nothing for a visitor who may not.
+        """Return a button that asks the question and then calls the command. Visitors who may not write get none.
 
-        `given` are arguments by name; for each in `ask` there is a field, which begins with that text.
+        Args:
+            given: arguments by name.
+            ask: further arguments, each with the text that its field begins with.
+            destructive: the button is red, because the command removes or overwrites something.
+            errors: sentences to show in the place of these declared errors' own.
+            recheck: a text that identifies the action and the state that its question relies on. On confirmation
+                the view runs again, and the action that has the same text then is called, with its current
+                command and `given`. If there is no such action, nothing is done. This is not atomic with the
+                command, so prefer a command that checks a version.
         """
         if not self.may_write:
             return Cell("")
+        if recheck is not None:
+            given = {**given, RECHECK: Recheck(recheck, self._parameters)}
         arguments = msgspec.json.encode(given).decode()
-        return Cell(label, action=Action(printable(question), command.name, arguments, ask or {}))
+        sentences = {error.__name__: text for error, text in (errors or {}).items()}
+        action = Action(printable(question), command.name, arguments, ask or {}, destructive, sentences)
+        self.actions.append((recheck, action))
+        return Cell(label, action=action)
 
     @staticmethod
     def time(micros: int | None) -> Cell:

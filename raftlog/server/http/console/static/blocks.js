@@ -5,7 +5,7 @@ import { moment } from "./units.js";
 
 /** `page` has `href(parameters)`, `open(parameters)` and `act(label, action)`. */
 function cell({ text, style = "", link, action }, page) {
-  if (action) return make("button", { type: "button", onclick: () => page.act(text, action) }, text);
+  if (action) return make("button", { type: "button", className: action.is_destructive ? "destructive" : "", onclick: () => page.act(text, action) }, text);
   const shown = style === "time" ? moment(new Date(text)) : text;
   return link ? make("a", { className: style, href: page.href(link) }, shown) : make("span", { className: style }, shown);
 }
@@ -22,16 +22,20 @@ function table({ title, columns, rows, empty }, page) {
   return make("div", {}, make("h3", {}, title), rows.length ? region : make("p", { className: "faint" }, empty));
 }
 
-function field({ name, label, value, button, lines }, page) {
+function field({ name, label, value, button, lines, keep, type }, page) {
   const plain = { value, name, spellcheck: false, autocapitalize: "off", autocomplete: "off" };
   const input = lines > 1 ? make("textarea", { ...plain, rows: lines }) : make("input", plain);
+  if (type === "time") {
+    const time = new Date(value);
+    Object.assign(input, { type: "datetime-local", step: 1 }).value = Number.isNaN(time.valueOf()) ? "" : moment(time).replace(" ", "T");
+  }
   const form = make("form", { className: "field" }, make("label", {}, label, input), make("button", { className: "primary" }, button));
   input.onkeydown = (event) => {
     if (lines > 1 && event.key === "Enter" && (event.ctrlKey || event.metaKey)) form.requestSubmit();
   };
   form.onsubmit = (event) => {
     event.preventDefault();
-    page.open(input.value ? { [name]: input.value } : {});
+    page.open(input.value ? { ...keep, [name]: type === "time" ? new Date(input.value).toISOString() : input.value } : keep);
   };
   return form;
 }
@@ -40,7 +44,7 @@ const KINDS = {
   table,
   field,
   line: ({ cells }, page) => make("p", { className: "line" }, ...cells.map((each) => cell(each, page))),
-  text: ({ title, text }) => make("div", {}, make("h3", {}, title), make("pre", {}, text)),
+  text: ({ title, text }) => make("div", {}, make("h3", {}, title), make("pre", {}, text || make("i", { className: "faint" }, "empty"))),
   error: ({ text }) => make("p", { className: "error", role: "alert" }, text),
 };
 

@@ -102,14 +102,14 @@ function showMachines(state) {
 
 async function actOnNode(action, { name, node, address }) {
   const asked = action === "transfer" ? `Make ${name} the leader?` : `Have ${name} take a snapshot now?`;
-  if (await confirmed(`${asked} ${WHAT_IT_DOES[action]}`, ACTIONS[action])) await send(action, { node, address });
+  if (await confirmed(`${asked} ${WHAT_IT_DOES[action]}`, { yes: ACTIONS[action] })) await send(action, { node, address });
 }
 
 async function actOnMachine(action, { machine }) {
   const asked = action === "transfer" ? `Have another node lead ${machine}?` : `Take a snapshot of ${machine} now?`;
   const choices = candidates(action, machine);
   const select = make("select", {}, ...choices.map((node) => new Option(node.node)));
-  if (!(await confirmed(`${asked} ${WHAT_IT_DOES[action]}`, ACTIONS[action], make("label", {}, "Node ", select)))) return;
+  if (!(await confirmed(`${asked} ${WHAT_IT_DOES[action]}`, { yes: ACTIONS[action] }, make("label", {}, "Node ", select)))) return;
   const { id, address } = choices[select.selectedIndex];
   await send(action, { node: id, address, machine });
 }

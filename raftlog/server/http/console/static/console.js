@@ -18,7 +18,7 @@ function showProblems(lines, links = []) {
 function showHealth(state) {
   const good = state.healthy && state.problems.length === 0;
   $("#health").className = `health ${good ? "good" : state.healthy ? "fair" : "bad"}`;
-  text("#health", state.healthy ? (good ? "Serving" : "Serving, with remarks") : "Not serving");
+  text("#health", state.healthy ? (good ? "Serving" : "Serving, with warnings") : "Not serving");
   $("#problems").className = state.healthy ? "fair" : "";
   showProblems(state.verdict ? [state.verdict, ...state.problems] : state.problems);
 }
@@ -26,11 +26,11 @@ function showHealth(state) {
 function showSilence(error) {
   $("#health").className = "health bad";
   text("#health", "No answer");
-  const since = last ? ` What you see is of ${clock(last.now)}.` : "";
+  const since = last ? ` This page shows the state at ${clock(last.now)}.` : "";
   const others = (last?.nodes ?? []).filter((node) => consoleOf(node) && node.node !== last.self);
   $("#problems").className = "";
   showProblems(
-    [`${last?.self ?? "This node"} does not answer${error instanceof Refused ? `: ${error.message}` : ""}.${since}`],
+    [`${last?.self ?? "This node"} does not answer.${error instanceof Refused ? ` ${error.message}` : ""}${since}`],
     others.map((node) => ({ line: `Open the console of ${node.node}`, href: consoleOf(node) })),
   );
 }
@@ -45,9 +45,11 @@ function showTabs(state, machine) {
 }
 
 function showEntries(state) {
-  showAll($("#entries"), state.entries, (entry) =>
-    make("li", {}, make("span", { className: "at" }, `${entry.index} ${clock(entry.time)}`), make("span", { className: "what" }, entry.text)),
-  );
+  showAll($("#entries"), state.entries, ({ index, time, text: call, outcome, reason }) => {
+    const result = outcome && make("span", { className: "outcome" }, make("b", {}, outcome), reason && ` ${reason}`);
+    const what = make("span", { className: "what" }, make("span", { className: "call" }, call), result);
+    return make("li", { className: outcome ?? "" }, make("span", { className: "at" }, `${index} ${clock(time)}`), what);
+  });
 }
 
 async function refresh() {

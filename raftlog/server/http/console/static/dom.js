@@ -63,10 +63,11 @@ export function note(sentence, bad = false) {
 }
 
 /** Ask a question, with further elements below it; the answer is whether the button `yes` was pressed. */
-export async function confirmed(question, yes, ...details) {
+export async function confirmed(question, { yes, destructive = false }, ...details) {
   const dialog = $("#confirm");
   text("#confirm-text", question);
   text("#confirm .primary", yes);
+  $("#confirm .primary").classList.toggle("destructive", destructive);
   $("#confirm-details").replaceChildren(...details);
   dialog.returnValue = "no";
   dialog.showModal();
@@ -84,10 +85,13 @@ export async function ask(path, parameters, body, seconds = 320) {
   const url = new URL(`console/${path}?${new URLSearchParams(parameters)}`, location.origin + location.pathname);
   const answer = await fetch(url, { ...post, signal: AbortSignal.timeout(seconds * 1000) });
   const said = await answer.json();
-  if (!answer.ok) throw new Refused(said.error);
+  if (!answer.ok) throw new Refused(sentence(said.error));
   return said;
 }
 
 /** What to say of an action that has thrown. */
 export const failure = (error) =>
-  error instanceof Refused ? error.message : `No answer (${error.message}): it may have happened. Look before you repeat it.`;
+  error instanceof Refused ? error.message : "The node did not answer, so this may or may not have happened. Check before you repeat it.";
+
+/** With a full stop, and with a capital letter unless the first word looks like a name such as n1. */
+const sentence = (said) => said.replace(/^[a-z](?=[a-z]* )/, (letter) => letter.toUpperCase()).replace(/(?<![.!?])$/, ".");

@@ -1,7 +1,7 @@
 // The page of one machine: its view, now or at an earlier moment, and its methods.
 
 import { block } from "./blocks.js";
-import { $, ask, confirmed, failure, make, note, showAll, text, withCode } from "./dom.js";
+import { $, Refused, ask, confirmed, failure, make, note, showAll, text, withCode } from "./dom.js";
 import { control, methodForm, typedIn } from "./forms.js";
 import { moment } from "./units.js";
 
@@ -26,7 +26,7 @@ function go(changes) {
   else location.hash = target;
 }
 
-let forms = [];
+let actionFields = {};
 const page = {
   get machine() {
     return place().machine;
@@ -41,19 +41,22 @@ const page = {
   },
   async act(label, action) {
     const { machine } = place();
-    const fields = forms.find((form) => form.name === action.method).fields;
-    const labels = fields.filter((field) => field.name in action.ask).map((field) => control(field, action.ask[field.name]));
+    const fields = (actionFields[action.method] ?? []).filter((field) => Object.hasOwn(action.ask, field.name));
+    const controls = fields.map((field) => control(field, action.ask[field.name]));
+    const elements = controls.map((each) => each.element);
+    const yes = { yes: label, destructive: action.is_destructive };
     let errors = [];
-    while ((await confirmed(action.question, label, ...labels, ...errors)) && place().machine === machine) {
-      const blocks = await page.call(action.method, action.given, typedIn(labels)).catch((error) => [{ kind: "error", text: failure(error) }]);
+    while ((await confirmed(action.question, yes, ...elements, ...errors)) && place().machine === machine) {
+      const blocks = await page.call(action.method, action.given, typedIn(controls)).catch((error) => [{ kind: "error", text: failure(error) }]);
       const error = blocks.find((each) => each.kind === "error");
       if (!error) {
         note(`${label}: done.`);
         if (!refreshes) go({ parameters: {} }); // or the page would offer the same again
         return;
       }
+      if (Object.hasOwn(action.errors, error.name)) error.text = `The command was rejected, and nothing was changed. ${action.errors[error.name]}`;
       note(error.text, true);
-      if (labels.length === 0) return;
+      if (controls.length === 0) return refreshes || showMachine(true);
       errors = [block(error)]; // what was typed is not lost
     }
   },
@@ -80,8 +83,9 @@ export async function showMachine(wanted = false) {
   dueAt = refreshes ? Date.now() + pause : Infinity;
   $("#view-error").hidden = !view.error;
   $("#view").classList.toggle("stale", Boolean(view.error));
-  if (view.error) return text("#view-error", `This page cannot be shown: ${view.error.message}`);
-  forms = view.forms;
+  if (view.error) return text("#view-error", `This page cannot be shown. ${view.error instanceof Refused ? view.error.message : "The node does not answer."}`);
+  const { forms } = view;
+  actionFields = view.action_fields;
   if (machine !== shown.machine) $("#all-methods").open = forms.length <= MANY_METHODS;
   shown = { machine, at };
   text("#class", `${view.class}, version ${view.version}`);

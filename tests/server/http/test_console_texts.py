@@ -1,0 +1,61 @@
+"""The sentences of the console, and the arguments of its forms, without a browser."""
+
+import pytest
+
+from raftlog import MachineError
+from raftlog.admin import GroupStatus, StatusReply, Unreachable
+from raftlog.operations.groups import group_views
+from raftlog.server.http.console.cluster import _problems
+from raftlog.server.http.console.forms import forms_of
+from raftlog.server.http.console.sentences import explain
+from statemachines.kv import KeyTooLong, KeyValue
+from statemachines.sql.errors import SqlError
+
+
+class SoldOut(MachineError):
+    pass
+
+
+@pytest.mark.parametrize(
+    "error, expected",
+    [
+        (KeyTooLong(2000, 1024), "The key is longer than 1024 bytes in UTF-8 (size: 2000)."),
+        (SqlError("no such table: t", 0), "No such table: t."),
+        (SoldOut(), "Sold out."),
+        (SoldOut("no tea is left"), "No tea is left."),
+    ],
+)
+def test_a_declared_error_is_a_sentence(error, expected):
+    assert explain(error) == expected
+
+
+def test_an_empty_field_is_empty_text_and_only_null_deletes():
+    form = forms_of(KeyValue)["set_if_version"]
+    assert form.arguments("{}", {"value": ""}) == b'{"value":""}'
+    assert form.arguments("{}", {"value": None}) == b'{"value":null}'
+
+
+@pytest.mark.parametrize(
+    "voters, outgoing, down, expected",
+    [
+        ([1, 2, 3, 4, 5], [], [5], "1 more node may fail"),
+        ([1, 2, 3, 4, 5], [], [4, 5], "No more nodes may fail"),
+        ([1, 2, 3, 4], [], [4], "No more nodes may fail"),
+        ([1, 2, 3], [], [5], "1 more node may fail"),
+        ([1, 2, 3], [1, 2, 5], [5], "No more nodes may fail"),
+        ([1, 2, 3], [], [2, 3, 4, 5], "Start those nodes again"),
+    ],
+)
+def test_dead_nodes_are_named_with_how_many_more_may_fail(voters, outgoing, down, expected):
+    members = [{"id": id, "name": f"n{id}", "client_address": f"host:{id}"} for id in range(1, 6)]
+    answers = {}
+    for id in range(1, 6):
+        role = "leader" if id == 1 else "follower"
+        group = GroupStatus(
+            role=role, leader=1, term=1, voters=voters, outgoing=outgoing, members=members, machine="KeyValue"
+        )
+        reply = StatusReply(node_id=id, name=f"n{id}", groups=[group])
+        answers[f"host:{id}"] = Unreachable(f"host:{id}", "SETTINGS frame") if id in down else reply
+    *named, tolerance = _problems(answers, group_views(answers.values()))
+    assert [each.partition(".")[0] for each in named] == [f"n{id} does not answer" for id in down]
+    assert tolerance.startswith(expected)
