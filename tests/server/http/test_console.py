@@ -13,7 +13,7 @@ from raftlog.operations.discovery import InitialCluster
 from raftlog.server import Address, Server
 from statemachines.kv import KeyValue
 from tests.server.http.browser import Page, browser, needs_browser
-from tests.server.nodes import HERE, options, serving
+from tests.server.nodes import HERE, options, until
 
 pytestmark = [pytest.mark.real, pytest.mark.asyncio(loop_scope="module"), needs_browser]
 
@@ -33,6 +33,13 @@ async def start(stack: AsyncExitStack, root: Path, name: str, ports: dict[str, i
     return await stack.enter_async_context(Server(options(root / name, KeyValue, **more)))
 
 
+async def wait_until_serving(server: Server) -> None:
+    async def is_serving() -> bool:
+        return server.node is not None and server.node.serving
+
+    await until("the node serves", is_serving)
+
+
 async def test_the_console_shows_and_controls_the_cluster(page: Page, tmp_path: Path) -> None:
     ports = dict(zip(NODES, reserve_ports(3), strict=True))
     async with (
@@ -43,7 +50,7 @@ async def test_the_console_shows_and_controls_the_cluster(page: Page, tmp_path: 
         first = await start(rest, tmp_path, "n1", ports)
         await start(second, tmp_path, "n2", ports)
         await start(third, tmp_path, "n3", ports)
-        await serving(str(first.address))
+        await wait_until_serving(first)
         async with Client([str(first.address)]) as client:
             await client.call(KeyValue.put, "<img src=x onerror=alert(1)>", b"\xff\x00")
 

@@ -124,7 +124,7 @@ class MachinePages:
                 )
                 refuse_without_role(request, machine, method, arguments)
             run = page.call if form.is_query else machine.client.call
-            show_value(page, f"Result of {form.name}", await run(method, *arguments))
+            show_value(page, f"{form.name} answered", await run(method, *arguments))
 
         await self._fill(page, machine, call, is_command=not form.is_query)
         return json_response({"blocks": page.blocks})
