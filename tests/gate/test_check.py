@@ -42,7 +42,8 @@ def test_ci_runs_every_part_and_fails_when_one_fails(tmp_path: pathlib.Path, fai
     make = tmp_path / "make"
     make.write_text(f'#!/bin/sh\nshift 4\necho "ran $*"\n[ "$1" != {failing} ]\n')  # after the options
     make.chmod(0o755)
-    (tmp_path / "micromamba").symlink_to(shutil.which("false"))  # or the test would download programs
+    for program in ("micromamba", "apt-get", "id"):  # or the test would install programs
+        (tmp_path / program).symlink_to(shutil.which("false"))
     path = f"{tmp_path}{os.pathsep}{os.environ['PATH']}"
     done = subprocess.run(
         ["bash", str(ROOT / ".ci" / "run")],
