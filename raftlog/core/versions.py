@@ -15,6 +15,7 @@ has transactions that clients keep open (`TRANSACTIONS`). Level 6: a cluster may
 and machines have timers (`HAS_TIMERS`). Level 7: in `Sql`, dropping a table runs the foreign key actions of the tables
 that refer to it, and commands may hold defaults that their annotations forbid (`FILLS_DEFAULTS`). State machines
 skip the ids of a lost history (`BEGINS_HISTORY`). Nodes report their wall clocks to each other (`REPORTS_CLOCK`).
+SQL statements may read and set `user_version` and `application_id` (`SETS_SQL_HEADER`).
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a higher
 level. Code that uses it first checks `Membership.versions`.
@@ -45,6 +46,8 @@ FILLS_DEFAULTS = 7
 """The level from which on a command may contain a default that its annotation forbids, as in `x: int = None`."""
 REPORTS_CLOCK = 7
 """A node that can do this level reports its wall clock in votes and heartbeats. Earlier releases ignore the field."""
+SETS_SQL_HEADER = 7
+"""The level from which on SQL statements may use the pragmas `user_version` and `application_id`."""
 BEGINS_HISTORY = 7
 """The level from which on `StateMachine.begin_history` is called."""
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import chain, count
 
-from raftlog import SqlScript, decode_text
+from raftlog import Database, SqlScript, decode_text
 from statemachines.sql import quoted
 from statemachines.sql.subscribers import OWN_TABLES
 
@@ -68,6 +68,10 @@ def dump(database: sqlite3.Connection) -> Iterator[str]:
     shadow = {each for found in virtual for each in _shadow_tables(found)}
     yield "PRAGMA foreign_keys=OFF;"
     yield "BEGIN TRANSACTION;"
+    for name, unset in (("application_id", Database.DEFAULT_APPLICATION_ID), ("user_version", 0)):
+        (value,) = database.execute(f"pragma {name}").fetchone()
+        if value not in (0, unset):
+            yield f"PRAGMA {name}={value};"
     for kind, name, sql in objects:
         if kind == "table" and name.lower() not in shadow and not name.startswith("sqlite_"):
             yield f"{sql};"

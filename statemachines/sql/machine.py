@@ -120,9 +120,10 @@ class Sql(LinkedTables):
             self.db.suspend_foreign_keys()
             if replace:
                 self._record_removal()
+                self.db.reset_header()
             while replace and (found := self.db.execute(_OBJECTS).fetchone()):
                 self.db.execute(f"drop {found[0]} {quoted(found[1])}")
-            for number, statement in self.db.script(script):  # noqa: B007 - the handler below tells it
+            for number, statement in self.db.script(script, sets_header=True):  # noqa: B007 - the handler below tells it
                 self.db.execute(statement).close()
             return Rows([], [], *self.db.execute("select changes(), last_insert_rowid()").fetchone())
         except (sqlite3.Error, sqlite3.Warning) as error:

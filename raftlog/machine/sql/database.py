@@ -22,6 +22,7 @@ from raftlog.machine.sql.files import (
 )
 from raftlog.machine.sql.functions import Functions
 from raftlog.machine.sql.scripts import ScriptStep, SqlScript
+from raftlog.machine.sql.statements import DEFAULT_APPLICATION_ID
 from raftlog.machine.sql.text import normalise
 from raftlog.machine.sql.transactions import Transactions
 
@@ -35,7 +36,7 @@ _CACHE = 64 << 10
 
 _SETTINGS = (
     f"page_size = {_PAGE_BYTES}",
-    "application_id = 1918987894",
+    "application_id = {application_id}",
     "auto_vacuum = none",
     "journal_mode = wal",
     "synchronous = off",
@@ -53,6 +54,9 @@ _SETTINGS = (
 
 class Database(Transactions):
     """The database of one instance of a machine: a scratch file, or memory where there is no folder for one."""
+
+    DEFAULT_APPLICATION_ID: Final = DEFAULT_APPLICATION_ID
+    """The `application_id` in the file of a database that has not set its own."""
 
     def __init__(self, folder: Path | None, max_steps: int, *, pinned: PinnedDatabase | None = None) -> None:
         """`pinned`: read this one, and nothing else."""
@@ -75,7 +79,7 @@ class Database(Transactions):
             with scratch_file(folder) as file:
                 self._open(file)
 
-    def _open(self, file: Path | None) -> None:
+    def _open(self, file: Path | None, *, restored: bool = False) -> None:
         self._file = file
         self._descriptor = Descriptor(file) if file is not None else None
         self._connection = sqlite3.connect(
@@ -87,7 +91,7 @@ class Database(Transactions):
         try:
             if file is not None:
                 keep_temporary_files_in(file.parent, self._connection)
-            self._apply_settings()
+            self._apply_settings(restored=restored)
             self._connection.execute("create temp table raftlog_zero (id integer primary key)")
         except sqlite3.Error:  # such as a full disk
             self._connection.close()
@@ -99,17 +103,22 @@ class Database(Transactions):
         self._note_ids(self._table_names())
         self._refuse_dates_in_indexes()
 
-    def _apply_settings(self) -> None:
+    def _apply_settings(self, *, restored: bool) -> None:
+        application_id = DEFAULT_APPLICATION_ID
+        if restored:
+            (application_id,) = self._connection.execute("pragma application_id").fetchone()
         for setting in _SETTINGS:
-            self._connection.execute(f"pragma {setting}")
+            self._connection.execute(f"pragma {setting.format(application_id=application_id)}")
 
-    def script(self, script: str) -> list[ScriptStep]:
+    def script(self, script: str, *, sets_header: bool = False) -> list[ScriptStep]:
         """The statements of a script that run, all of them in this command and in their order; see `SqlScript`.
+
+        `sets_header`: keep the statements that set `user_version` or `application_id`, if this command may set them.
 
         Raises:
             sqlite3.OperationalError: it does not end a transaction, or leaves nothing to run.
         """
-        whole = SqlScript(whole=True)
+        whole = SqlScript(whole=True, pragmas=self._rules.settable_pragmas if sets_header else ())
         for statement in self.statements(script):
             whole.add(statement)
         if whole.waiting:
@@ -124,6 +133,15 @@ class Database(Transactions):
         """Run the statements of a migration. Transactions and `pragma foreign_keys = off` do what they say."""
         for _, statement in self.script(script):
             self.execute(statement).fetchall()
+
+    def reset_header(self) -> None:
+        """Set `user_version` and `application_id` to 0, if this command may set them."""
+        for name in self._rules.settable_pragmas:
+            self._execute_anew(f"pragma {name} = 0")
+
+    def reserve_user_version(self, reserved: bool) -> None:
+        """Say whether `user_version` counts migrations. If it does, statements may not set it."""
+        self._rules.has_migrations = reserved
 
     def explain(self, statement: str) -> str:
         """A statement without its values, and how SQLite goes about it, in a line; empty: its tables are gone."""
@@ -241,7 +259,7 @@ class Database(Transactions):
             self._open(None)
             self._connection.set_authorizer(None)
             self._connection.deserialize(b"".join(pieces))
-            self._apply_settings()  # some were the other database's
+            self._apply_settings(restored=True)  # some were the other database's
             self._connection.set_authorizer(self._rules.authorize)
             self._check_schema()
             self._note_ids(self._table_names())
@@ -249,7 +267,7 @@ class Database(Transactions):
         else:
             with scratch_file(self._folder) as file:
                 fill_file(file, pieces)
-                self._open(file)
+                self._open(file, restored=True)
         self.time = time
 
     def close(self) -> None:

@@ -91,7 +91,9 @@ class SqlMachine(Machine):
         return [] if self._database is None else self._database.slow.slowest()
 
     def _open_database(self) -> Database:
-        return Database(self._folder, self.max_steps)
+        database = Database(self._folder, self.max_steps)
+        database.reserve_user_version(bool(self.migrations))
+        return database
 
     def apply(self, command: bytes, context: Context) -> Result:
         """See `Machine.apply`."""
@@ -170,7 +172,7 @@ class SqlMachine(Machine):
         if self._database is None:
             self._database = self._open_database()
         database = self._database
-        due = range(database.schema_version, min(version, len(self.migrations)))
+        due = range(max(database.schema_version, 0), min(version, len(self.migrations)))
 
         def migrate(_: Context) -> None:
             for at in due:
@@ -190,6 +192,7 @@ class SqlMachine(Machine):
             super()._succeed(old)
             return
         self._database = old.db
+        self._database.reserve_user_version(bool(self.migrations))
         if (migrate := getattr(self, "migrate", None)) is not None:
             self._database.command(lambda _: migrate(old), old.db.context)
 

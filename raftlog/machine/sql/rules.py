@@ -6,11 +6,13 @@ SQLite calls `StatementRules` as its authorizer and progress handler.
 import sqlite3
 import time
 
-from raftlog.core.versions import TRANSACTIONS
+from raftlog.core.versions import SETS_SQL_HEADER, TRANSACTIONS
 from raftlog.machine.contract import Context
 from raftlog.machine.sql.errors import NoValue
 from raftlog.machine.sql.text import normalise
 
+HEADER_PRAGMAS = ("application_id", "user_version")
+"""Pragmas whose values are in the header of the database file, and so are part of the replicated state."""
 _READ_PRAGMAS = frozenset(
     ("foreign_key_check", "foreign_key_list", "index_info", "index_list", "index_xinfo", "integrity_check",
      "quick_check", "table_info", "table_list", "table_xinfo")
@@ -30,6 +32,7 @@ _COMMAND_FUNCTIONS = frozenset(("changes", "last_insert_rowid"))
 _PROCESS_TABLES = ("sqlite_stmt", "sqlite_dbpage", "dbstat", "bytecode", "tables_used", "pragma_data_version")
 """Virtual tables that show how one process works."""
 
+_QUERY_WRITES = "a query must not change anything"
 _TEMPORARY_SCHEMA = ("sqlite_temp_master", "sqlite_temp_schema")
 
 _REFUSED_ACTIONS = {
@@ -100,6 +103,8 @@ class StatementRules:
         """A statement was prepared that may change what a transaction must check, or how others are planned."""
         self.allows_foreign_key_pragmas = False
         """What the command says of foreign keys has been done, so that it may say it."""
+        self.has_migrations = False
+        """The state machine counts its migrations in `user_version`, so statements may not set that pragma."""
         self.inserted_tables = set[str]()
         """Tables that it adds rows to."""
         self.other_id_tables = set[str]()
@@ -140,6 +145,13 @@ class StatementRules:
     def overran(self) -> bool:
         """Whether it took more steps or time than it may."""
         return self._ran_too_long or self.steps > self.most_steps
+
+    @property
+    def settable_pragmas(self) -> tuple[str, ...]:
+        """The `HEADER_PRAGMAS` that the current command may set."""
+        if self.context.level < SETS_SQL_HEADER:
+            return ()
+        return ("application_id",) if self.has_migrations else HEADER_PRAGMAS
 
     def count_steps(self) -> int:
         """See `sqlite3.Connection.set_progress_handler`."""
@@ -184,6 +196,13 @@ class StatementRules:
             and (first or "").lower() in _FOREIGN_KEY_PRAGMAS
         ):
             return sqlite3.SQLITE_OK
+        if (
+            action == sqlite3.SQLITE_PRAGMA
+            and (pragma := (first or "").lower()) in HEADER_PRAGMAS
+            and database in (None, "main")
+            and self.context.level >= SETS_SQL_HEADER
+        ):
+            return self._authorize_header_pragma(pragma, sets=second is not None)
         reason = _objection(action, first or "", second or "") or self._shadow_table_objection(
             action, first, second
         )
@@ -192,7 +211,7 @@ class StatementRules:
             "sqlite_master",
         )  # SQLite does, to a virtual table
         if reason is None and self.is_query and action not in _READ_ACTIONS and not connects:
-            reason = "a query must not change anything"
+            reason = _QUERY_WRITES
         if (
             self.is_query
             and action == sqlite3.SQLITE_FUNCTION
@@ -211,6 +230,17 @@ class StatementRules:
             action in _WRITE_ACTIONS and (first or "").startswith("sqlite_stat")
         )
         return sqlite3.SQLITE_OK
+
+    def _authorize_header_pragma(self, name: str, *, sets: bool) -> int:
+        if sets and self.is_query:
+            self.refusal = _QUERY_WRITES
+        elif sets and name not in self.settable_pragmas:
+            self.refusal = (
+                f"PRAGMA {name} counts the migrations of this state machine: add a migration instead"
+            )
+        else:
+            return sqlite3.SQLITE_OK
+        return sqlite3.SQLITE_DENY
 
     def _note_ids(self, action: int, table: str, column: str, *, unreported: bool) -> None:
         if action == sqlite3.SQLITE_INSERT:

@@ -4,7 +4,7 @@ Clients that send a dump or a script divide it so, and a machine reads one that 
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from itertools import islice
 from typing import NamedTuple
 
@@ -48,8 +48,12 @@ class SqlScript:
     another one between two commands. What a script takes back itself is left out.
     """
 
-    def __init__(self, *, whole: bool = False, before: int = 0) -> None:
-        """`whole`: all of it is one command. `before`: how many statements precede it, for their numbers."""
+    def __init__(self, *, whole: bool = False, before: int = 0, pragmas: Collection[str] = ()) -> None:
+        """`whole`: all of it is one command. `before`: how many statements precede it, for their numbers.
+
+        `pragmas`: the names of pragmas that run although scripts skip them by default, such as `user_version`.
+        """
+        self._pragmas = pragmas
         self._whole = whole
         self._number = before
         self._steps: list[ScriptStep] = []
@@ -159,6 +163,8 @@ class SqlScript:
             self._keys_are_off = True
         elif name == "foreign_keys" and value:
             self._keys_are_off &= bool(self._savepoints)  # a transaction goes on as it began
+        elif name in self._pragmas:
+            self._steps.append(step)
         elif name in _IGNORED_PRAGMAS or (name in _ALWAYS_OFF and value in _OFF_VALUES):
             self.settings.append(step.text)
         elif name != "writable_schema" and (name != "defer_foreign_keys" or self.is_open or self._whole):

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Protocol, Self, TypeVar
 
-from raftlog.core.versions import LEVEL, TRANSACTIONS
+from raftlog.core.versions import LEVEL, SETS_SQL_HEADER, TRANSACTIONS
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.interruption import CallInterrupted
 from raftlog.machine.sql import text
@@ -22,12 +22,20 @@ from raftlog.machine.sql.functions import DATES, Functions
 from raftlog.machine.sql.library_functions import LibraryFunctions
 from raftlog.machine.sql.row_ids import LAST_ID, RowIds
 from raftlog.machine.sql.rules import SAME_ON_ALL_BUILDS_LEVEL, STEPS_PER_CHECK, StatementRules
+from raftlog.machine.sql.scripts import words
 from raftlog.machine.sql.slow import SLOW, SlowStatements
 
 T = TypeVar("T")
 
 Value = None | int | float | str | bytes
 
+DEFAULT_APPLICATION_ID = 1918987894
+"""The `application_id` in the file of a new database. It means "not set", so the pragma returns 0 for it."""
+_READS_APPLICATION_ID = ["pragma", "application_id"], ["pragma", "main", ".", "application_id"]
+_SELECT_APPLICATION_ID = (
+    f"select iif(application_id = {DEFAULT_APPLICATION_ID}, 0, application_id) as application_id "
+    "from pragma_application_id"
+)
 _LONGEST_VALUE = 16 << 20
 """Bytes of a text or blob, and of a row."""
 _QUERY_MARK = "-- query\n"
@@ -219,6 +227,12 @@ class Statements:
         return cursor
 
     def _execute(self, sql: str, parameters: Sequence[Value] | dict[str, Value]) -> Cursor:
+        if (
+            "application_id" in sql.lower()
+            and words(sql) in _READS_APPLICATION_ID
+            and self._rules.context.level >= SETS_SQL_HEADER
+        ):
+            sql = _SELECT_APPLICATION_ID
         cursor = self._cursor()
         try:
             if self._same_on_all_builds:
