@@ -14,11 +14,13 @@ from typing import Any, Self, cast
 
 from raftlog import Client
 from statemachines.sql.errors import SqlError
-from statemachines.sql.following import ChangesPage
+from statemachines.sql.following import ChangesLost, ChangesPage
 from statemachines.sql.machine import Sql, Statement
 from statemachines.sql.recording import WAIT_SECONDS
 from statemachines.sql.subscribers import DELETE, INSERT
 from statemachines.sql.values import Blob, Value
+
+__all__ = ["Change", "Changes", "ChangesLost", "Row"]
 
 Row = dict[str, Any]
 _PIECE = 2_000_000
