@@ -3,6 +3,7 @@
 connection = dbapi.connect("10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001")
 """
 
+import sqlite3
 from datetime import datetime
 from sqlite3 import (
     PARSE_COLNAMES,
@@ -18,19 +19,24 @@ from sqlite3 import (
     InternalError,
     NotSupportedError,
     OperationalError,
+    PrepareProtocol,
     ProgrammingError,
     Row,
     Time,
     TimeFromTicks,
     TimestampFromTicks,
     Warning,
+    adapt,
+    adapters,
+    complete_statement,
+    converters,
     register_adapter,
     register_converter,
     sqlite_version,
     sqlite_version_info,
 )
 
-from statemachines.sql.dbapi.connection import Connection
+from statemachines.sql.dbapi.connection import LEGACY_TRANSACTION_CONTROL, Connection, connect
 from statemachines.sql.dbapi.cursor import Cursor
 from statemachines.sql.dbapi.errors import Conflict
 from statemachines.sql.dbapi.repeated import is_conflict, run_transaction
@@ -46,11 +52,11 @@ DATETIME = str
 ROWID = int
 
 Timestamp = datetime
-connect = Connection
 
 __all__ = [
     "BINARY",
     "DATETIME",
+    "LEGACY_TRANSACTION_CONTROL",
     "NUMBER",
     "PARSE_COLNAMES",
     "PARSE_DECLTYPES",
@@ -70,6 +76,7 @@ __all__ = [
     "InternalError",
     "NotSupportedError",
     "OperationalError",
+    "PrepareProtocol",
     "ProgrammingError",
     "Row",
     "Time",
@@ -77,8 +84,12 @@ __all__ = [
     "Timestamp",
     "TimestampFromTicks",
     "Warning",
+    "adapt",
+    "adapters",
     "apilevel",
+    "complete_statement",
     "connect",
+    "converters",
     "is_conflict",
     "paramstyle",
     "register_adapter",
@@ -88,3 +99,10 @@ __all__ = [
     "sqlite_version_info",
     "threadsafety",
 ]
+
+
+def __getattr__(name: str) -> int:
+    """Return the `SQLITE_*` constants of `sqlite3`: result codes and limit categories."""
+    if not name.startswith("SQLITE_"):
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return int(getattr(sqlite3, name))

@@ -1,45 +1,115 @@
 """`Connection`: the transactions of one user, as that of Python's `sqlite3`."""
 
+import os
 import re
 import sqlite3
-from collections.abc import Callable, Iterable, Sequence
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Literal, NoReturn, Self
+from typing import Any, Literal, NoReturn, Self, cast
+from urllib.parse import parse_qsl, unquote, urlsplit
 
-from raftlog import BlockingCalls, SqlScript, TlsFiles, parse_duration
+from raftlog import BlockingCalls, CallError, SqlScript, TlsFiles, parse_duration
 from statemachines.sql.dbapi.clients import CLIENTS
 from statemachines.sql.dbapi.cursor import Convert, Cursor
+from statemachines.sql.dbapi.errors import add_code, error_of
 from statemachines.sql.dbapi.limits import LIMITS
+from statemachines.sql.dbapi.parameters import Parameters
+from statemachines.sql.dbapi.pragmas import LocalPragmas
 from statemachines.sql.dbapi.statements import Kind, kind_of
 from statemachines.sql.dbapi.transaction import ClientTransaction, new_transaction, run_alone
+from statemachines.sql.dump import dump
+from statemachines.sql.machine import Sql
 from statemachines.sql.steps import Step, StepAnswer
+from statemachines.sql.values import HEADER_PRAGMAS, Value
+
+LEGACY_TRANSACTION_CONTROL = -1
+"""The default of `Connection.autocommit`: `isolation_level` decides when a transaction begins."""
+
+Location = str | bytes | os.PathLike[str] | Sequence[str]
+Target = Location | BlockingCalls
 
 _OFF = frozenset(("off", "0", "no", "false"))
-_COLUMN_TYPE = re.compile(r"\[(\w+)\]")
+_COLUMN_TYPE = re.compile(r"\[([^][]*)\]")
+_ISOLATION_LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE", "CONCURRENT")
+_NEVER_MANY = ("", "select", "values", "begin", "commit", "end", "rollback", "savepoint", "release", "pragma")
+"""First words of the statements that `executemany` rejects."""
+_UPSERT = re.compile(r"\bdo\s+update\b", re.IGNORECASE)
+_FACTORY_POSITION = 4
+"""The position of `factory` among the arguments of `connect` that follow `database`."""
+
+
+def connect(database: Target, *args: Any, **kwargs: Any) -> "Connection":
+    """Open a connection, as `sqlite3.connect` does. See `Connection` for the arguments.
+
+    connection = connect("10.0.0.1:7001,10.0.0.2:7001", timeout=10, isolation_level="IMMEDIATE")
+    """
+    factory = args[_FACTORY_POSITION] if len(args) > _FACTORY_POSITION else kwargs.get("factory")
+    if factory in (None, sqlite3.Connection):
+        factory = Connection
+    elif isinstance(factory, type) and issubclass(factory, sqlite3.Connection):
+        raise TypeError(f"{factory.__name__} would open a local file: derive it from dbapi.Connection")
+    return cast(Connection, factory(database, *args, **kwargs))
+
+
+def _unsupported(name: str, advice: str) -> Callable[..., NoReturn]:
+    """Return a method of `sqlite3.Connection` that cannot work on a cluster, and says what to do instead."""
+
+    def method(self: "Connection", *_: Any, **__: Any) -> NoReturn:
+        raise sqlite3.NotSupportedError(f"{name}() is not supported on a cluster: {advice}")
+
+    return method
 
 
 class Connection:
-    """A connection to a cluster that serves `statemachines.sql:Sql`. One thread uses it at a time."""
+    """A connection to a cluster that serves `statemachines.sql:Sql`. Threads that share it share its transaction."""
+
+    Warning = sqlite3.Warning
+    Error = sqlite3.Error
+    InterfaceError = sqlite3.InterfaceError
+    DatabaseError = sqlite3.DatabaseError
+    DataError = sqlite3.DataError
+    OperationalError = sqlite3.OperationalError
+    IntegrityError = sqlite3.IntegrityError
+    InternalError = sqlite3.InternalError
+    ProgrammingError = sqlite3.ProgrammingError
+    NotSupportedError = sqlite3.NotSupportedError
 
     def __init__(
         self,
-        database: str | Path | Sequence[str] | BlockingCalls,
+        database: Target,
         timeout: float | str = 30.0,
         detect_types: int = 0,
         isolation_level: str | None = "",
         check_same_thread: bool = False,
+        factory: object = None,
+        cached_statements: int = 128,
+        uri: bool = False,
         *,
+        autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
         tls: TlsFiles | None = None,
         machine: str = "",
     ) -> None:
-        """`database`: `10.0.0.1:7001,10.0.0.2:7001`, the directory of a cluster on this machine, or a client.
-        `timeout`: seconds, or text such as `2min`, for each call, the wait for another transaction included.
-        `isolation_level` and `detect_types`: as in `sqlite3`. `machine`: the name of the database, where the cluster
-        has several. `check_same_thread` is ignored: any thread may use the connection."""
+        """Connect to a cluster. Arguments that are not listed here mean the same as in `sqlite3`.
+
+        Args:
+            database: `10.0.0.1:7001,10.0.0.2:7001`, the directory of a cluster on this host, or a client.
+            timeout: seconds, or text such as `2min`, for each call, including the wait for another transaction.
+            factory: used by `connect` only.
+            cached_statements: ignored, because the nodes cache the statements.
+            machine: the name of the database, if the cluster has several.
+        """
         timeout = parse_duration(timeout) if isinstance(timeout, str) else timeout
-        self.isolation_level = isolation_level
+        self._isolation_level = _checked_isolation_level(isolation_level)
+        self._autocommit = _checked_autocommit(autocommit)
+        self._owner_thread = threading.get_ident() if check_same_thread else None
+        self._lock = threading.RLock()
+        """Serializes statements and commits: the statements of a transaction are numbered."""
+        self._pragmas = LocalPragmas(timeout or 0)
+        self._trace: Callable[[str], object] | None = None
         self.detect_types = detect_types
         self.row_factory: Callable[[Any, Any], Any] | None = None
         self.text_factory: Any = str
@@ -57,18 +127,41 @@ class Connection:
         """Of the last statement that changed rows."""
         self._transaction: ClientTransaction | None = None
         self._give_back: Callable[[], object] = lambda: None
-        if isinstance(database, str | Path | Sequence):
-            key, database = CLIENTS.take(database, tls, machine)
+        if isinstance(database, str | bytes | os.PathLike | Sequence):
+            key, database = CLIENTS.take(_location(database, uri=uri), tls, machine)
             self._give_back = partial(CLIENTS.give_back, key)
         elif machine:
             database = database.machine(machine)
+        self._timeout = timeout
         self._client = database.options(deadline=timeout)
         self._closed = False
 
     @property
     def in_transaction(self) -> bool:
         """Whether changes wait for `commit`."""
-        return self._transaction is not None
+        return self._transaction is not None or self._autocommit is False
+
+    @property
+    def isolation_level(self) -> str | None:
+        """The kind of transaction that a write begins, or None for autocommit. Setting it to None commits."""
+        return self._isolation_level
+
+    @isolation_level.setter
+    def isolation_level(self, level: str | None) -> None:
+        self._isolation_level = _checked_isolation_level(level)
+        if level is None and self._transaction is not None:
+            self.commit()
+
+    @property
+    def autocommit(self) -> bool | int:
+        """See `sqlite3.Connection.autocommit` of Python 3.12. Setting it to True commits."""
+        return self._autocommit
+
+    @autocommit.setter
+    def autocommit(self, value: bool | int) -> None:
+        if _checked_autocommit(value) is True:
+            self.commit()
+        self._autocommit = value
 
     def cursor(self, factory: type[Cursor] = Cursor) -> Cursor:
         """A new cursor."""
@@ -105,24 +198,44 @@ class Connection:
                 repeats it.
             sqlite3.IntegrityError: a deferred constraint is broken; the transaction is still open.
         """
-        self.check()
-        if self._transaction is not None:
-            self._transaction.commit()
-            self._transaction = None
+        with self._exclusive():
+            if self._autocommit is not True:
+                self._commit()
 
     def rollback(self) -> None:
         """Undo the changes since the last commit."""
-        self.check()
-        transaction, self._transaction = self._transaction, None
-        if transaction is not None:
-            transaction.leave()
+        with self._exclusive():
+            if self._autocommit is not True:
+                self._rollback()
 
     def close(self) -> None:
         """Undo what is not committed, and end the connection."""
         if not self._closed:
+            self.check()
+            self._autocommit = LEGACY_TRANSACTION_CONTROL  # or `rollback` might do nothing
             self.rollback()
             self._closed = True
             self._give_back()
+
+    def set_trace_callback(self, trace_callback: Callable[[str], object] | None) -> None:
+        """Call a function with the text of each statement that a cursor runs. Placeholders are not expanded."""
+        self.check()
+        self._trace = trace_callback
+
+    def iterdump(self, **options: Any) -> Iterator[str]:
+        """Return the SQL statements that recreate the database. The whole database is copied into memory first."""
+        with closing(self._copy()) as copy:
+            return iter(list(copy.iterdump(**options)))
+
+    def serialize(self, *, name: str = "main") -> bytes:
+        """Return the content of an SQLite file with the schema and rows of the database."""
+        with closing(self._copy()) as copy:
+            return copy.serialize(name=name)
+
+    def backup(self, target: sqlite3.Connection, **options: Any) -> None:
+        """Copy the database into a connection of `sqlite3`. The whole database is copied into memory first."""
+        with closing(self._copy()) as copy:
+            copy.backup(target, **options)
 
     def getlimit(self, category: int, /) -> int:
         """Return the limit of a category such as `sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER`."""
@@ -132,6 +245,7 @@ class Connection:
         return LIMITS[category]
 
     def __enter__(self) -> Self:
+        self.check()
         return self
 
     def __exit__(
@@ -152,40 +266,54 @@ class Connection:
             self._give_back()
 
     def check(self) -> None:
-        """Raise if it was closed."""
+        """Raise if the connection is closed, or if `check_same_thread` forbids this thread to use it."""
+        if self._owner_thread is not None and self._owner_thread != threading.get_ident():
+            raise sqlite3.ProgrammingError(
+                "SQLite objects created in a thread can only be used in that same thread. The object was created in "
+                f"thread id {self._owner_thread} and this is thread id {threading.get_ident()}."
+            )
         if self._closed:
             raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
+
+    def begin_implicitly(self, sql: str) -> bool:
+        """Begin a transaction if `sqlite3` would before this statement. Return whether one began."""
+        with self._lock:
+            if self._transaction is not None or self._autocommit is True:
+                return False
+            if self._autocommit is False:
+                # Not right after the previous commit: `current_timestamp` is fixed when the transaction begins.
+                self._begin("deferred")
+            elif self.isolation_level is not None and kind_of(sql).changes_rows:
+                self._begin((self.isolation_level or "deferred").lower())
+            return self._transaction is not None
 
     def run(self, step: Step) -> StepAnswer:
         """Run a statement for a cursor."""
         kind = kind_of(step.sql)
         if kind.several:
             raise sqlite3.ProgrammingError("You can only execute one statement at a time.")
-        if step.rows is not None and not kind.changes_rows:
+        if step.rows is not None and kind.verb in _NEVER_MANY:
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
-        begins = self.isolation_level is not None and kind.changes_rows and self._transaction is None
-        if begins:
-            self._begin((self.isolation_level or "deferred").lower())
-        try:
-            answer = self._run(step, kind)
-        except sqlite3.Error as error:
-            if getattr(error, "sqlite_errorcode", 0) != sqlite3.SQLITE_ERROR:
-                self._changes *= not kind.changes_rows
-            elif begins:
-                self.rollback()  # it is no statement for this database, and has begun nothing
-            raise
-        if kind.changes_rows:
-            self._changes = max(answer.changes, 0)
-            self.total_changes += self._changes
-            if answer.changes > 0 and kind.verb in ("insert", "replace"):
-                self.last_id = answer.last_id
-        return answer
+        with self._exclusive():
+            began = self.begin_implicitly(step.sql)
+            try:
+                if step.rows and kind.changes_rows and self._transaction is not None:
+                    return self._run_many(step.sql, step.rows, kind)
+                return self._run_and_count(step, kind)
+            except sqlite3.Error as error:
+                if began and getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_ERROR:
+                    self._rollback()  # `sqlite3` begins no transaction for a statement that it cannot prepare
+                raise
 
     def run_script(self, script: str) -> None:
-        """Run all statements of a script, after a commit."""
-        self.commit()
-        for statement in SqlScript.statements(script):
-            self._run(Step(statement), kind_of(statement))
+        """Run all statements of a script. A pending transaction is committed first, unless `autocommit` is set."""
+        with self._exclusive():
+            if self._autocommit == LEGACY_TRANSACTION_CONTROL:
+                self._commit()
+            for statement in SqlScript.statements(script):
+                if self._autocommit is False:
+                    self.begin_implicitly(statement)
+                self._run_and_count(Step(statement), kind_of(statement))
 
     def converters(self, answer: StepAnswer) -> list[Convert | None]:
         """What converts the values of each column (`detect_types`)."""
@@ -193,22 +321,99 @@ class Connection:
             return []
         found = list[Convert | None]()
         for at, name in enumerate(answer.columns):
-            declared = (
-                answer.types[at] if answer.types and self.detect_types & sqlite3.PARSE_DECLTYPES else ""
-            )
-            named = _COLUMN_TYPE.search(name) if self.detect_types & sqlite3.PARSE_COLNAMES else None
-            kind = named[1] if named else re.split(r"[ (]", declared)[0]
-            found.append(sqlite3.converters.get(kind.upper()) if kind else None)
+            convert = None
+            if self.detect_types & sqlite3.PARSE_COLNAMES and (named := _COLUMN_TYPE.search(name)):
+                convert = sqlite3.converters.get(named[1].upper())
+            if convert is None and answer.types and self.detect_types & sqlite3.PARSE_DECLTYPES:
+                convert = sqlite3.converters.get(re.split(r"[ (]", answer.types[at])[0].upper())
+            found.append(convert)
         return found
+
+    @contextmanager
+    def _exclusive(self) -> Iterator[None]:
+        """Use the connection alone, and add a result code to errors that have none."""
+        with self._lock:
+            self.check()
+            try:
+                yield
+            except sqlite3.Error as error:
+                add_code(error)
+                raise
+
+    def _commit(self) -> None:
+        if self._transaction is not None:
+            self._transaction.commit()
+            self._transaction = None
+
+    def _rollback(self) -> None:
+        transaction, self._transaction = self._transaction, None
+        if transaction is not None:
+            transaction.leave()
+
+    def _copy(self) -> sqlite3.Connection:
+        """Copy one state of the database into memory, including the uncommitted changes of this connection."""
+        with self._exclusive():
+            reader = Connection(self._client, timeout=self._timeout)
+            reader._transaction = self._transaction
+            reader.begin()
+            try:
+                statements = list(dump(cast(sqlite3.Connection, reader)))
+            finally:
+                if self._transaction is None:
+                    reader.close()
+        copy = sqlite3.connect(":memory:", isolation_level=None)
+        script = SqlScript(whole=True, pragmas=HEADER_PRAGMAS)
+        for statement in statements:
+            script.add(statement)
+        for _, statement in script.rest():
+            copy.execute(statement)
+        return copy
+
+    def _run_many(self, sql: str, rows: list[Parameters], kind: Kind) -> StepAnswer:
+        """Run the last row separately, because `changes()` and `last_insert_rowid()` report on that row alone."""
+        before = self._run_and_count(Step(sql, rows=rows[:-1]), kind).changes if len(rows) > 1 else 0
+        answer = self._run_and_count(Step(sql, rows[-1]), kind)
+        answer.changes += before
+        return answer
+
+    def _run_and_count(self, step: Step, kind: Kind) -> StepAnswer:
+        """Run a statement, and update what `changes()`, `total_changes` and `lastrowid` report."""
+        if self._trace is not None:
+            with suppress(Exception):  # `sqlite3` ignores the errors of this callback too
+                self._trace(step.sql)
+        try:
+            answer = self._run(step, kind)
+        except sqlite3.IntegrityError:
+            if kind.changes_rows:
+                self._changes = 0
+            raise
+        if kind.changes_rows and step.rows != []:
+            self._changes = max(answer.changes, 0)
+            self.total_changes += self._changes
+            only_updated = not answer.last_id and _UPSERT.search(step.sql)
+            if answer.changes > 0 and kind.verb in ("insert", "replace") and not only_updated:
+                self.last_id = answer.last_id
+        return answer
 
     def _run(self, step: Step, kind: Kind) -> StepAnswer:
         nothing = StepAnswer(None, [], -1, 0)
-        if kind.asks_last:
-            return StepAnswer(
-                [kind.asks_last], [[self._changes if "changes" in kind.asks_last else self.last_id]], -1, 0
-            )
-        if kind.local is not None or not kind.verb:
-            return kind.local or nothing
+        if kind.function is not None:
+            name, column = kind.function
+            values: dict[str, Value] = {
+                "changes": self._changes,
+                "total_changes": self.total_changes,
+                "last_insert_rowid": self.last_id,
+                "sqlite_version": sqlite3.sqlite_version,
+            }
+            return StepAnswer([column], [[values[name]]], -1, 0)
+        if kind.is_local_pragma:
+            return self._pragmas.run(step.sql)
+        if kind.verb == "vacuum" and "into" in SqlScript.words(step.sql):
+            raise sqlite3.NotSupportedError("VACUUM INTO cannot write a file from a cluster: use backup()")
+        if kind.verb in ("", "vacuum"):
+            return nothing
+        if kind.sets_header and self._transaction is not None:
+            self._refresh_feature_level()
         if kind.verb == "begin":
             if self._transaction is not None:
                 if not self._begun_for_caller or self._transaction.changes:
@@ -221,7 +426,7 @@ class Connection:
                 raise sqlite3.OperationalError(
                     f"cannot {'rollback' if kind.verb == 'rollback' else 'commit'} - no transaction is active"
                 )
-            self.rollback() if kind.verb == "rollback" else self.commit()
+            self._rollback() if kind.verb == "rollback" else self._commit()
             return nothing
         if kind.foreign_keys is not None:
             if not kind.foreign_keys:
@@ -239,7 +444,7 @@ class Connection:
             answer = run_alone(self._client, step, kind.verb, foreign_keys=self._foreign_keys)
             return self._run_whole(step) if answer.more else answer
         if self._ends_with_savepoint and self._transaction.savepoints.ends_all(step.sql):
-            self.commit()
+            self._commit()
             return nothing
         try:
             answer = self._transaction.run_whole(step)
@@ -247,6 +452,13 @@ class Connection:
             if self._transaction.ended:
                 self._transaction = None
         return answer
+
+    def _refresh_feature_level(self) -> None:
+        """Commit an empty command: a node tries statements at the feature level of its last command."""
+        try:
+            self._client.call(Sql.execute, [])
+        except CallError as error:
+            raise error_of(error) from error
 
     def _run_whole(self, step: Step) -> StepAnswer:
         """All rows of one state, which do not fit into one answer."""
@@ -267,3 +479,47 @@ class Connection:
         raise sqlite3.NotSupportedError(
             f"{name} would have to run on every node: write a machine with it (SqlMachine)"
         )
+
+    create_aggregate = _unsupported("create_aggregate", "aggregate the fetched rows")
+    create_window_function = _unsupported("create_window_function", "aggregate the fetched rows")
+    create_collation = _unsupported("create_collation", "store a sort key in a column")
+    set_authorizer = _unsupported("set_authorizer", "restrict access with tokens")
+    set_progress_handler = _unsupported("set_progress_handler", "pass a timeout to connect()")
+    interrupt = _unsupported("interrupt", "pass a timeout to connect()")
+    setlimit = _unsupported("setlimit", "all nodes have the same fixed limits")
+    blobopen = _unsupported("blobopen", "select and update the whole value")
+    deserialize = _unsupported("deserialize", "use `raftlog backup import`")
+
+
+def _checked_isolation_level(level: object) -> str | None:
+    if level is None:
+        return None
+    if not isinstance(level, str):
+        raise TypeError("isolation_level must be str or None")
+    if (upper := str.upper(level)) not in _ISOLATION_LEVELS:
+        raise ValueError(
+            "isolation_level string must be '', 'DEFERRED', 'IMMEDIATE', 'EXCLUSIVE', or 'CONCURRENT'"
+        )
+    return upper
+
+
+def _checked_autocommit(value: bool | int) -> bool | int:
+    if not isinstance(value, bool) and value != LEGACY_TRANSACTION_CONTROL:
+        raise ValueError("autocommit must be True, False, or LEGACY_TRANSACTION_CONTROL")
+    return value
+
+
+def _location(database: Location, *, uri: bool) -> str | Path | Sequence[str]:
+    """Return the addresses or the directory that the first argument of `connect` names."""
+    if isinstance(database, os.PathLike):
+        return Path(database)
+    location = os.fsdecode(database) if isinstance(database, bytes) else database
+    if not (uri and isinstance(location, str) and location.startswith("file:")):
+        return location
+    parts = urlsplit(location)
+    for name, value in parse_qsl(parts.query):
+        if name != "cache" and (name, value) not in (("mode", "rw"), ("mode", "rwc")):
+            raise sqlite3.NotSupportedError(
+                f"a cluster does not support {name}={value}: remove it from the URI"
+            )
+    return Path(unquote(parts.path))

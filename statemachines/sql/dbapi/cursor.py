@@ -1,21 +1,25 @@
 """`Cursor`: runs statements and gives their rows, as that of Python's `sqlite3`."""
 
+import re
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import lru_cache
+from itertools import islice, zip_longest
+from operator import index
 from typing import Any, Protocol, Self
 
 import msgspec
 
-from statemachines.sql.dbapi.parameters import Parameters, encode_parameters
+from statemachines.sql.dbapi.parameters import Parameters, encode_parameters, plain_text
 from statemachines.sql.steps import Step, StepAnswer
-from statemachines.sql.values import Blob
+from statemachines.sql.values import Blob, Value
 
 Convert = Callable[[Any], Any]
 
 _MANY_BYTES = 1 << 19
 """About how much of `executemany` goes into one step."""
+_TYPE_IN_NAME = re.compile(r" ?\[.*", re.DOTALL)
 
 
 class Owner(Protocol):
@@ -28,6 +32,10 @@ class Owner(Protocol):
 
     def check(self) -> None:
         """Raise if it was closed."""
+
+    def begin_implicitly(self, sql: str) -> bool:
+        """Begin a transaction if `sqlite3` would before this statement."""
+        ...
 
     def run(self, step: Step) -> StepAnswer:
         """Run a statement."""
@@ -52,54 +60,61 @@ class Cursor:
         self.description: tuple[tuple[str, None, None, None, None, None, None], ...] | None = None
         self.rowcount = -1
         self.lastrowid: int | None = None
-        self._rows: Iterator[Any] = iter(())
+        self._rows: Iterator[list[Value]] = iter(())
+        self._converters: Sequence[Convert | None] = ()
+        self._columns: tuple[str, ...] = ()
         self._closed = False
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         """See `sqlite3.Cursor.execute`."""
-        self._check()
-        step = Step(sql, encode_parameters(parameters), typed=bool(self.connection.detect_types))
-        self._take(self.connection.run(step), sql)
+        sql = self._start(sql)
+        connection = self.connection
+        answer = connection.run(Step(sql, self._encode(sql, parameters), typed=bool(connection.detect_types)))
+        self.rowcount, self.lastrowid = answer.changes, connection.last_id
+        self._rows, self._converters = iter(answer.rows), connection.converters(answer)
+        self._columns = tuple(answer.columns or ())
+        if connection.detect_types & sqlite3.PARSE_COLNAMES:
+            self._columns = tuple(_TYPE_IN_NAME.sub("", name) for name in self._columns)
+        self.description = tuple((name, None, None, None, None, None, None) for name in self._columns) or None
         return self
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
         """See `sqlite3.Cursor.executemany`."""
-        self._check()
-        rows = [encode_parameters(each) for each in parameters]
-        self.rowcount, self.description, self._rows = 0, None, iter(())
-        for part in _divided(rows):
-            self.rowcount += self.connection.run(Step(sql, rows=part)).changes
+        sql = self._start(sql)
+        parts = _divided(self._encode(sql, each) for each in parameters)
+        changes = [self.connection.run(Step(sql, rows=part)).changes for part in parts]
+        self.rowcount = max(sum(changes), -1)
         return self
 
     def executescript(self, script: str, /) -> Self:
         """See `sqlite3.Cursor.executescript`: commits first, then runs the statements one by one."""
+        script = _sql_text(script)
+        if "\0" in script:
+            raise ValueError("embedded null character")
         self._check()
         self.connection.run_script(script)
         return self
 
     def fetchone(self) -> Any:
-        """The next row; None: there is none."""
-        self._check()
-        return next(self._rows, None)
+        """Return the next row, or None if there is none."""
+        rows = self._fetch(1)
+        return rows[0] if rows else None
 
     def fetchmany(self, size: int | None = None) -> list[Any]:
-        """The next rows."""
-        self._check()
-        return [
-            row for _, row in zip(range(self.arraysize if size is None else size), self._rows, strict=False)
-        ]
+        """Return up to `size` rows, by default `arraysize`. A negative size returns all remaining rows."""
+        size = index(self.arraysize if size is None else size)
+        return self._fetch(size if size >= 0 else None)
 
     def fetchall(self) -> list[Any]:
-        """All further rows."""
-        self._check()
-        return list(self._rows)
+        """Return all remaining rows."""
+        return self._fetch(None)
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Any:
         self._check()
-        return next(self._rows)
+        return self._make_row(next(self._rows))
 
     def close(self) -> None:
         """It cannot be used any more."""
@@ -117,47 +132,91 @@ class Cursor:
             raise sqlite3.ProgrammingError("Cannot operate on a closed cursor.")
         self.connection.check()
 
-    def _take(self, answer: StepAnswer, sql: str) -> None:
-        self.rowcount = answer.changes
-        if sql:
-            self.lastrowid = self.connection.last_id
-        columns = answer.columns
-        self.description = (
-            None if columns is None else tuple((name, None, None, None, None, None, None) for name in columns)
-        )
-        rows = _decoded(answer, self.connection.text_factory, self.connection.converters(answer))
-        if columns and self.row_factory is not None:
-            make = self.row_factory
-            source = _described(tuple(columns)) if make is sqlite3.Row else self
-            rows = [make(source, row) for row in rows]
-        self._rows = iter(rows)
+    def _start(self, sql: str) -> str:
+        """Forget the previous result, even if this statement fails. Return the statement as an exact `str`."""
+        sql = _sql_text(sql)
+        self._check()
+        self.rowcount, self.description, self._rows = -1, None, iter(())
+        if "\0" in sql:
+            raise sqlite3.ProgrammingError("the query contains a null character")
+        return sql
+
+    def _encode(self, sql: str, parameters: Any) -> Parameters:
+        try:
+            return encode_parameters(sql, parameters)
+        except Exception:
+            self.connection.begin_implicitly(sql)  # `sqlite3` begins the transaction before it binds
+            raise
+
+    def _fetch(self, count: int | None) -> list[Any]:
+        self._check()
+        return [self._make_row(row) for row in islice(self._rows, count)]
+
+    def _make_row(self, values: list[Value]) -> Any:
+        """Apply converters and factories. `sqlite3` uses the factories that are set when the row is fetched."""
+        text = self.connection.text_factory
+        if self._converters or text is not str:
+            row = tuple(
+                _decode(value, convert, text) for value, convert in zip_longest(values, self._converters)
+            )
+        else:
+            row = tuple([value.data if type(value) is Blob else value for value in values])
+        make = self.row_factory
+        if make is None:
+            return row
+        is_row = isinstance(make, type) and issubclass(make, sqlite3.Row)
+        return make(_described(self._columns) if is_row else self, row)
 
 
-def _divided(rows: list[Parameters]) -> Iterator[list[Parameters]]:
-    """Rows of parameters in parts that fit into a command."""
+def _sql_text(sql: object) -> str:
+    if not isinstance(sql, str):
+        raise TypeError(f"SQL must be str, not {type(sql).__name__}")
+    return plain_text(sql)
+
+
+def _divided(rows: Iterable[Parameters]) -> Iterator[list[Parameters]]:
+    """Split rows of parameters into parts that fit into a command. If `rows` raises, the rows before that still run."""
     part, size = list[Parameters](), 0
-    for row in rows:
-        row_size = len(msgspec.msgpack.encode(row))
-        if part and size + row_size > _MANY_BYTES:
+    try:
+        for row in rows:
+            row_size = len(msgspec.msgpack.encode(row))
+            if part and size + row_size > _MANY_BYTES:
+                yield part
+                part, size = [], 0
+            part.append(row)
+            size += row_size
+    except Exception:
+        if part:
             yield part
-            part, size = [], 0
-        part.append(row)
-        size += row_size
+        raise
     yield part
 
 
-def _decoded(answer: StepAnswer, text: Any, converters: Sequence[Convert | None]) -> list[Any]:
-    rows = list[Any]()
-    for row in answer.rows:
-        values: list[Any] = [value.data if type(value) is Blob else value for value in row]
-        for at, convert in enumerate(converters):
-            if convert is not None and values[at] is not None:
-                value = values[at]
-                values[at] = convert(value if isinstance(value, bytes) else str(value).encode())
-        if text is not str:
-            values = [text(value.encode()) if isinstance(value, str) else value for value in values]
-        rows.append(tuple(values))
-    return rows
+def _decode(value: Value, convert: Convert | None, text_factory: Any) -> Any:
+    """Return a column value as `sqlite3` does. A converter takes precedence over the text factory."""
+    match value:
+        case None:
+            return None
+        case "" | Blob(b"") if convert is not None:
+            return None
+        case Blob(data) if convert is not None:
+            return convert(data)
+        case Blob(data):
+            return data
+        case float() if convert is not None:
+            return convert(_float_text(value).encode())
+        case _ if convert is not None:
+            return convert(str(value).encode())
+        case str() if text_factory is not str:
+            return text_factory(value.encode())
+        case _:
+            return value
+
+
+def _float_text(value: float) -> str:
+    """Format a float as SQLite does. The number of digits depends on its release."""
+    with closing(sqlite3.connect(":memory:")) as database:
+        return str(database.execute("select cast(? as text)", (value,)).fetchone()[0])
 
 
 @lru_cache(200)

@@ -1,10 +1,15 @@
 """Errors of the DB-API: those of Python's `sqlite3`, so that programs catch them as before."""
 
+import re
 import sqlite3
-from typing import NoReturn
+from typing import NoReturn, TypeVar
 
-from raftlog import BadCommand
+from raftlog import BadCommand, CallError
 from statemachines.sql.steps import Failure
+
+E = TypeVar("E", bound=sqlite3.Error)
+
+_HEADER_REFUSED = re.compile(r"PRAGMA (application_id|user_version) sets or tells", re.IGNORECASE)
 
 
 class Conflict(sqlite3.OperationalError):
@@ -18,10 +23,31 @@ class Conflict(sqlite3.OperationalError):
 
 def raise_failure(failure: Failure) -> NoReturn:
     """Raise the error that a node has answered with."""
-    error = getattr(sqlite3, failure.kind)(failure.reason)
+    reason = failure.reason
+    if refused := _HEADER_REFUSED.match(reason):
+        reason = (
+            f"PRAGMA {refused[1]} works only on the main database, and needs feature level 7: upgrade every node, "
+            "see `raftlog status`"
+        )
+    error = getattr(sqlite3, failure.kind)(reason)
     if failure.name:
         error.sqlite_errorcode, error.sqlite_errorname = failure.code, failure.name
     raise error
+
+
+def add_code(error: E) -> E:
+    """Give an error of the cluster the attributes `sqlite_errorcode` and `sqlite_errorname`, unless it has them."""
+    if not hasattr(error, "sqlite_errorcode"):
+        if isinstance(error, sqlite3.IntegrityError):  # only foreign keys are checked at the commit
+            name = "SQLITE_CONSTRAINT_FOREIGNKEY"
+        elif str(error).startswith("database is locked"):
+            name = "SQLITE_BUSY"
+        elif isinstance(error, sqlite3.OperationalError):
+            name = "SQLITE_IOERR" if isinstance(error.__cause__, CallError) else "SQLITE_ERROR"
+        else:
+            return error
+        error.sqlite_errorcode, error.sqlite_errorname = getattr(sqlite3, name), name
+    return error
 
 
 def error_of(error: Exception) -> sqlite3.OperationalError:

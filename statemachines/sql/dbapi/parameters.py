@@ -1,44 +1,92 @@
-"""Parameters as Python's `sqlite3` takes them, adapters included, as they are sent."""
+"""Converts parameters as Python's `sqlite3` binds them, adapters included, to the values that are sent."""
 
+import re
 import sqlite3
-from collections.abc import Mapping, Sequence
-from typing import Any, cast
+from collections.abc import Iterator, Mapping, Sized
+from contextlib import suppress
+from functools import lru_cache
+from itertools import islice
+from typing import Any
 
 from statemachines.sql.values import Blob, Value
 
-_PLAIN = frozenset((type(None), int, float, str))
-_SMALLEST, _LARGEST = -(1 << 63), (1 << 63) - 1
-
-
 Parameters = list[Value] | dict[str, Value]
 
+_PLAIN = frozenset((type(None), int, float, str, bytes))
+_PROXIED: tuple[Any, ...] = (int, float, str, bytes)
+_SMALLEST, _LARGEST = -(1 << 63), (1 << 63) - 1
+_PLACEHOLDER = re.compile(
+    r"""
+    --[^\n]* | /\*.*?(?:\*/|\Z) | '[^']*' | "[^"]*" | `[^`]*` | \[[^]]*\]
+    | [\w\x80-\U0010ffff][\w$\x80-\U0010ffff]*
+    | (?P<placeholder>\?\d+ | [:@$\#](?:[\w$\x80-\U0010ffff]|::)+(?:\([^\s)]*\))?)
+    """,
+    re.VERBOSE | re.DOTALL | re.ASCII,
+)
 
-def encode_parameters(parameters: Any) -> Parameters:
-    """Those of one execution.
+
+def encode_parameters(sql: str, parameters: Any) -> Parameters:
+    """Convert the parameters of one execution of a statement.
 
     Raises:
-        sqlite3.ProgrammingError: a value is of no type that has an adapter.
+        sqlite3.ProgrammingError: a value has an unsupported type and no adapter.
         OverflowError: an integer has more than 64 bits.
+        UnicodeEncodeError: a string contains a lone surrogate.
     """
     if isinstance(parameters, Mapping):
-        return {str(name): _encode(value) for name, value in parameters.items()}
-    if isinstance(parameters, Sequence) or hasattr(parameters, "__getitem__"):
-        return [_encode(value) for value in parameters]
-    raise sqlite3.ProgrammingError("parameters are of unsupported type")
+        return {name: _encode(value, number) for number, name, value in _named_values(sql, parameters)}
+    if not hasattr(type(parameters), "__getitem__"):
+        raise sqlite3.ProgrammingError("parameters are of unsupported type")
+    values = islice(iter(parameters), len(parameters) if isinstance(parameters, Sized) else None)
+    return [_encode(value, number) for number, value in enumerate(values, 1)]
 
 
-def _encode(value: Any) -> Value:
-    if type(value) not in _PLAIN:
-        if isinstance(value, bytes | bytearray | memoryview):
-            return Blob(bytes(value))
+def plain_text(text: str) -> str:
+    """Return the characters of a string as an exact `str`. Raises `UnicodeEncodeError` for a lone surrogate."""
+    text = str.__str__(
+        text
+    )  # `str(text)` would call the subclass, and an enum would return its member's name
+    if not text.isascii():
+        text.encode()
+    return text
+
+
+def _named_values(sql: str, parameters: Mapping[Any, Any]) -> Iterator[tuple[int, str, Any]]:
+    """Look up only the names in the statement: other keys may hold anything, and `__missing__` may supply values."""
+    for number, name in enumerate(_placeholder_names(sql), 1):
         try:
-            value = sqlite3.adapt(value, sqlite3.PrepareProtocol)
-        except sqlite3.ProgrammingError:
-            if not isinstance(value, int | float | str):
-                raise sqlite3.ProgrammingError(f"type {type(value).__name__!r} is not supported") from None
-        if isinstance(value, bytes | bytearray | memoryview):
-            return Blob(bytes(value))
-        value = next((kind(value) for kind in (int, float, str) if isinstance(value, kind)), value)
-    if type(value) is int and not _SMALLEST <= value <= _LARGEST:
-        raise OverflowError("Python int too large to convert to SQLite INTEGER")
-    return cast(Value, value)
+            yield number, name, parameters[name]
+        except LookupError:
+            # A key such as 1 matches `:1`. If no key matches, the node reports the missing value.
+            yield from ((number, name, value) for key, value in parameters.items() if str(key) == name)
+
+
+@lru_cache(2000)
+def _placeholder_names(sql: str) -> tuple[str, ...]:
+    return tuple(each[1:] for each in dict.fromkeys(_PLACEHOLDER.findall(sql)) if each)
+
+
+def _encode(value: Any, number: int) -> Value:
+    if type(value) not in _PLAIN or (type(value), sqlite3.PrepareProtocol) in sqlite3.adapters:
+        value = sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
+    if value is None:
+        return None
+    # Subclasses are bound by their content, whatever their `__int__`, `__float__` or `__str__` returns.
+    kind = type(value)
+    if issubclass(kind, str):
+        return plain_text(value)
+    if issubclass(kind, int):
+        integer = int.__int__(value)
+        if not _SMALLEST <= integer <= _LARGEST:
+            raise OverflowError("Python int too large to convert to SQLite INTEGER")
+        return integer
+    if issubclass(kind, float):
+        return float.__float__(value)
+    with suppress(TypeError):
+        return Blob(value if kind is bytes else memoryview(value).tobytes())
+    for base in _PROXIED:
+        if isinstance(value, base):  # a lazy proxy that reports the class of its target
+            return _encode(base(value), number)
+    raise sqlite3.ProgrammingError(
+        f"Error binding parameter {number}: type {kind.__name__!r} is not supported"
+    )

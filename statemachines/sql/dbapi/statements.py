@@ -5,10 +5,15 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from raftlog import SqlScript
-from statemachines.sql.steps import StepAnswer
+from statemachines.sql.dbapi.pragmas import is_local
+from statemachines.sql.values import HEADER_PRAGMAS
 
 _MODES = ("immediate", "exclusive", "concurrent")
-_LAST = re.compile(r"select\s+((?:changes|last_insert_rowid)\(\))\s*;?\Z", re.IGNORECASE)
+_CONNECTION_FUNCTION = re.compile(
+    r"""select\s+(?P<call>(?P<name>changes|total_changes|last_insert_rowid|sqlite_version)\s*\(\s*\))
+    (?:\s*(?:as\s+)?(?P<alias>\w+|"[^"]+"))?\s*;?\s*\Z""",
+    re.IGNORECASE | re.VERBOSE,
+)
 
 
 class Kind(NamedTuple):
@@ -26,10 +31,12 @@ class Kind(NamedTuple):
     """Of `begin`."""
     foreign_keys: str | None
     """`pragma foreign_keys`: the value that it sets; empty: it asks."""
-    local: StepAnswer | None
-    """The answer to what concerns files and processes, and no node: it does nothing."""
-    asks_last: str
-    """`changes()` or `last_insert_rowid()`: it asks nothing but that; else empty."""
+    is_local_pragma: bool
+    """`LocalPragmas` answers the statement."""
+    sets_header: bool
+    """The statement sets `user_version` or `application_id`."""
+    function: tuple[str, str] | None
+    """The function and the column name, if the statement selects only a value that the connection knows."""
 
 
 @lru_cache(2000)
@@ -40,7 +47,7 @@ def kind_of(sql: str) -> Kind:
     words = SqlScript.words(first)
     verb = words[0] if words else ""
     pragma, value = SqlScript.pragma(first)
-    last = _LAST.match(first)
+    call = _CONNECTION_FUNCTION.match(first)
     return Kind(
         verb=verb,
         several=len(found) > 1,
@@ -48,14 +55,7 @@ def kind_of(sql: str) -> Kind:
         ends=verb in ("commit", "end") or (verb == "rollback" and "to" not in words[1:3]),
         mode=next((word for word in words[1:2] if word in _MODES), "deferred"),
         foreign_keys=value if pragma == "foreign_keys" else None,
-        local=_local_answer(first),
-        asks_last=last[1].lower() if last else "",
+        is_local_pragma=is_local(first),
+        sets_header=pragma in HEADER_PRAGMAS and bool(value),
+        function=(call["name"].lower(), (call["alias"] or call["call"]).strip('"')) if call else None,
     )
-
-
-def _local_answer(statement: str) -> StepAnswer | None:
-    if SqlScript.pragma(statement)[0] == "database_list":
-        return StepAnswer(["seq", "name", "file"], [[0, "main", ""]], -1, 0)
-    script = SqlScript()
-    script.add(statement)
-    return StepAnswer([], [], -1, 0) if script.settings else None

@@ -1,0 +1,60 @@
+"""`LocalPragmas`: answers the pragmas that configure a file or a process, and so have no effect on a cluster."""
+
+import sqlite3
+from contextlib import closing
+
+from raftlog import SqlScript
+from statemachines.sql.steps import StepAnswer
+from statemachines.sql.values import HEADER_PRAGMAS, Value
+
+_JOURNAL_MODES = ("delete", "truncate", "persist", "memory", "wal", "off")
+_ALWAYS_OFF = ("ignore_check_constraints", "legacy_alter_table", "query_only", "recursive_triggers")
+_WITHOUT_EFFECT = ("database_list", "read_uncommitted", "trusted_schema")
+
+
+def is_local(statement: str) -> bool:
+    """Return whether a statement is a pragma that the client answers without a node."""
+    name, value = SqlScript.pragma(statement)
+    if not name or name in HEADER_PRAGMAS:
+        return False
+    if name in _WITHOUT_EFFECT or (name in _ALWAYS_OFF and value in ("", "off", "0", "false", "no")):
+        return True
+    script = SqlScript()
+    script.add(statement)
+    return bool(script.settings)
+
+
+class LocalPragmas:
+    """Remembers what one connection has set, and returns the rows that SQLite would return.
+
+    An empty in-memory database produces most rows. The exceptions are pragmas that such a database answers differently
+    from a file, and pragmas that would configure SQLite for the whole process.
+    """
+
+    def __init__(self, timeout: float) -> None:
+        self._settings = {"busy_timeout": f"pragma busy_timeout = {timeout * 1000:.0f}"}
+        """The last statement that set each pragma."""
+        self._values: dict[str, Value] = {"journal_mode": "wal", "mmap_size": 0, "soft_heap_limit": 0}
+
+    def run(self, statement: str) -> StepAnswer:
+        """Answer a statement for which `is_local` is true."""
+        name, value = SqlScript.pragma(statement)
+        if name == "wal_checkpoint":
+            return StepAnswer(["busy", "log", "checkpointed"], [[0, 0, 0]], -1, 0)
+        if name == "temp_store_directory":
+            return StepAnswer(None, [], -1, 0)
+        if name in self._values:
+            if name == "journal_mode" and value in _JOURNAL_MODES:
+                self._values[name] = value
+            elif name != "journal_mode" and value.isdecimal():
+                self._values[name] = int(value)
+            return StepAnswer([name], [[self._values[name]]], -1, 0)
+        with closing(sqlite3.connect(":memory:")) as database:
+            if name in self._settings:
+                database.execute(self._settings[name])
+            cursor = database.execute(statement)
+            columns = [column for column, *_ in cursor.description] if cursor.description else None
+            answer = StepAnswer(columns, [list(row) for row in cursor], -1, 0)
+        if value:
+            self._settings[name] = statement
+        return answer
