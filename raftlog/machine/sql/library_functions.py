@@ -1,16 +1,18 @@
 """SQL functions that Django and SQLAlchemy register on their own connections to SQLite: their statements call them.
 
-Commands have them from feature level 5 on.
+Commands have them from feature level 5 on, and those of Django 6 from level 7 on.
 """
 
 import hashlib
 import math
+import operator
 import sqlite3
 import statistics
 from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Any
 
+from raftlog.core.versions import DJANGO_6_FUNCTIONS, TRANSACTIONS
 from raftlog.machine.sql import moments
 from raftlog.machine.sql.errors import NoValue
 from raftlog.machine.sql.regular_expressions import regular_expression
@@ -100,6 +102,51 @@ _AGGREGATES = {
 }
 
 
+class _AnyValue:
+    """The value of the first row, as in Django, even if it is null."""
+
+    def __init__(self) -> None:
+        self._first: list[Any] = []
+
+    def step(self, value: Any) -> None:
+        """Add a row."""
+        self._first = self._first or [value]
+
+    def finalize(self) -> Any:
+        """Return the result."""
+        return self._first[0] if self._first else None
+
+
+class _Bits:
+    """A bitwise operation over the values that are not null. As in Django, it gives null if that is a type error."""
+
+    def __init__(self, combine: Callable[[Any, Any], Any]) -> None:
+        self._combine = combine
+        self._result: Any = None
+        self._has_failed = False
+
+    def step(self, value: Any) -> None:
+        """Add a row."""
+        if value is None:
+            return
+        try:
+            self._result = value if self._result is None else self._combine(self._result, value)
+        except TypeError:
+            self._has_failed = True
+
+    def finalize(self) -> Any:
+        """Return the result."""
+        return None if self._has_failed else self._result
+
+
+_DJANGO_6_AGGREGATES: dict[str, Callable[[], Any]] = {
+    "any_value": _AnyValue,
+    "bit_and": partial(_Bits, operator.and_),
+    "bit_or": partial(_Bits, operator.or_),
+    "bit_xor": partial(_Bits, operator.xor),
+}
+
+
 class LibraryFunctions:
     """These functions on one connection."""
 
@@ -107,10 +154,29 @@ class LibraryFunctions:
         """`rules` has the context of the command that runs, and is told why a call fails."""
         self._connection = connection
         self._rules = rules
-        self._present = False
+        self._present = self._has_django_6 = False
 
-    def set_present(self, present: bool) -> None:
-        """Add or remove them."""
+    def follow_level(self, level: int) -> None:
+        """Add the functions of this feature level, and remove those of higher levels."""
+        self._set_present(level >= TRANSACTIONS)
+        self._set_django_6(level >= DJANGO_6_FUNCTIONS)
+
+    def _set_django_6(self, present: bool) -> None:
+        if present == self._has_django_6:
+            return
+        self._has_django_6 = present
+        for name, function in ("uuidv4", self._uuid4), ("uuidv7", self._uuid7):
+            if present:
+                self._connection.create_function(name, 0, function)
+            else:
+                self._connection.create_window_function(name, 0, None)  # it removes any kind
+        for name, aggregate in _DJANGO_6_AGGREGATES.items():
+            if present:
+                self._connection.create_aggregate(name, 1, aggregate)
+            else:
+                self._connection.create_window_function(name, 1, None)
+
+    def _set_present(self, present: bool) -> None:
         if present == self._present:
             return
         self._present = present
@@ -149,6 +215,21 @@ class LibraryFunctions:
 
     def _rand(self) -> float:
         return self._rules.context.random.random()
+
+    def _uuid4(self) -> str:
+        random = self._rules.context.random
+        return self._uuid(4, random.getrandbits(48), random.getrandbits(12))
+
+    def _uuid7(self) -> str:
+        """Ordered by the log's time, with the fraction of the millisecond after the version (RFC 9562, 6.2)."""
+        milliseconds, microseconds = divmod(self._rules.context.log_time, 1000)
+        return self._uuid(7, milliseconds % (1 << 48), microseconds * 4096 // 1000)
+
+    def _uuid(self, version: int, first: int, second: int) -> str:
+        """Return 32 hex digits: 48 bits, the version, 12 bits, the variant, and 62 random bits."""
+        return (
+            f"{first:012x}{version:x}{second:03x}{1 << 63 | self._rules.context.random.getrandbits(62):016x}"
+        )
 
 
 @cache

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Protocol, Self, TypeVar
 
-from raftlog.core.versions import LEVEL, SETS_SQL_HEADER, TRANSACTIONS
+from raftlog.core.versions import LEVEL, SETS_SQL_HEADER
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.interruption import CallInterrupted
 from raftlog.machine.sql import text
@@ -357,7 +357,7 @@ class Statements:
     def _follow_level(self, level: int) -> None:
         """Give the connection the rules of this feature level."""
         self._level, uniform = level, level >= SAME_ON_ALL_BUILDS_LEVEL
-        self._library_functions.set_present(level >= TRANSACTIONS)
+        self._library_functions.follow_level(level)
         self._functions.add_dates(self._connection, indexed=uniform)
         for limit, most in _LIMITS.items():
             self._connection.setlimit(limit, most if uniform else _NO_LIMIT)

@@ -4,6 +4,7 @@ import re
 import sqlite3
 from base64 import b64encode
 from random import Random
+from uuid import UUID
 from zlib import compress
 
 import pytest
@@ -58,6 +59,12 @@ RESULTS = [
     ("sign(-2.5)", -1),
     ("floor(1.5)", 1.0),
     ("(select var_samp(x) from (select 1 as x union select 3 union select null))", 2),
+    ("(select any_value(column1) from (values (4), (5)))", 4),
+    ("(select bit_and(column1) from (values (6), (null), (3)))", 2),
+    ("(select bit_or(column1) from (values (6), (null), (3)))", 7),
+    ("(select bit_xor(column1) from (values (6), (null), (3)))", 5),
+    ("(select bit_or(column1) from (values (6), ('x'), (3)))", None),
+    ("(select bit_and(1) where 0)", None),
     ("(select stddev_samp(x) from (select 1 as x))", None),
 ]
 
@@ -76,6 +83,29 @@ def test_clusters_with_older_nodes_do_not_know_them() -> None:
             machine.run(Context(level=4), sql="select var_pop(1)")
         assert machine.run(Context(level=4), sql="select floor(1.5)") == 1
         assert machine.run(Context(level=5), sql="select length(md5('a'))") == 32
+
+
+@pytest.mark.parametrize(
+    "call", ["any_value(1)", "bit_and(1)", "bit_or(1)", "bit_xor(1)", "uuidv4()", "uuidv7()"]
+)
+def test_the_functions_of_django_6_wait_for_their_feature_level(call: str) -> None:
+    machine = Plain()
+    for _ in range(2):
+        with pytest.raises(sqlite3.OperationalError, match="no such function"):
+            machine.run(Context(level=6), sql=f"select {call}")
+        assert machine.run(Context(level=7), sql=f"select {call}")
+
+
+@pytest.mark.parametrize("version", [4, 7])
+def test_uuids_are_the_same_on_all_nodes_and_differ_between_rows(version: int) -> None:
+    sql = f"select group_concat(uuidv{version}()) from (values (1), (2))"
+    one, other, later = (Plain().run(Context(index=n, log_time=n * 1000), sql=sql) for n in (7, 7, 8))
+    assert one == other
+    uuids = [UUID(each) for each in f"{one},{later}".split(",")]
+    assert len(set(uuids)) == 4
+    assert {each.version for each in uuids} == {version}
+    if version == 7:
+        assert [each.int >> 80 for each in uuids] == [7, 7, 8, 8]
 
 
 def test_random_numbers_are_the_same_on_all_nodes() -> None:
