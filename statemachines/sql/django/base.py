@@ -52,6 +52,9 @@ class RaftlogFeatures(features.DatabaseFeatures):
     test_db_allows_multiple_connections = True
     can_clone_databases = False
     supports_regex_backreferencing = False
+    supports_uuid7_function = True
+    # Django sizes the batches of `bulk_create` by this. With SQLite's real limit they would exceed a statement's 1 MB.
+    max_query_params = 999
 
 
 class RaftlogClient(DatabaseClient):

@@ -44,8 +44,11 @@ def zone_rules(name: str) -> str:
     assert found is not None, "anything matches"
     zone, offset = found[1], found[2] or ""
     if zone in ("", "UTC"):
-        return name
-    content = _read(zone)
+        return f"UTC{offset}"  # the nodes would add a bare offset to the connection's zone
+    try:
+        content, offset = _read(name), ""  # in `Etc/GMT+5` the number belongs to the name, and means west
+    except ZoneInfoNotFoundError:
+        content = _read(zone)
     if content[4:5] >= b"2":  # what follows for older readers says the same once more
         counts = [int.from_bytes(content[at : at + 4], "big") for at in range(20, 44, 4)]
         utc, standard, leaps, times, types, letters = counts
