@@ -157,6 +157,7 @@ class Sql(LinkedTables):
     def send(self, context: Context, transaction: int, part: int, steps: list[Step]) -> None:
         """Take statements of a large transaction ahead of its commit. They are kept for an hour."""
         add_part(self.db, transaction, part, steps, context.log_time)
+        self._open.turn.keep_alive(transaction)
 
     @query(errors=[Writes])
     def ask(self, transaction: Transaction, step: Step) -> StepAnswer:
@@ -184,10 +185,19 @@ class Sql(LinkedTables):
             before = [*take_parts(self.db, transaction.id, parts), *before]
         return self._open.run(transaction, number, step, before)
 
+    @query(errors=[Outdated])
+    def admit(self, transaction: int, wants_lease: bool = False) -> bool:
+        """Wait until no open transaction writes, and keep the next ones waiting until `transact` or `leave`.
+
+        Returns whether the client has a lease: it may skip this query for the next `LEASE_SECONDS`.
+        """
+        self._open.turn.acquire(transaction, shared=True)
+        return wants_lease and self._open.turn.grant_lease()
+
     @query
     def leave(self, transaction: int) -> None:
         """The client gives up the transaction."""
-        self._open.end(transaction)
+        self._open.abandon(transaction)
 
     @query(errors=[SqlError])
     def file(self) -> bytes:
@@ -242,7 +252,7 @@ class Sql(LinkedTables):
 
     def query(self, query: bytes) -> Result:
         """See `Machine.query`. A transaction's statements may write, and are undone."""
-        if self.method_of(query).endswith((".step", ".leave")):
+        if self.method_of(query).endswith((".step", ".admit", ".leave")):
             return Machine.query(self, query)
         return super().query(query)
 

@@ -37,7 +37,7 @@ _CHANGES_PER_CHECK = 1000
 class _Open:
     """One transaction."""
 
-    __slots__ = ("beside", "db", "revision", "runner", "steps", "transaction", "trial", "writes")
+    __slots__ = ("beside", "blocked", "db", "revision", "runner", "steps", "transaction", "trial", "writes")
 
     def __init__(self, transaction: Transaction) -> None:
         self.transaction = transaction
@@ -45,6 +45,8 @@ class _Open:
         """With the digests of their answers."""
         self.writes = False
         """Its statements run on the newest state, one writer after the other."""
+        self.blocked: Step | None = None
+        """The statement that waits for the write lock."""
         self.db: Database | None = None
         """Where it reads; None: it has read nothing here yet."""
         self.revision = 0
@@ -59,7 +61,7 @@ class OpenTransactions:
     """The open transactions of one database.
 
     One that only reads sees the state of its first statement for as long as it stays open. The first statement that
-    writes waits for its turn, and moves the transaction to the newest state, where all of its answers must hold.
+    writes waits for the write lock, and moves the transaction to the newest state, where all of its answers must hold.
     """
 
     def __init__(self, db: Database) -> None:
@@ -78,17 +80,24 @@ class OpenTransactions:
 
         Raises:
             StepsNeeded: those `before` are not known here, and were not sent along.
-            Outdated: one of those would answer otherwise now.
+            Outdated: one of those would answer otherwise now, or the client has abandoned the transaction.
             AnswerLater: another transaction writes.
             AnswerBeside: it takes long to read.
         """
         open = self._find(transaction, number, before)
+        # A waiter asks again every second. Reading would undo the holder's dry run each time.
+        if not open.writes and transaction.mode != "immediate" and step != open.blocked:
+            with suppress(NotReplicable):  # it writes
+                return self._read(open, step)
+        if transaction.mode != "concurrent":
+            open.blocked = step
+            try:
+                self.turn.acquire(transaction.id)
+            except Outdated:
+                self.end(transaction.id)
+                raise
+            open.blocked = None
         if not open.writes:
-            if transaction.mode != "immediate":
-                with suppress(NotReplicable):  # it writes
-                    return self._read(open, step)
-            if transaction.mode != "concurrent":
-                self.turn.take(transaction.id)
             self._leave_state(open)
             open.writes = True
         return self._write(open, step)
@@ -97,7 +106,12 @@ class OpenTransactions:
         """It was committed or given up."""
         if (open := self._open.pop(transaction, None)) is not None:
             self._leave_state(open)
-        self.turn.leave(transaction)
+        self.turn.release(transaction)
+
+    def abandon(self, transaction: int) -> None:
+        """End a transaction that its client has given up, also if one of its statements still waits."""
+        self.turn.abandon(transaction)
+        self.end(transaction)
 
     def _find(self, transaction: Transaction, number: int, before: Sequence[Step] | None) -> _Open:
         open = self._open.get(transaction.id)

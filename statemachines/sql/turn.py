@@ -1,61 +1,153 @@
-"""`WriteTurn`: one client after the other writes, as in SQLite; `OpenTransactions` has one on each node."""
+"""`WriteTurn`: the write lock of a database. `OpenTransactions` has one on each node."""
 
 from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
 
 from raftlog import AnswerLater
+from statemachines.sql.errors import Outdated
 
-HOLD_SECONDS = 5.0
-"""How long a transaction may keep others waiting; then the next one may write."""
+MAX_IDLE_SECONDS = 5
+"""How long a holder may keep others waiting without running a statement."""
+MAX_HOLD_SECONDS = 60
+"""How long a holder may keep others waiting in all."""
+LEASE_SECONDS = 0.1
+"""How long a client may send autocommit writes without asking, from when it asked for the lease."""
+LEASE_WAIT_SECONDS = 0.5
+"""How long a transaction waits for leases to run out, and for the writes under them to be applied."""
+_LEASES = -1
+"""The holder that stands for all leases."""
+_WRITES_BEFORE_LEASE = (16, 128, 1024)
+"""Autocommit writes in a row before leases are granted. The number rises when a transaction has had to wait."""
+_MAX_REMEMBERED = 10_000
+"""Limit for the holders, whose clients may have died, and for the abandoned transactions."""
+
+
+class _Waiter(NamedTuple):
+    shared: bool
+    wake: Callable[[], object]
 
 
 class WriteTurn:
-    """Who may write at this node, and who waits, in order. Only the leader's counts, and it is lost with the leader.
+    """A fair lock that is held by one open transaction, or shared by any number of autocommit writes.
 
-    It keeps transactions from disturbing each other. Whether a commit fits is decided by the answers of its statements.
+    Autocommit writes cannot conflict with each other, because each is a single command of the log. Asking for
+    the lock costs them a round trip, so clients get leases while no transactions write.
+
+    The lock lives in the leader's memory and is lost on failover. That is safe: the lock only avoids conflicts, and
+    the commit validates every result again. Time is counted by the waiters' timers, since a state machine has no clock.
+
+    Invariant: if anyone waits, the lock has a holder.
     """
 
     def __init__(self) -> None:
-        self.holder = 0
-        """A transaction; 0: none."""
-        self._waiting: dict[int, Callable[[], object]] = {}
-        self._given = 0
-        """How often it was given to someone."""
+        self._holders: dict[int, None] = {}
+        self._is_shared = False
+        self._waiters: dict[int, _Waiter] = {}
+        self._abandoned: dict[int, None] = {}
+        self._generation = 0
+        """Incremented on each hand-over, so that a timer can tell whether the holder has changed."""
+        self._activity = 0
+        """Incremented whenever a holder shows that it is alive."""
+        self._held_seconds = self._idle_seconds = 0
+        self._writes_in_a_row = 0
+        self._leases_granted = 0
+        self._lease_waits = 0
 
-    def take(self, transaction: int) -> None:
-        """Have the turn, or wait for it.
+    def acquire(self, transaction: int, *, shared: bool = False) -> None:
+        """Acquire the lock, or queue the transaction. A transaction that asks again keeps its place.
 
         Raises:
-            AnswerLater: it is another's.
+            AnswerLater: others hold the lock, or have waited longer.
+            Outdated: the client has abandoned the transaction.
         """
-        if self.holder not in (0, transaction):
-            given = self._given
-            raise AnswerLater(
-                lambda ready: self._wait(transaction, ready), HOLD_SECONDS, lambda: self._end_overdue(given)
+        if transaction in self._abandoned:
+            raise Outdated(0)
+        if transaction in self._holders:
+            self.keep_alive(transaction)
+        elif not self._holders:
+            self._hand_over([transaction], shared=shared)
+        elif shared and self._is_shared and not self._waiters:
+            _remember(self._holders, transaction)
+            self._held_seconds = 0
+            self.keep_alive(transaction)
+        elif _LEASES in self._holders:
+            expire = partial(self._expire_leases, self._leases_granted)
+            raise AnswerLater(partial(self._enqueue, transaction, shared), LEASE_WAIT_SECONDS, expire)
+        else:
+            tick = partial(
+                self._tick, self._generation, self._activity, self._held_seconds, self._idle_seconds
             )
-        self._give(transaction)
+            raise AnswerLater(partial(self._enqueue, transaction, shared), 1.0, tick)
+        self._writes_in_a_row = self._writes_in_a_row + 1 if shared else 0
 
-    def leave(self, transaction: int) -> None:
-        """Its transaction has ended, or waits no more."""
-        self._waiting.pop(transaction, None)
-        if self.holder == transaction:  # or nobody has it
-            self.holder = 0
-            if self._waiting:
-                following = next(iter(self._waiting))
-                ready = self._waiting.pop(following)
-                self._give(following)
-                ready()
+    def grant_lease(self) -> bool:
+        """Let a client that shares the lock write for `LEASE_SECONDS`, unless a transaction is expected."""
+        needed = _WRITES_BEFORE_LEASE[self._lease_waits]
+        if not self._is_shared or self._waiters or self._writes_in_a_row < needed:
+            return False
+        self._holders[_LEASES] = None
+        self._leases_granted += 1
+        return True
 
-    def _give(self, transaction: int) -> None:
-        if self.holder != transaction:
-            self.holder = transaction
-            self._given += 1
+    def keep_alive(self, transaction: int) -> None:
+        """Restart the idle time if the transaction holds the lock."""
+        if transaction in self._holders:
+            self._activity += 1
+            self._idle_seconds = 0
 
-    def _wait(self, transaction: int, ready: Callable[[], object]) -> None:
-        self._waiting[transaction] = ready  # one that asks again keeps its place
-        if not self.holder:
-            self.leave(0)
+    def release(self, transaction: int) -> None:
+        """Release the lock or leave the queue, and wake the next waiters."""
+        self._holders.pop(transaction, None)
+        if (waiter := self._waiters.pop(transaction, None)) is not None:
+            waiter.wake()
+        self._wake_next()
 
-    def _end_overdue(self, given: int) -> None:
-        """Someone has waited for long enough: end the turn of one that had it all the time."""
-        if given == self._given:
-            self.leave(self.holder)
+    def abandon(self, transaction: int) -> None:
+        """Release the lock for good. A request that still waits, or arrives late, must not acquire it for nobody."""
+        _remember(self._abandoned, transaction)
+        self.release(transaction)
+
+    def _enqueue(self, transaction: int, shared: bool, wake: Callable[[], object]) -> None:
+        if transaction in self._abandoned or transaction in self._holders:
+            wake()
+            return
+        self._waiters[transaction] = _Waiter(shared, wake)
+        self._wake_next()
+
+    def _wake_next(self) -> None:
+        if self._holders or not self._waiters:
+            return
+        first, (shared, _) = next(iter(self._waiters.items()))
+        admitted = [each for each, waiter in self._waiters.items() if waiter.shared] if shared else [first]
+        self._hand_over(admitted, shared=shared)
+        for transaction in admitted:
+            self._waiters.pop(transaction).wake()
+
+    def _hand_over(self, transactions: list[int], *, shared: bool) -> None:
+        self._holders, self._is_shared = dict.fromkeys(transactions), shared
+        self._generation += 1
+        self._held_seconds = self._idle_seconds = 0
+
+    def _expire_leases(self, leases_granted: int) -> None:
+        if leases_granted == self._leases_granted and _LEASES in self._holders:
+            self._lease_waits = min(self._lease_waits + 1, len(_WRITES_BEFORE_LEASE) - 1)
+            self.release(_LEASES)
+
+    def _tick(self, generation: int, activity: int, held_seconds: int, idle_seconds: int) -> None:
+        """Count a second that a waiter has waited since the lock had these values, and evict overdue holders."""
+        if generation != self._generation:
+            return
+        # The timers of several waiters overlap, so their seconds must not be added up.
+        self._held_seconds = max(self._held_seconds, held_seconds + 1)
+        if activity == self._activity:
+            self._idle_seconds = max(self._idle_seconds, idle_seconds + 1)
+        if self._idle_seconds >= MAX_IDLE_SECONDS or self._held_seconds >= MAX_HOLD_SECONDS:
+            self._holders.clear()
+            self._wake_next()
+
+
+def _remember(transactions: dict[int, None], transaction: int) -> None:
+    transactions[transaction] = None
+    if len(transactions) > _MAX_REMEMBERED:
+        del transactions[next(iter(transactions))]

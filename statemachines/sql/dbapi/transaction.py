@@ -1,20 +1,26 @@
 """`ClientTransaction`: the statements of a transaction that is open, kept by the client until they are committed."""
 
+import math
 import os
 import sqlite3
 import time
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from functools import partial
 from secrets import randbits
 from typing import NoReturn
+from weakref import WeakKeyDictionary
 
 import msgspec
 
-from raftlog import BlockingCalls, CallError, CallUnknown, Level, MachineError
+from raftlog import BadCommand, BlockingCalls, CallError, CallForbidden, CallUnknown, Level, MachineError
 from statemachines.sql.dbapi.errors import Conflict, error_of, raise_failure
 from statemachines.sql.errors import Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.machine import Sql
 from statemachines.sql.savepoints import Savepoint, Savepoints
 from statemachines.sql.steps import Step, StepAnswer, Transaction
+from statemachines.sql.turn import LEASE_SECONDS
 
 _ID_BITS = 47
 _PART_BYTES = (1 << 20) - 4096
@@ -22,6 +28,43 @@ _PART_BYTES = (1 << 20) - 4096
 _MOST_BYTES = 64 << 20
 """Of all statements of a transaction, with their parameters."""
 _READING = frozenset(("select", "values", "explain", "pragma", "with"))
+_ADMISSIONS = WeakKeyDictionary[BlockingCalls, tuple[float, bool]]()
+"""For the client of each connection: when it last asked for the write lock, and whether it got a lease."""
+
+
+class Cancellation:
+    """Lets another thread cancel the statements of a call, which may be waiting for the write lock.
+
+    The calling thread finds the object in `CANCELLATION`. A commit that was sent is never cancelled.
+    """
+
+    def __init__(self) -> None:
+        self._is_cancelled = False
+        self._leave: Callable[[], object] | None = None
+
+    def cancel(self) -> None:
+        """Make the current statement and all later ones fail. Blocks for up to a second."""
+        self._is_cancelled = True
+        if (leave := self._leave) is not None:
+            leave()
+
+    @contextmanager
+    def watch(self, leave: Callable[[], object]) -> Iterator[None]:
+        """Run a request that `leave` makes return early."""
+        self._leave = leave
+        try:
+            self._check()
+            yield
+        finally:
+            self._leave = None
+        self._check()
+
+    def _check(self) -> None:
+        if self._is_cancelled:
+            raise sqlite3.OperationalError("interrupted")
+
+
+CANCELLATION = ContextVar[Cancellation | None]("cancellation", default=None)
 
 
 def new_transaction(*, foreign_keys: bool, mode: str = "deferred") -> Transaction:
@@ -31,7 +74,7 @@ def new_transaction(*, foreign_keys: bool, mode: str = "deferred") -> Transactio
 
 
 def run_alone(client: BlockingCalls, step: Step, verb: str, *, foreign_keys: bool) -> StepAnswer:
-    """Run one statement outside of a transaction."""
+    """Run one statement outside of a transaction. A statement that writes waits for the write lock."""
     transaction = new_transaction(foreign_keys=foreign_keys)
     try:
         if verb in _READING:
@@ -39,7 +82,13 @@ def run_alone(client: BlockingCalls, step: Step, verb: str, *, foreign_keys: boo
                 return _checked(client.call(Sql.ask, transaction, step))
             except Writes:
                 pass
-        (answer,) = client.call(Sql.transact, transaction, [step])
+        try:
+            with _waiting(client, transaction):
+                _admit(client, transaction)
+            (answer,) = client.call(Sql.transact, transaction, [step])
+        except BaseException:
+            _leave(client, transaction)
+            raise
         return _checked(answer)
     except SqlError as error:
         raise sqlite3.IntegrityError(error.reason) from None
@@ -64,6 +113,8 @@ class ClientTransaction:
         self._parts = self._sent = 0
         """The cluster keeps so many parts, with so many statements."""
         self._changed = False
+        self._was_sent = False
+        """A node may know the transaction, even if no statement has returned."""
         self._in_doubt: sqlite3.OperationalError | None = None
         self.savepoints = Savepoints()
         self.ended = False
@@ -123,12 +174,14 @@ class ClientTransaction:
     def _ask(self, step: Step) -> StepAnswer:
         number = self._sent + len(self._steps)
         client = self._near if number else self._client
+        self._was_sent = True
         try:
-            try:
-                return client.call(Sql.step, self._transaction, number, step)
-            except StepsNeeded:
-                self._send_ahead()
-                return client.call(Sql.step, self._transaction, number, step, self._steps, self._parts)
+            with _waiting(self._client, self._transaction):
+                try:
+                    return client.call(Sql.step, self._transaction, number, step)
+                except StepsNeeded:
+                    self._send_ahead()
+                    return client.call(Sql.step, self._transaction, number, step, self._steps, self._parts)
         except (CallError, MachineError) as error:
             self._raise(error)
 
@@ -167,9 +220,8 @@ class ClientTransaction:
 
     def leave(self) -> None:
         """Forget it. A node that does not learn of it will do so by itself."""
-        if (self._steps or self._sent) and os.getpid() == self._process:
-            with suppress(CallError):
-                self._client.options(deadline=1.0).call(Sql.leave, self._transaction.id)
+        if self._was_sent and os.getpid() == self._process:
+            _leave(self._client, self._transaction)
 
     def _check_process(self) -> None:
         """A process forked within the transaction has a copy of it: if both committed, it would happen twice."""
@@ -186,6 +238,39 @@ class ClientTransaction:
                 "beginning"
             ) from None
         raise error_of(error) from error
+
+
+def _admit(client: BlockingCalls, transaction: Transaction) -> None:
+    """Wait until an autocommit write disturbs no open transaction."""
+    now = time.monotonic()
+    asked_at, has_lease = _ADMISSIONS.get(client, (-math.inf, False))
+    if has_lease and now < asked_at + LEASE_SECONDS:
+        return
+    # A lease delays the next transaction, so only a connection that writes in quick succession asks for one.
+    wants_lease = now < asked_at + 2 * LEASE_SECONDS
+    # Nodes of earlier releases have no such query, and a client may be allowed to write but not to read.
+    with suppress(BadCommand, CallForbidden):
+        has_lease = client.options(level=Level.LOCAL).call(Sql.admit, transaction.id, wants_lease)
+        _ADMISSIONS[client] = now, has_lease
+
+
+@contextmanager
+def _waiting(client: BlockingCalls, transaction: Transaction) -> Iterator[None]:
+    """Surround a request that may wait for the write lock: allow cancelling it, and explain its timeout."""
+    try:
+        with (CANCELLATION.get() or Cancellation()).watch(partial(_leave, client, transaction)):
+            yield
+    except CallError as error:
+        if not error.timed_out:
+            raise
+        raise sqlite3.OperationalError(
+            f"database is locked by another transaction, or did not respond within the timeout: {error}"
+        ) from error
+
+
+def _leave(client: BlockingCalls, transaction: Transaction) -> None:
+    with suppress(CallError):
+        client.options(deadline=1.0).call(Sql.leave, transaction.id)
 
 
 def _checked(answer: StepAnswer) -> StepAnswer:

@@ -5,8 +5,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from raftlog import AnswerBeside, Context, Kind, decode_result, encode_call
+from raftlog import AnswerBeside, AnswerLater, Context, Kind, decode_result, encode_call
 from statemachines.sql import Sql, dbapi
+from statemachines.sql.turn import LEASE_WAIT_SECONDS
 
 
 class LocalClient:
@@ -33,6 +34,11 @@ class LocalClient:
                 result = self.machine.query(body)
             except AnswerBeside as beside:
                 result = beside.work()
+            except AnswerLater as later:
+                if later.seconds != LEASE_WAIT_SECONDS:
+                    raise
+                later.on_timeout()  # no write is in flight here
+                return LocalClient.call(self, method, *args)
         else:
             self.commands += 1
             index = next(self._index)

@@ -4,6 +4,7 @@ import sqlite3
 import threading
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,6 +12,7 @@ from raftlog import AnswerBeside, AnswerLater, BadCommand, Context, Kind, encode
 from raftlog.machine.result import Refusal
 from statemachines.sql import Blob, Sql, dbapi, open_transactions
 from statemachines.sql.steps import Failure, Step, StepAnswer, Transaction, digest_of
+from statemachines.sql.turn import LEASE_SECONDS, MAX_IDLE_SECONDS
 from tests.statemachines.sql.local import LocalClient, connect
 
 
@@ -103,12 +105,87 @@ def test_whoever_writes_first_is_waited_for(client: LocalClient) -> None:
 def test_a_client_that_dies_is_waited_for_once(client: LocalClient) -> None:
     dead, living = connect(client), connect(client)
     dead.execute("update t set n = 0")
-    with pytest.raises(AnswerLater) as waiting:
-        living.execute("update t set n = 1")
-    waiting.value.wait(lambda: None)
-    waiting.value.on_timeout()
+    for _ in range(MAX_IDLE_SECONDS):
+        wait_a_second(living, "update t set n = 1")
     living.execute("update t set n = 1")
     living.commit()
+
+
+def wait_a_second(connection: dbapi.Connection, sql: str) -> None:
+    with pytest.raises(AnswerLater) as waiting:
+        connection.execute(sql)
+    waiting.value.wait(lambda: None)
+    waiting.value.on_timeout()
+
+
+def test_a_busy_transaction_keeps_the_lock_and_its_dry_run(client: LocalClient) -> None:
+    busy, other = connect(client), connect(client)
+    busy.execute("update t set n = 0")
+    wait_a_second(other, "update t set n = 1")
+    busy.execute("update t set n = 0")
+    trial = client.machine.db._trial
+    for _ in range(3 * MAX_IDLE_SECONDS):
+        wait_a_second(other, "update t set n = 1")
+        busy.execute("insert into t (n) values (1)")
+    assert client.machine.db._trial is trial is not None
+    busy.commit()
+    assert total(busy) == 3 * MAX_IDLE_SECONDS
+
+
+@pytest.mark.parametrize("sql", ["insert into t (n) values (1)", "create table u (x)"])
+def test_an_autocommit_write_waits_for_an_open_transaction(client: LocalClient, sql: str) -> None:
+    first, lone = connect(client), connect(client, isolation_level=None)
+    first.execute("insert into t (n) values (1)")
+    with pytest.raises(AnswerLater):
+        lone.execute(sql)
+    first.commit()
+    lone.execute(sql)
+    first.execute("insert into t (n) values (1)")
+
+
+def test_autocommit_writes_skip_the_lock_only_while_their_lease_lasts(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 0.0, time_ns=lambda: 0)
+    monkeypatch.setattr("statemachines.sql.dbapi.transaction.time", clock)
+    lone = connect(LocalClient(), isolation_level=None)
+    lone.execute("create table t (n)")
+    for _ in range(50):
+        lone.execute("insert into t values (1)")
+    assert lone._client.queries == 16
+    clock.monotonic = lambda: LEASE_SECONDS
+    lone.execute("insert into t values (1)")
+    assert lone._client.queries == 17
+
+
+def test_an_autocommit_write_that_fails_releases_the_lock(client: LocalClient) -> None:
+    one = connect(client, isolation_level=None)
+    one.execute("create table child (t integer references t deferrable initially deferred)")
+    for sql in ("insert into child values (7)", "insert or rollback into t values (1, 1)"):
+        with pytest.raises(sqlite3.IntegrityError):
+            one.execute(sql)
+    assert connect(client).execute("update t set n = 0").rowcount == 2
+
+
+def test_autocommit_writes_work_on_nodes_of_earlier_releases(
+    client: LocalClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def call(method: object, *args: object) -> object:
+        if method is Sql.admit:
+            raise BadCommand("Sql.admit", Refusal("no such method"))
+        return LocalClient.call(client, method, *args)
+
+    monkeypatch.setattr(client, "call", call)
+    assert connect(client, isolation_level=None).execute("update t set n = 0").rowcount == 2
+
+
+def test_a_rollback_leaves_the_queue_even_if_no_statement_has_returned(client: LocalClient) -> None:
+    first, second = connect(client), connect(client)
+    first.execute("update t set n = 0")
+    wait_a_second(second, "update t set n = 1")
+    second.rollback()
+    first.commit()
+    assert first.execute("update t set n = 2").rowcount == 2
 
 
 def test_a_transaction_is_repeated_until_it_fits(client: LocalClient) -> None:
