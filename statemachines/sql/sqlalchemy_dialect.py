@@ -12,6 +12,7 @@ from collections.abc import Callable
 from importlib import import_module
 from types import ModuleType
 from typing import Any, ClassVar, cast
+from weakref import WeakKeyDictionary
 
 from sqlalchemy import URL, exc, pool, util
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
@@ -23,6 +24,8 @@ from statemachines.sql.dbapi import Connection
 from statemachines.sql.subscribers import OWN_TABLES
 
 _TLS = ("ca", "cert", "key", "token")
+_BEGIN_MODES = WeakKeyDictionary[Connection, str]()
+"""The `isolation_level` of each connection before `AUTOCOMMIT`, such as `immediate`."""
 
 
 class RaftlogDialect(SQLiteDialect_pysqlite):
@@ -84,7 +87,9 @@ class RaftlogDialect(SQLiteDialect_pysqlite):
         connection = cast(Connection, dbapi_connection)
         if connection.in_transaction:
             connection.commit()
-        connection.isolation_level = None if level == "AUTOCOMMIT" else ""
+        if connection.isolation_level is not None:
+            _BEGIN_MODES[connection] = connection.isolation_level
+        connection.isolation_level = None if level == "AUTOCOMMIT" else _BEGIN_MODES.get(connection, "")
         connection.level = level
 
     def get_isolation_level(self, dbapi_connection: DBAPIConnection) -> IsolationLevel:
