@@ -1,13 +1,15 @@
-"""Tests raftlog with the lowest version of each dependency that pyproject.toml allows."""
+"""Tests raftlog with the lowest version of each dependency and extra that pyproject.toml allows."""
 
 import subprocess
 import sys
 import tomllib
 from pathlib import Path
 
+from pythons import EXTRAS_TESTS, extras
+
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = ROOT / "build" / "lowest"
-TOOLS = ("hypothesis", "pytest", "pyyaml")
+TOOLS = ("hypothesis", "pytest-", "pyyaml")
 """What the tests below need of the development tools, with their own dependencies as pip finds them."""
 TESTS = (
     "tests/test_parsers.py",
@@ -16,14 +18,17 @@ TESTS = (
     "tests/cli/test_bad_input.py",
     "tests/cli/test_toml.py",
     "tests/server/http",
+    "tests/statemachines/sql/test_django_operations.py",
+    "tests/statemachines/sql/test_sqlalchemy.py",
+    *EXTRAS_TESTS,
 )
 
 
 def requirements() -> list[str]:
-    """Every dependency at its lower bound, and the tools."""
+    """Every dependency and extra at its lower bound, and the tools."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     tools = [tool for tool in project["optional-dependencies"]["dev"] if tool.startswith(TOOLS)]
-    return [each.replace(">=", "==") for each in project["dependencies"]] + tools
+    return [each.replace(">=", "==") for each in project["dependencies"] + extras()] + tools
 
 
 def main() -> int:

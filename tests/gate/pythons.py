@@ -1,9 +1,10 @@
 """Tests raftlog on the Pythons that pyproject.toml claims, but for this one: `make test-pythons`.
 
 Each gets an environment with the package as users install it. The newest, or those that the arguments name, get more
-tests than those in between.
+tests than those in between, and the newest release of everything that an extra allows.
 """
 
+import re
 import shutil
 import subprocess
 import sys
@@ -12,6 +13,13 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = ROOT / "build" / "pythons"
+EXTRAS_TESTS = (
+    "tests/archive/test_bucket_quirks.py",
+    "tests/archive/test_key_change.py",
+    "tests/docs/test_django.py",
+    "tests/statemachines/topics/links/test_schemas.py",
+)
+"""With `tests/statemachines/sql`, they use each package that an extra installs."""
 TESTS = (
     "tests/machine",  # they look into annotations, bytecode, frames and the standard library
     "tests/user",
@@ -20,6 +28,7 @@ TESTS = (
     "tests/client",
     "tests/statemachines/sql",
     "tests/test_parsers.py",
+    *EXTRAS_TESTS,
 )
 FEW_TESTS = ("tests/machine/test_reasons.py", "tests/machine/test_typed.py", "tests/user/test_simulate.py")
 FEW_TOOLS = ("hypothesis", "pytest")
@@ -28,6 +37,16 @@ FEW_TOOLS = ("hypothesis", "pytest")
 
 def project() -> dict:
     return tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+
+
+def extras() -> list[str]:
+    """The requirements of the extras for users, such as "django>=5.2"."""
+    groups = project()["optional-dependencies"]
+    return [each for name, group in groups.items() if name not in ("dev", "docs") for each in group]
+
+
+def package_of(requirement: str) -> str:
+    return re.split(r"[^\w.-]", requirement)[0]
 
 
 def claimed() -> list[str]:
@@ -73,6 +92,9 @@ def passes(interpreter: str, version: str, tests: tuple[str, ...]) -> bool:
     tools = project()["optional-dependencies"]["dev"]
     if tests == FEW_TESTS:
         tools = [each for each in tools if each.startswith(FEW_TOOLS)]
+    else:
+        unpinned = {package_of(each): each for each in extras()}
+        tools = [unpinned.get(package_of(each), each) for each in tools]
     steps = (
         ([interpreter, "-m", "venv", "--clear", folder], ROOT),
         ([python, "-m", "pip", "install", "--quiet", "."], ROOT),

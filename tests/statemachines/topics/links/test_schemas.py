@@ -1,0 +1,16 @@
+"""Rows are validated with every release of jsonschema that the extra allows."""
+
+import pytest
+
+from statemachines.topics.links.schemas import BadSchema, row_check
+
+
+def test_an_invalid_row_is_explained() -> None:
+    check = row_check('{"properties": {"n": {"type": "integer"}}}')
+    assert check({"n": 1}) is None
+    assert check({"n": "x"}) == "$.n: 'x' is not of type 'integer'"
+
+
+def test_a_reference_must_be_part_of_the_schema() -> None:
+    with pytest.raises(BadSchema, match="not part of it"):
+        row_check('{"$ref": "#/$defs/missing"}')({})
