@@ -133,6 +133,7 @@ class Connection:
         elif machine:
             database = database.machine(machine)
         self._timeout = timeout
+        self._shared_client = database
         self._client = database.options(deadline=timeout)
         self._closed = False
 
@@ -441,7 +442,9 @@ class Connection:
             self._begin("deferred")
             self._ends_with_savepoint = True
         if self._transaction is None:
-            answer = run_alone(self._client, step, kind.verb, foreign_keys=self._foreign_keys)
+            answer = run_alone(
+                self._client, step, kind.verb, foreign_keys=self._foreign_keys, lessee=self._shared_client
+            )
             return self._run_whole(step) if answer.more else answer
         if self._ends_with_savepoint and self._transaction.savepoints.ends_all(step.sql):
             self._commit()

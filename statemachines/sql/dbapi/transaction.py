@@ -29,7 +29,7 @@ _MOST_BYTES = 64 << 20
 """Of all statements of a transaction, with their parameters."""
 _READING = frozenset(("select", "values", "explain", "pragma", "with"))
 _ADMISSIONS = WeakKeyDictionary[BlockingCalls, tuple[float, bool]]()
-"""For the client of each connection: when it last asked for the write lock, and whether it got a lease."""
+"""For each shared client: when it last asked for the write lock, and whether it got a lease."""
 
 
 class Cancellation:
@@ -73,8 +73,13 @@ def new_transaction(*, foreign_keys: bool, mode: str = "deferred") -> Transactio
     return Transaction(randbits(_ID_BITS) | 1, time.time_ns() // 1000, foreign_keys, mode)  # type: ignore[arg-type]
 
 
-def run_alone(client: BlockingCalls, step: Step, verb: str, *, foreign_keys: bool) -> StepAnswer:
-    """Run one statement outside of a transaction. A statement that writes waits for the write lock."""
+def run_alone(
+    client: BlockingCalls, step: Step, verb: str, *, foreign_keys: bool, lessee: BlockingCalls
+) -> StepAnswer:
+    """Run one statement outside of a transaction. A statement that writes waits for the write lock.
+
+    Connections with the same `lessee`, their shared client, share a lease on the write lock.
+    """
     transaction = new_transaction(foreign_keys=foreign_keys)
     try:
         if verb in _READING:
@@ -84,7 +89,7 @@ def run_alone(client: BlockingCalls, step: Step, verb: str, *, foreign_keys: boo
                 pass
         try:
             with _waiting(client, transaction):
-                _admit(client, transaction)
+                _admit(client, transaction, lessee)
             (answer,) = client.call(Sql.transact, transaction, [step])
         except BaseException:
             _leave(client, transaction)
@@ -240,18 +245,18 @@ class ClientTransaction:
         raise error_of(error) from error
 
 
-def _admit(client: BlockingCalls, transaction: Transaction) -> None:
+def _admit(client: BlockingCalls, transaction: Transaction, lessee: BlockingCalls) -> None:
     """Wait until an autocommit write disturbs no open transaction."""
     now = time.monotonic()
-    asked_at, has_lease = _ADMISSIONS.get(client, (-math.inf, False))
+    asked_at, has_lease = _ADMISSIONS.get(lessee, (-math.inf, False))
     if has_lease and now < asked_at + LEASE_SECONDS:
         return
-    # A lease delays the next transaction, so only a connection that writes in quick succession asks for one.
+    # A lease delays the next transaction, so only a client that writes in quick succession asks for one.
     wants_lease = now < asked_at + 2 * LEASE_SECONDS
     # Nodes of earlier releases have no such query, and a client may be allowed to write but not to read.
     with suppress(BadCommand, CallForbidden):
         has_lease = client.options(level=Level.LOCAL).call(Sql.admit, transaction.id, wants_lease)
-        _ADMISSIONS[client] = now, has_lease
+        _ADMISSIONS[lessee] = now, has_lease
 
 
 @contextmanager
