@@ -21,7 +21,7 @@ _LENGTH_FROM = 12
 _EPOCH = slice(12, 16)
 _CRC_FROM = 21
 _NO_EPOCH = b"\xff" * 4
-_CODEC, _TRANSACTIONAL, _CONTROL, _HAS_HORIZON = 0x07, 0x10, 0x20, 0x40
+_CODEC, _APPEND_TIME, _TRANSACTIONAL, _CONTROL, _HAS_HORIZON = 0x07, 0x08, 0x10, 0x20, 0x40
 _MAGIC = 2
 _MARKER = Struct(">BbbbBhhBhib")
 """A marker's record: length, attributes, time, number; key of version and kind; value of version and epoch; headers."""
@@ -57,6 +57,11 @@ class Batch(NamedTuple):
     def codec(self) -> int:
         """How its records are compressed; 0: not at all."""
         return self.attributes & _CODEC
+
+    @property
+    def has_append_time(self) -> bool:
+        """Whether consumers take `latest` as the timestamp of every record (Kafka's `LogAppendTime`)."""
+        return bool(self.attributes & _APPEND_TIME)
 
     @property
     def is_transactional(self) -> bool:

@@ -238,7 +238,7 @@ class Partition:
         assert self.compacted is not None, "the topic is not compacted"
         at = bisect_right(self._segments, self.compacted.end, key=attrgetter("base"))
         first = self._segments[max(at - 1, 0)]
-        return first.latest - (first.written - (first.begun or first.written)) // 1000 <= time
+        return first.latest_or_written - (first.written - (first.begun or first.written)) // 1000 <= time
 
     def complete(self, until: int | None = None) -> list[Segment]:
         """The segments to which nothing is appended any more, and whose transactions have ended.
@@ -247,7 +247,11 @@ class Partition:
         They end before the first with a record that is later than `until`, in milliseconds.
         """
         complete = self._settled()[:-1]
-        return complete if until is None else list(takewhile(lambda each: each.latest <= until, complete))
+        return (
+            complete
+            if until is None
+            else list(takewhile(lambda each: each.latest_or_written <= until, complete))
+        )
 
     def merged(self, old: Sequence[Segment], pieces: Iterable[bytes]) -> Segment:
         """A segment for `replace` with this content instead of some neighbouring ones; may run in another thread."""

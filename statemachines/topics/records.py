@@ -4,7 +4,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
-from statemachines.topics.batch import HEADER_BYTES, Batch
+from statemachines.topics.batch import HEADER_BYTES, Batch, check_batch, with_records
+from statemachines.topics.codecs import NoCodec, Unreadable, decompress
+from statemachines.topics.errors import TopicsError
 
 _LONGEST = 63
 """The first bit of the last byte of a number."""
@@ -76,6 +78,48 @@ def all_have_keys(data: bytes) -> bool:
     return True
 
 
+def with_max_timestamp(data: bytes) -> bytes:
+    """Return a producer's batch with the true maximum timestamp in its header, as Kafka's broker stores it.
+
+    Some clients, such as sarama, leave the field at -1. Lookups by time and compaction lags rely on it. An invalid
+    batch is returned unchanged: a new checksum would hide the damage.
+    """
+    if len(data) < HEADER_BYTES or (batch := Batch.read(data)).has_append_time:
+        return data
+    try:
+        latest = batch.base_time + _max_time_delta(
+            decompress(batch.codec, data[HEADER_BYTES:]), batch.records
+        )
+    except (Unreadable, NoCodec, Malformed, IndexError):
+        latest = max(batch.latest, batch.base_time)  # the first record has the base time
+    if latest == batch.latest or not -1 <= latest < 1 << 63:
+        return data
+    try:
+        check_batch(data)
+    except TopicsError:
+        return data
+    return with_records(batch._replace(latest=latest), data[HEADER_BYTES:], horizon=batch.horizon is not None)
+
+
+def _max_time_delta(data: bytes, count: int) -> int:
+    """Return the highest `Record.time`. This runs for every produced record, so short varints are decoded inline."""
+    at, deltas = 0, set[int]()
+    for _ in range(count):
+        if (length := data[at]) < 0x80:
+            at += 1
+        elif (second := data[at + 1]) < 0x80:
+            length, at = length & 0x7F | second << 7, at + 2
+        else:
+            length, at = read_varint(data, at)
+            length *= 2  # lengths stay in zigzag form
+        if length < 2 * _SHORTEST:
+            raise Malformed("a record is too short")
+        delta = data[at + 1]
+        deltas.add((delta >> 1) ^ -(delta & 1) if delta < 0x80 else read_varint(data, at + 1)[0])
+        at += length >> 1
+    return max(deltas, default=0)
+
+
 def with_time(data: bytes, record: Record, time: int) -> bytes:
     """The record as it is in a batch by whose `base_time` it has this time."""
     body = read_varint(data, record.start)[1]
@@ -86,19 +130,16 @@ def with_time(data: bytes, record: Record, time: int) -> bytes:
 def offset_at(data: bytes, batch: Batch, time: int, start: int) -> tuple[int, int] | None:
     """Offset and time of the batch's first record from `start` on that is not earlier than `time`; None: there is none.
 
-    Of a batch that cannot be read as it is, it is the first record, so that none is missed.
+    For a batch that cannot be decoded, return its first record, so that no record is missed.
     """
     if batch.end <= start:
         return None
-    if not batch.codec:
-        try:
-            for record in records(data, batch.records, HEADER_BYTES):
-                offset, found = batch.offset + record.number, batch.base_time + record.time
-                if offset >= start and found >= time:
-                    return offset, found
-            return None
-        except Malformed:
-            pass
+    with suppress(Unreadable, NoCodec, Malformed):
+        for record in records(decompress(batch.codec, data[HEADER_BYTES:]), batch.records):
+            offset, found = batch.offset + record.number, batch.base_time + record.time
+            if offset >= start and found >= time:
+                return offset, found
+        return None
     return max(batch.offset, start), min(batch.base_time, batch.latest)
 
 

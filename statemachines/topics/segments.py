@@ -61,6 +61,11 @@ class Segment:
         """Bytes of its batches."""
         return self._content.size
 
+    @property
+    def latest_or_written(self) -> int:
+        """The highest timestamp in milliseconds, or the time of the last append if no batch has a timestamp."""
+        return self.latest if self.latest >= 0 else self.written // 1000
+
     def append(self, parts: Sequence[bytes | memoryview], batch: Batch) -> None:
         """Add one batch with its offset; its bytes come in parts, so that none need be copied.
 

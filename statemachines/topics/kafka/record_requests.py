@@ -6,6 +6,7 @@ from collections.abc import Awaitable
 from functools import partial
 
 from raftlog import CallError
+from statemachines.topics.batch import HEADER_BYTES, Batch
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.answers import by_partition
 from statemachines.topics.kafka.fetch_sessions import FetchSession, FetchSessions
@@ -14,6 +15,7 @@ from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.routing import Log, Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
+from statemachines.topics.records import with_max_timestamp
 from statemachines.topics.settings import LARGEST_BATCH
 from statemachines.topics.views import Part, Read
 
@@ -22,6 +24,8 @@ _END, _START, _LATEST, _LOCAL_START = -1, -2, -3, -4
 _POLL_SECONDS = 0.5
 """How often a waiting fetch reads all of its partitions without being woken."""
 _LONGEST_WAIT = 60.0
+_INLINE_RECORDS, _INLINE_COMPRESSED_BYTES = 20_000, 128 << 10
+"""The largest batch that is decoded on the event loop, which takes a few milliseconds."""
 
 
 class RecordRequests:
@@ -42,14 +46,14 @@ class RecordRequests:
         """
         async with self._in_order:
             await self._keys.look_up(topic["name"] for topic in request["topics"])
+            for topic in request["topics"]:
+                for part in topic["partitions"]:
+                    part["records"] = await _fix_header(part["records"] or b"")
             topics = [
                 {
                     "name": topic["name"],
                     "partitions": [
-                        {
-                            **part,
-                            "offset": self._append(topic["name"], part["partition"], part["records"] or b""),
-                        }
+                        {**part, "offset": self._append(topic["name"], part["partition"], part["records"])}
                         for part in topic["partitions"]
                     ],
                 }
@@ -176,6 +180,19 @@ class RecordRequests:
         if not await self._routing.leads(log):
             raise TopicsError(Code.NOT_LEADER_OR_FOLLOWER, "another node leads this partition")
         return log
+
+
+async def _fix_header(data: bytes) -> bytes:
+    """Correct the batch's maximum timestamp, in a thread if decoding the batch would stall the event loop.
+
+    The leader does this before it proposes the batch, so replicas need neither the time nor the codecs.
+    """
+    if not HEADER_BYTES <= len(data) <= LARGEST_BATCH:
+        return data
+    batch = Batch.read(data)
+    if batch.records > _INLINE_RECORDS or (batch.codec and len(data) > _INLINE_COMPRESSED_BYTES):
+        return await asyncio.to_thread(with_max_timestamp, data)
+    return with_max_timestamp(data)
 
 
 async def _refuse(code: Code, reason: str) -> int:
