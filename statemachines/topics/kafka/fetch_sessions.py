@@ -5,6 +5,7 @@ from collections import OrderedDict
 
 import msgspec
 
+from statemachines.topics.batch import batches
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.schema import Message
@@ -46,6 +47,17 @@ class FetchSession:
     def size(self) -> int:
         """Bytes of the records that were found."""
         return sum(len(read.records) for read in self.found.values())
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether a size limit or the end of a segment has cut the response short, so that waiting would not help."""
+        if not self.size:
+            return False
+        for place, read in self.found.items():
+            reached = max((batch.end for _, batch in batches(read.records)), default=self.parts[place].offset)
+            if reached < (read.stable if self.committed else read.end):
+                return True
+        return False
 
     def update(self, request: Message) -> None:
         """Add and remove the partitions that a request names."""

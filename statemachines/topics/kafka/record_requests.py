@@ -78,16 +78,16 @@ class RecordRequests:
         return {"offset": offset}
 
     async def fetch(self, request: Message) -> Message:
-        """Read from each partition; wait for `min_bytes`, until `max_wait_ms` are over."""
+        """Read from each partition; wait up to `max_wait_ms` for `min_bytes`, unless the consumer has a backlog."""
         ends = time.monotonic() + min(request["max_wait_ms"] / 1000, _LONGEST_WAIT)
         session = self._sessions.begin(request)
         if isinstance(session, Code):
             return {"error": session}
         while True:
-            await self._read_changed(session, max(request["max_bytes"], 0))
+            await self._read_changed(session, max(request["max_bytes"], 1))  # Kafka always returns one batch
             left = ends - time.monotonic()
             has_error = any(read.code for read in session.found.values())
-            if session.size >= request["min_bytes"] or left <= 0 or has_error:
+            if session.size >= request["min_bytes"] or left <= 0 or has_error or session.has_backlog:
                 break
             if not session.unread(self._notifier):
                 await self._notifier.wait(session.parts, min(left, _POLL_SECONDS))
