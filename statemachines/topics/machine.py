@@ -18,7 +18,7 @@ from statemachines.topics.ids import IdSource
 from statemachines.topics.link_state import Advance, Link, Links, LinkState, LinkStatus, as_stored
 from statemachines.topics.partition import Partition
 from statemachines.topics.reading import Source, read_sources
-from statemachines.topics.settings import refuse_later, refuse_setting
+from statemachines.topics.settings import largest_batch, refuse_later, refuse_setting
 from statemachines.topics.topic import Topic
 from statemachines.topics.transactions import Claim, Ended, Place, Transaction, Transactions, check_count
 from statemachines.topics.views import Broker, Commit, GroupView, Part, ProducerView, Read, TopicView, Waits
@@ -172,7 +172,7 @@ class Topics(Machine):
     def append(self, context: Context, topic: str, partition: int, batch: bytes) -> int:
         """Add a record batch as Kafka's clients encode it; returns the offset of its first record."""
         into, found = self._partition(topic, partition), self._topics[topic]
-        if len(batch) > (limit := found.setting("max.message.bytes")):
+        if len(batch) > (limit := int(found.settings.get("max.message.bytes", largest_batch(context.level)))):
             reason = f"the batch has {len(batch):,} bytes, and the limit of {topic!r} is {limit:,}"
             raise TopicsError(Code.MESSAGE_TOO_LARGE, reason)
         segment_ms = found.segment_ms if self._active_version >= 2 else None

@@ -7,8 +7,12 @@ from statemachines.topics.errors import Code, TopicsError
 
 PARTITIONS_VARIABLE = "RAFTLOG_TOPICS_PARTITIONS"
 """The environment variable with the number of partitions of topics that are made without one."""
-LARGEST_BATCH = 1_048_000
-"""Bytes: what fits into a command of the log."""
+KAFKA_DEFAULTS_LEVEL = 7
+"""The feature level from which batches may have `LARGEST_BATCH` bytes, and static members are treated as in Kafka."""
+LARGEST_BATCH = 1_048_588
+"""Kafka's default `message.max.bytes`. The limit of 1 MiB for a client's call does not apply to a front end."""
+OLD_LARGEST_BATCH = 1_048_000
+"""The limit, and the default of `max.message.bytes`, below `KAFKA_DEFAULTS_LEVEL`."""
 SMALLEST_SEGMENT = 1 << 20
 """Bytes, whatever `segment.bytes` says: each segment takes files."""
 _HIGHEST, _HIGHEST_INT = (1 << 63) - 1, (1 << 31) - 1
@@ -71,7 +75,7 @@ _OF_VERSION_2 = {
     "retention.bytes": _number(-1, -1),
     "segment.bytes": _number(64 << 20, SMALLEST_SEGMENT),
     "segment.ms": _number(604_800_000, 1),
-    "max.message.bytes": _number(LARGEST_BATCH, 1, LARGEST_BATCH),
+    "max.message.bytes": _number(OLD_LARGEST_BATCH, 1, OLD_LARGEST_BATCH),
     "delete.retention.ms": _number(86_400_000, 0),
     "min.cleanable.dirty.ratio": Setting("0.5", _between(float, 0, 1), "a number from 0 to 1"),
     "compression.type": _always("producer"),
@@ -123,6 +127,11 @@ LISTS = ("cleanup.policy", "follower.replication.throttled.replicas", "leader.re
 """Those whose value is a list, separated by commas."""
 _LATER = ("cleanup.policy", "segment.ms", "delete.retention.ms", "min.cleanable.dirty.ratio")
 """Those that version 1 of the machine has only with their defaults."""
+
+
+def largest_batch(level: int) -> int:
+    """Return the size limit of a batch in bytes at a feature level, which is also the default of `max.message.bytes`."""
+    return LARGEST_BATCH if level >= KAFKA_DEFAULTS_LEVEL else OLD_LARGEST_BATCH
 
 
 def refuse_setting(name: str, value: str | None, version: int) -> None:

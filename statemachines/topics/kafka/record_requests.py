@@ -16,7 +16,7 @@ from statemachines.topics.kafka.routing import Log, Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.records import with_max_timestamp
-from statemachines.topics.settings import LARGEST_BATCH
+from statemachines.topics.settings import LARGEST_BATCH, OLD_LARGEST_BATCH, largest_batch
 from statemachines.topics.views import Part, Read
 
 _END, _START, _LATEST, _LOCAL_START = -1, -2, -3, -4
@@ -65,8 +65,10 @@ class RecordRequests:
         log = self._routing.log_of_partition(topic, partition)
         if self._node.leader(log) != self._node.id:
             return _refuse(Code.NOT_LEADER_OR_FOLLOWER, "another node leads this partition")
-        if len(batch) > LARGEST_BATCH:
-            reason = f"the batch has {len(batch):,} bytes, and {LARGEST_BATCH:,} is the most for any topic"
+        if len(batch) > OLD_LARGEST_BATCH and len(batch) > (
+            limit := largest_batch(self._node.feature_level(log))
+        ):
+            reason = f"the batch has {len(batch):,} bytes, and {limit:,} is the most for any topic"
             return _refuse(Code.MESSAGE_TOO_LARGE, reason)
         if self._keys.misses_key(topic, batch):
             return _refuse(Code.INVALID_RECORD, f"{topic!r} is compacted, so each record needs a key")

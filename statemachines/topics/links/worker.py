@@ -15,7 +15,7 @@ from statemachines.topics.isolation import committed_batches
 from statemachines.topics.link_state import Advance, Link, LinkState, LinkStatus
 from statemachines.topics.links.messages import Message, Stored, decode_batch, encode_batch, partition_of
 from statemachines.topics.machine import Topics
-from statemachines.topics.settings import LARGEST_BATCH
+from statemachines.topics.settings import OLD_LARGEST_BATCH
 from statemachines.topics.views import Part, Read
 
 P = ParamSpec("P")
@@ -110,7 +110,7 @@ class Worker(ABC, Generic[L, C]):
     async def measure_room(self) -> None:
         """Find out how large batches may be."""
         (topic,) = await self.topics.call(Topics.topics, [self.link.written])
-        limit = int(topic.settings.get("max.message.bytes", LARGEST_BATCH))
+        limit = int(topic.settings.get("max.message.bytes", OLD_LARGEST_BATCH))
         self.room = min(limit, COMMAND_BYTES - HEADER_BYTES * self.state.partitions) - HEADER_BYTES
 
     @property
