@@ -350,9 +350,7 @@ class Topics(Machine):
     @query
     def unstable(self, group: str) -> list[Place]:
         """The partitions for which an open transaction has offsets of the group."""
-        return [
-            place for each in self._transactions.open.values() for place, _ in each.offsets.get(group, ())
-        ]
+        return [place for offsets in self._transactions.pending_offsets(group) for place, _ in offsets]
 
     @query(errors=[TopicsError])
     def producers(self, topic: str, partition: int) -> list[ProducerView]:

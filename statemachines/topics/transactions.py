@@ -116,6 +116,15 @@ class Transactions:
         self.by_producer = {each.producer: each for each in self.by_id.values()}
         self.open = {id: each for id, each in self.by_id.items() if each.state is State.OPEN}
         """The oldest first."""
+        self._by_group: dict[str, dict[str, Transaction]] = {}
+        """For each group, the open transactions that have the group in `offsets`, by transactional id."""
+        for each in self.open.values():
+            for group in each.offsets:
+                self._by_group.setdefault(group, {})[each.id] = each
+
+    def pending_offsets(self, group: str) -> Iterator[list[tuple[Place, Committed]]]:
+        """Yield the offsets of the group that each open transaction would commit."""
+        return (each.offsets[group] for each in self._by_group.get(group, {}).values())
 
     def claimed(self, claim: Claim) -> Transaction:
         """The id of a producer that still has it. Raises TopicsError for another."""
@@ -181,6 +190,7 @@ class Transactions:
         """Have a group's offsets be committed with the transaction."""
         self.add(context, found)
         found.offsets[group] = list({**dict(found.offsets.get(group, ())), **offsets}.items())
+        self._by_group.setdefault(group, {})[found.id] = found
 
     def end(
         self, context: Context, claim: Claim, count: int, *, commit: bool, begun: bool, renew: bool
@@ -241,9 +251,8 @@ class Transactions:
     def drop_offsets(self, group: str, places: Iterable[Place]) -> None:
         """Offsets that were committed outside of a transaction are newer than those that wait in one."""
         newer = set(places)
-        for each in self.open.values():
-            if offsets := each.offsets.get(group):
-                offsets[:] = [(place, offset) for place, offset in offsets if place not in newer]
+        for offsets in self.pending_offsets(group):
+            offsets[:] = [(place, offset) for place, offset in offsets if place not in newer]
 
     def shift_times(self, gap: int) -> None:
         """See `KeepsTimes`."""
@@ -272,6 +281,10 @@ class Transactions:
             group = self._groups.setdefault(name, Group())
             group.used = context.log_time
             group.store(offsets)
+        for name in found.offsets:
+            del self._by_group[name][found.id]
+            if not self._by_group[name]:
+                del self._by_group[name]
         found.partitions, found.offsets = {}, {}
         found.count += 1
         found.needs_adding |= not commit

@@ -1,11 +1,13 @@
 """Turns results and errors of calls into Kafka's answers: by their codes, clients decide whether to try again."""
 
-from collections.abc import Awaitable, Callable, Iterable
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from raftlog import CallError, CallFailed, CallForbidden, CallUnknown, MachineError
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.schema import Message
 
+_MAX_CONCURRENT = 500
 _LONGEST_REASON = 2000
 """Characters. One that quotes a request could be longer than a text of the protocol."""
 
@@ -43,6 +45,23 @@ async def by_partition(
         ]
         answers.append({"name": topic["name"], "partitions": parts})
     return {"topics": answers}
+
+
+async def by_partition_concurrently(
+    topics: Sequence[Message], answer: Callable[[str, Message], Awaitable[Message]]
+) -> Message:
+    """Answer like `by_partition`, with many partitions in progress at once, so that their commands share disk syncs."""
+    asked = [(topic["name"], part) for topic in topics for part in topic["partitions"]]
+    results: list[Message] = []
+    for start in range(0, len(asked), _MAX_CONCURRENT):
+        chunk = asked[start : start + _MAX_CONCURRENT]
+        results += await asyncio.gather(*(answer_of(answer(name, part)) for name, part in chunk))
+    in_order = iter(results)
+
+    async def next_result(topic: str, part: Message) -> Message:
+        return next(in_order)
+
+    return await by_partition(topics, next_result)
 
 
 def with_codes(places: Iterable[tuple[str, int]], codes: Iterable[int]) -> Message:

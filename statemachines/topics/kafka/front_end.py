@@ -135,8 +135,10 @@ class FrontEnd:
             if await self._routing.leads(log) and (now := self._node.log_time(log)) is not None:
                 if await self._node.call(log, Topics.has_expired, now):
                     await self._node.call(log, Topics.expire)
-                for topic, partition, before in await self._node.call(log, Topics.surplus, now):
-                    await self._node.call(log, Topics.delete_records, topic, partition, before)
+                surplus = await self._node.call(log, Topics.surplus, now)
+                await asyncio.gather(
+                    *(self._node.call(log, Topics.delete_records, *each) for each in surplus)
+                )
 
     async def _compact(self) -> None:
         """Every node does that for itself."""

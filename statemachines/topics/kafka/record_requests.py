@@ -3,12 +3,11 @@
 import asyncio
 import time
 from collections.abc import Awaitable
-from functools import partial
 
 from raftlog import CallError
 from statemachines.topics.batch import HEADER_BYTES, Batch
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.kafka.answers import by_partition
+from statemachines.topics.kafka.answers import by_partition, by_partition_concurrently
 from statemachines.topics.kafka.fetch_sessions import FetchSession, FetchSessions
 from statemachines.topics.kafka.key_check import KeyCheck
 from statemachines.topics.kafka.notifier import ChangeNotifier
@@ -144,14 +143,19 @@ class RecordRequests:
 
     async def list_offsets(self, request: Message) -> Message:
         """Find the first or next offset of each partition, or the first since a time."""
-        return await by_partition(
-            request["topics"], partial(self._find_offset, committed=request["isolation"])
-        )
+        caught_up: dict[Log, asyncio.Task[None]] = {}
 
-    async def _find_offset(self, topic: str, part: Message, *, committed: bool) -> Message:
+        async def find(topic: str, part: Message) -> Message:
+            log = await self._log_led_here(topic, part["partition"])
+            if log not in caught_up:  # one read index serves the whole request
+                caught_up[log] = asyncio.create_task(self._node.catch_up(log))
+            await caught_up[log]
+            return await self._find_offset(log, topic, part, committed=request["isolation"])
+
+        return await by_partition_concurrently(request["topics"], find)
+
+    async def _find_offset(self, log: Log, topic: str, part: Message, *, committed: bool) -> Message:
         partition, moment = part["partition"], part["time"]
-        log = await self._log_led_here(topic, partition)
-        await self._node.catch_up(log)
         (read,) = await self._node.call(log, Topics.read, [Part(topic, partition, 0, 0)], 0)
         if read.code == Code.UNKNOWN_TOPIC_OR_PARTITION:
             raise TopicsError(read.code, "there is no such partition")
@@ -174,7 +178,7 @@ class RecordRequests:
             call = self._node.call(log, Topics.delete_records, topic, part["partition"], part["offset"])
             return {"start": await call}
 
-        return await by_partition(request["topics"], delete)
+        return await by_partition_concurrently(request["topics"], delete)
 
     async def _log_led_here(self, topic: str, partition: int) -> Log:
         """The log of a partition that this node leads."""
