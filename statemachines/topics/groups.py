@@ -94,15 +94,18 @@ class Group(msgspec.Struct, array_like=True):
     used: int = 0
     """Log time of the last command, in microseconds."""
 
-    def join(self, new: Joining, *, first: bool) -> Code:
-        """A member joins, for the first time or again."""
+    def join(self, new: Joining, *, first: bool, legacy: bool = False) -> Code:
+        """Add a member, or let it join again.
+
+        With `legacy`, a restarted static member starts a rebalance unless its metadata has the same bytes as before.
+        """
         if not new.protocols or (
             self.members and (new.protocol_type != self.protocol_type or not self._shares_protocol(new))
         ):
             return Code.INCONSISTENT_GROUP_PROTOCOL
         same_instance = next(self._instances(new.instance), None)
         if first and same_instance is not None:
-            return self._replace(same_instance, new)
+            return self._replace(same_instance, new, legacy=legacy)
         if same_instance not in (None, new.id):
             return Code.FENCED_INSTANCE_ID
         known = self.members.get(new.id)
@@ -141,11 +144,25 @@ class Group(msgspec.Struct, array_like=True):
         self.members = {}
         self._end_joining()
 
-    def go_on(self, generation: int) -> None:
-        """Begin the generation after this one without the members that have not joined in time."""
-        if self.phase is Phase.JOINING and self.generation == generation:
-            self.members = {id: member for id, member in self.members.items() if member.joined}
-            self._end_joining()
+    def go_on(self, generation: int, *, keep_static: bool = False) -> None:
+        """Begin the generation after this one without the members that have not joined in time.
+
+        With `keep_static`, late static members stay until their sessions expire, and are assigned partitions.
+        """
+        if self.phase is not Phase.JOINING or self.generation != generation:
+            return
+        self.members = {
+            id: member
+            for id, member in self.members.items()
+            if member.joined or (keep_static and member.described.instance is not None)
+        }
+        # Only a member that has joined can compute the assignment. Without such a member, the group waits on.
+        if joined := [id for id, member in self.members.items() if member.joined]:
+            if self.leader not in joined:
+                self.leader = joined[0]
+            for member in self.members.values():
+                member.joined = True
+        self._end_joining()
 
     def check(self, member: str, generation: int, instance: str | None = None) -> Code:
         """Whether this is a member of the present generation."""
@@ -213,18 +230,37 @@ class Group(msgspec.Struct, array_like=True):
         if instance is not None:
             yield from (id for id, member in self.members.items() if member.described.instance == instance)
 
-    def _replace(self, old: str, new: Joining) -> Code:
+    def _replace(self, old: str, new: Joining, *, legacy: bool) -> Code:
         """A static member has restarted: it gets what it had, unless it subscribes to something else."""
         before = self.members[old]
         restarted = new.id, Member(new, before.joined, before.assignment)
         self.members = dict(restarted if id == old else (id, member) for id, member in self.members.items())
         if self.leader == old:
             self.leader = new.id
-        if self.phase is not Phase.STABLE or before.described.protocols != new.protocols:
+        if self.phase is not Phase.STABLE or (
+            before.described.protocols != new.protocols
+            and (legacy or not self._assignment_fits(before.described, new))
+        ):
             self._begin_joining()
             self.members[new.id].joined = True
             self._end_joining()
         return Code.NONE
+
+    def _assignment_fits(self, before: Joining, new: Joining) -> bool:
+        """Whether the assignment is still valid after a static member has restarted with other metadata.
+
+        A consumer's metadata also holds its last generation and its partitions, which every restart resets. So only the
+        topics count.
+        """
+        if self._choose_protocol() != self.protocol:
+            return False
+        if self.protocol_type != "consumer":
+            return True
+        old, present = (dict(each.protocols).get(self.protocol, b"") for each in (before, new))
+        try:
+            return set(_subscribed(old)) == set(_subscribed(present))
+        except (struct.error, UnicodeDecodeError):
+            return old == present
 
     def _begin_joining(self) -> None:
         if self.phase is not Phase.JOINING:

@@ -18,7 +18,7 @@ from statemachines.topics.ids import IdSource
 from statemachines.topics.link_state import Advance, Link, Links, LinkState, LinkStatus, as_stored
 from statemachines.topics.partition import Partition
 from statemachines.topics.reading import Source, read_sources
-from statemachines.topics.settings import largest_batch, refuse_later, refuse_setting
+from statemachines.topics.settings import KAFKA_DEFAULTS_LEVEL, largest_batch, refuse_later, refuse_setting
 from statemachines.topics.topic import Topic
 from statemachines.topics.transactions import Claim, Ended, Place, Transaction, Transactions, check_count
 from statemachines.topics.views import Broker, Commit, GroupView, Part, ProducerView, Read, TopicView, Waits
@@ -406,7 +406,9 @@ class Topics(Machine):
     @command
     def join(self, context: Context, group: str, member: Joining, *, first: bool) -> int:
         """A consumer joins a group, for the `first` time under this id or again; returns one of `Code`."""
-        return self._use_group(group, context).join(member, first=first)
+        return self._use_group(group, context).join(
+            member, first=first, legacy=context.level < KAFKA_DEFAULTS_LEVEL
+        )
 
     @command
     def sync(self, group: str, member: str, generation: int, assignments: list[tuple[str, bytes]]) -> int:
@@ -426,6 +428,12 @@ class Topics(Machine):
         """Do not wait any longer for members that have not joined again since this generation."""
         if (found := self._groups.get(group)) is not None:
             found.go_on(generation)
+
+    @command
+    def end_joining(self, group: str, generation: int) -> None:
+        """Stop waiting like `go_on`, but keep static members until their sessions expire. Needs feature level 7."""
+        if (found := self._groups.get(group)) is not None:
+            found.go_on(generation, keep_static=True)
 
     @command
     def commit(
@@ -479,6 +487,11 @@ class Topics(Machine):
         """How far a group has read."""
         offsets = self._groups[group].offsets if group in self._groups else {}
         return [Commit(topic, at, each) for topic, parts in offsets.items() for at, each in parts.items()]
+
+    @query
+    def phase(self, group: str) -> Phase:
+        """Return what a group waits for; `Phase.EMPTY` if it has no members or does not exist."""
+        return self._groups[group].phase if group in self._groups else Phase.EMPTY
 
     @query
     def standing(self, group: str, member: str) -> Standing | None:

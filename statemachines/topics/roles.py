@@ -21,7 +21,9 @@ _TOPIC_ARGUMENTS: Mapping[object, tuple[str, str]] = {
 """The role that a method needs, and its argument that names the topic."""
 _GROUP_ROLES: Mapping[object, str] = {
     **dict.fromkeys((Topics.join, Topics.sync, Topics.leave, Topics.delete_group), "write"),
-    **dict.fromkeys((Topics.committed, Topics.unstable, Topics.standing, Topics.check_member), "read"),
+    **dict.fromkeys(
+        (Topics.committed, Topics.unstable, Topics.phase, Topics.standing, Topics.check_member), "read"
+    ),
 }
 
 

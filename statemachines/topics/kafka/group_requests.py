@@ -18,6 +18,7 @@ from statemachines.topics.kafka.routing import Log, NoLeader, Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.roles import GROUP
+from statemachines.topics.settings import KAFKA_DEFAULTS_LEVEL
 from statemachines.topics.views import Commit
 
 _POLL_SECONDS = 0.5
@@ -119,7 +120,7 @@ class GroupRequests:
             self._new_ids[group, id] = time.monotonic() + _ID_VALID_SECONDS
             raise TopicsError(Code.MEMBER_ID_REQUIRED, "join again with this id")
         first = not request["member"] or self._new_ids.pop((group, id), None) is not None
-        if first and not any(view.members for view in await self._node.call(log, Topics.groups, [group])):
+        if first and await self._node.call(log, Topics.phase, group) is Phase.EMPTY:
             await asyncio.sleep(_FIRST_JOIN_SECONDS)
         member = Joining(
             id,
@@ -134,7 +135,7 @@ class GroupRequests:
         while True:
             self._note_alive(group, id)
             _raise_if_refused(await self._node.call(log, Topics.join, group, member, first=first))
-            self._notifier.notify(group)
+            await self._wake_waiters(log, group)
             first = False
             standing = await self._standing_after(request, id, _waits_for_others)
             if standing.phase is not Phase.JOINING:
@@ -163,7 +164,7 @@ class GroupRequests:
         if standing is not None and standing.leader == id:
             given = [(each["member"], each["assignment"]) for each in request["assignments"]]
             _raise_if_refused(await self._node.call(log, Topics.sync, group, id, generation, given))
-            self._notifier.notify(group)
+            await self._wake_waiters(log, group)
         standing = await self._standing_after(
             request, id, lambda now: now.phase is Phase.SYNCING and now.generation == generation
         )
@@ -193,7 +194,7 @@ class GroupRequests:
                 id = each["member"] or await self._member_of(log, group, each["instance"])
                 answers.append({**each, "error": await self._node.call(log, Topics.leave, group, id)})
                 self._last_heard.pop((group, id), None)
-                self._notifier.notify(group)
+                await self._wake_waiters(log, group)
 
         outcome = await _answer_of(remove())
         if request["version"] < _SEVERAL_LEAVE_VERSION and answers:
@@ -346,15 +347,30 @@ class GroupRequests:
                         generation = (waits.group, waits.generation)
                         since = self._joining_since[generation] = joining_since.get(generation, now)
                         if now - since > waits.rebalance_ms / 1000:
-                            await self._node.call(log, Topics.go_on, *generation)
-                            self._notifier.notify(waits.group)
+                            self._joining_since[generation] = now  # absent static members keep it waiting
+                            await self._end_joining(log, *generation)
+
+    async def _end_joining(self, log: Log, group: str, generation: int) -> None:
+        is_upgraded = self._node.feature_level(log) >= KAFKA_DEFAULTS_LEVEL
+        await self._node.call(log, Topics.end_joining if is_upgraded else Topics.go_on, group, generation)
+        await self._wake_waiters(log, group)
 
     async def _remove(self, log: Log, group: str, member: str) -> None:
         self._node.log("a consumer was silent for too long", group=group, member=member)
         await self._node.call(log, Topics.leave, group, member)
-        self._notifier.notify(group)
+        await self._wake_waiters(log, group)
 
     # -- helpers
+
+    async def _wake_waiters(self, log: Log, group: str) -> None:
+        """Wake the requests that wait for the end of a phase which the group has left.
+
+        Waking every request at every join would cost a rebalance of n members n * n queries.
+        """
+        present = await self._node.call(log, Topics.phase, group)
+        for phase in (Phase.JOINING, Phase.SYNCING):
+            if phase is not present:
+                self._notifier.notify((group, phase.name))
 
     async def _log_led_here(self, group: str) -> Log:
         """The log of a group that this node coordinates."""
@@ -388,15 +404,22 @@ class GroupRequests:
         try:
             while True:
                 log = await self._log_led_here(group)
+                seen = self._notifier.count
                 standing = await self._node.call(log, Topics.standing, group, member)
                 if standing is None:
-                    raise TopicsError(Code.UNKNOWN_MEMBER_ID, "the member was removed")
+                    # A replaced static member must learn that it is fenced, or it would replace its successor.
+                    code = await self._node.call(
+                        log, Topics.check_member, group, member, -1, request["instance"]
+                    )
+                    is_fenced = code == Code.FENCED_INSTANCE_ID
+                    raise TopicsError(code if is_fenced else Code.UNKNOWN_MEMBER_ID, "the member was removed")
                 if not is_waiting(standing):
                     return standing
                 if request["caller"].is_gone():
                     raise ConnectionError("the member has ended the connection")
                 self._waiting.add((group, member))
-                await self._notifier.wait([group], _POLL_SECONDS)
+                if self._notifier.last_change(key := (group, standing.phase.name)) <= seen:
+                    await self._notifier.wait([key], _POLL_SECONDS)
         finally:
             self._waiting.discard((group, member))
             self._note_alive(group, member)
