@@ -247,9 +247,9 @@ class Topics(Machine):
             ended, self._compacting = self._compacting, None
             if failed := ended.finish():
                 return failed
-        if due := [(*each, topic) for topic in self._topics.values() if (each := topic.dirtiest(now))]:
-            _, part, topic = max(due, key=itemgetter(0))
-            self._compacting = topic.compact(part, now)
+        if due := [(*each, topic) for topic in self._topics.values() for each in topic.dirty_partitions(now)]:
+            due.sort(key=itemgetter(0), reverse=True)
+            self._compacting = CompactionProcess(topic.compaction_job(part, now) for _, part, topic in due)
         return ""
 
     @command

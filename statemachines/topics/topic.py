@@ -1,10 +1,9 @@
 """A Kafka topic: its partitions, its settings, and when these say to delete or compact records."""
 
 from collections.abc import Iterator
-from operator import itemgetter
 
 from statemachines.topics.compaction import Clock
-from statemachines.topics.compaction_process import CompactionProcess
+from statemachines.topics.compaction_process import CompactionJob
 from statemachines.topics.partition import Compacted, Partition
 from statemachines.topics.settings import DEFAULTS, SMALLEST_SEGMENT, split_list
 
@@ -56,28 +55,27 @@ class Topic:
                 if part.compacted is not None and (count := self._expired(part, now)):
                     yield at, part.offset_after(count)
 
-    def dirtiest(self, now: int) -> tuple[float, Partition] | None:
-        """The partition that needs compaction most, if one does, and how much; `now` is in milliseconds."""
+    def dirty_partitions(self, now: int) -> list[tuple[float, Partition]]:
+        """Return the partitions that need compaction, each after its dirty ratio; `now` is in milliseconds."""
         if not self._has_policy("compact"):
-            return None
+            return []
         least = float(self._text("min.cleanable.dirty.ratio"))
         overdue = now - self.setting("max.compaction.lag.ms")
         until = self._compacted_until(now)
-        due = [
+        return [
             (ratio, part)
             for part in self.partitions
             if (ratio := part.dirty_ratio(now, until)) and (ratio >= least or part.is_dirty_since(overdue))
         ]
-        return max(due, key=itemgetter(0), default=None)
 
-    def compact(self, part: Partition, now: int) -> CompactionProcess:
-        """Begin to compact a partition.
+    def compaction_job(self, part: Partition, now: int) -> CompactionJob:
+        """Plan the compaction of a partition.
 
         Where old records go, segments are not joined: old and new ones would become as old as the newest.
         """
         largest = 0 if self._has_policy("delete") else self.segment_bytes
         clock = Clock(now, self.setting("delete.retention.ms"))
-        return CompactionProcess(part, largest, clock, self._compacted_until(now))
+        return CompactionJob(part, largest, clock, self._compacted_until(now))
 
     def _compacted_until(self, now: int) -> int | None:
         """The latest time of a record that may be compacted; None: any, also one in the future."""

@@ -87,7 +87,7 @@ def test_replicas_with_different_compaction_share_snapshots(tmp_path):
         getattr(third, restore_it)(getattr(one, write_it)(view), 2)
         assert read(third) == read(one)
         assert third.sizes() == one.sizes()
-        assert third._topics["t"].dirtiest(0) is None, "it knows how far that one was"
+        assert third._topics["t"].dirty_partitions(0) == [], "it knows how far that one was"
         assert write(third, b"a") == 60
     assert read(other) != read(one)
     assert digest_of_state(other, 0) == digest_of_state(one, 0), "no replica is taken for a wrong one"
@@ -187,7 +187,7 @@ def test_records_stay_for_the_least_lag_and_no_longer_than_the_most(tmp_path):
         return [time for _, time, _, _ in read(topics)]
 
     write_at(10_000, 20_000, 30_000)
-    assert topics._topics["t"].dirtiest(10_999) is None
+    assert topics._topics["t"].dirty_partitions(10_999) == []
     assert times_at(21_000) == [20_000, 30_000]
     write_at(40_000)
     assert times_at(34_999) == [20_000, 30_000, 40_000], "only half of it is new"
