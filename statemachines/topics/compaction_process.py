@@ -29,7 +29,7 @@ class CompactionJob:
     """The complete segments of one partition at one moment, and the compacted segments that replace them."""
 
     def __init__(self, partition: Partition, largest: int, clock: Clock, until: int | None = None) -> None:
-        """Neighbouring segments with less than `largest` bytes together are merged. See `Partition.complete` for `until`."""
+        """Neighbouring segments are merged up to `largest` bytes. See `Partition.complete` for `until`."""
         assert partition.compacted is not None, "its topic is compacted"
         self._partition = partition
         self._start = partition.compacted.end

@@ -130,7 +130,7 @@ _LATER = ("cleanup.policy", "segment.ms", "delete.retention.ms", "min.cleanable.
 
 
 def largest_batch(level: int) -> int:
-    """Return the size limit of a batch in bytes at a feature level, which is also the default of `max.message.bytes`."""
+    """Return the byte limit of a batch at a feature level, which is also the default of `max.message.bytes`."""
     return LARGEST_BATCH if level >= KAFKA_DEFAULTS_LEVEL else OLD_LARGEST_BATCH
 
 

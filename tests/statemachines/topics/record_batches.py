@@ -14,11 +14,12 @@ def batch(*values, **options):
     return keyed(*((None, value) for value in values), **options)
 
 
-def keyed(*pairs, producer=-1, epoch=0, sequence=0, times=None, attributes=0):
+def keyed(*pairs, producer=-1, epoch=0, sequence=0, times=None, attributes=0, latest=None):
     """One batch of keys and values; a value of None deletes its key. `times` has a millisecond for each."""
     times = times or [1000] * len(pairs)
     content = b"".join(_record(at, *pair, times[at] - times[0]) for at, pair in enumerate(pairs))
-    head = pack(">hiqqqhi", attributes, len(pairs) - 1, times[0], max(times), producer, epoch, sequence)
+    latest = max(times) if latest is None else latest
+    head = pack(">hiqqqhi", attributes, len(pairs) - 1, times[0], latest, producer, epoch, sequence)
     body = head + pack(">i", len(pairs)) + compress(attributes & 7, content)
     return pack(">qiibI", 0, len(body) + 9, 0, 2, crc32c(body)) + body
 

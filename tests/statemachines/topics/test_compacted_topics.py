@@ -6,6 +6,7 @@ from raftlog import Context
 from raftlog.machine.applying.parts import digest_of_state
 from statemachines.topics import Topics, compaction_process
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.views import Part
 from tests.statemachines.topics.machines import empty_topics, new_topics, read_part
 from tests.statemachines.topics.record_batches import keyed, read_records
 
@@ -210,3 +211,26 @@ def test_compaction_needs_the_new_version_on_all_nodes():
             topics.create(Context(), "t", 1, settings)
     topics.reach_version(2)
     topics.create(Context(), "t", 1, SMALL)
+
+
+def test_one_process_compacts_hundreds_of_partitions():
+    topics = new_topics(**SMALL, **{"segment.ms": "1"})
+    topics.extend(Context(), "t", 300)
+    for partition in range(300):
+        pairs = [(b"key", b"value")] * (partition % 5 + 2)
+        for log_time in (1, HOUR):
+            topics.append(Context(log_time=log_time), "t", partition, keyed(*pairs))
+    topics.compact(0)
+    topics._compacting._thread.join()
+    assert (topics.compact(0), topics._compacting) == ("", None)
+    reads = topics.read([Part("t", partition, 0, 1) for partition in range(300)], 1 << 20)
+    kept = [[offset for offset, *_ in read_records(each.records)] for each in reads]
+    assert kept == [[partition % 5 + 1] for partition in range(300)]
+
+
+def test_records_without_timestamps_wait_for_the_compaction_lag():
+    topics = new_topics(**SMALL, **{"segment.ms": "1", "min.compaction.lag.ms": "1000"})
+    for log_time in (HOUR, 2 * HOUR):
+        topics.append(Context(log_time=log_time), "t", 0, keyed((b"key", b"value"), times=[-1]))
+    assert not topics._topics["t"].dirty_partitions(HOUR // 1000 + 999)
+    assert topics._topics["t"].dirty_partitions(HOUR // 1000 + 1000)

@@ -1,6 +1,7 @@
 """When another node begins to coordinate a Kafka consumer group, it continues, and the former one answers nothing
 stale."""
 
+import asyncio
 from types import SimpleNamespace
 
 from raftlog import CallFailed, decode_result, encode_call
@@ -109,3 +110,47 @@ async def test_offsets_and_members_survive_a_change_of_coordinator(monkeypatch):
     leads(old, old, new)
     await old.group_requests.expire_members()
     assert (await ask(old, "heartbeat", **member))["error"] == Code.NONE, "the other has heard of it"
+
+
+async def test_a_join_wakes_no_other_member_until_the_last_has_joined(monkeypatch):
+    monkeypatch.setattr(group_requests, "_POLL_SECONDS", 3600)
+    monkeypatch.setattr(group_requests, "_FIRST_JOIN_SECONDS", 0)
+    node, methods = Replica(1, Log()), []
+    leads(node, node)
+    call = node.call
+    node.call = lambda log, method, *args, **kwargs: (
+        methods.append(method) or call(log, method, *args, **kwargs)
+    )
+    joining = {
+        "group": "g",
+        "session_ms": 10_000,
+        "protocol_type": "consumer",
+        "protocols": [{"name": "range"}],
+    }
+    first = await ask(node, "join", **joining)
+    waiting = []
+    for _ in range(30):
+        waiting.append(asyncio.create_task(ask(node, "join", **joining)))
+        for _ in range(5):
+            await asyncio.sleep(0)
+    assert methods.count(Topics.standing) == 31
+    await ask(node, "join", **joining, member=first["member"])
+    assert {each["generation"] for each in await asyncio.gather(*waiting)} == {2}
+
+
+async def test_a_static_member_that_is_replaced_while_it_waits_is_fenced(monkeypatch):
+    monkeypatch.setattr(group_requests, "_POLL_SECONDS", 0)
+    monkeypatch.setattr(group_requests, "_FIRST_JOIN_SECONDS", 0)
+    node = Replica(1, Log())
+    leads(node, node)
+
+    def join(instance):
+        fields = {"group": "g", "session_ms": 10_000, "protocol_type": "consumer", "instance": instance}
+        request = through_wire(KEYS["join"], 5, {**fields, "protocols": [{"name": "range"}]})
+        return asyncio.create_task(node.group_requests.join({**request, "caller": CALLER}))
+
+    await join("a")
+    old, new = join("b"), join("b")
+    assert (await old)["error"] == Code.FENCED_INSTANCE_ID
+    await join("a")
+    assert (await new)["generation"] == 2

@@ -1,7 +1,11 @@
 """Kafka's consumer groups: a generation begins when all members have joined, and refuses earlier requests."""
 
+from struct import pack
+
 import pytest
 
+from raftlog import Context
+from statemachines.topics import Topics
 from statemachines.topics.errors import Code
 from statemachines.topics.groups import Group, Joining, Phase
 
@@ -73,3 +77,41 @@ def test_an_empty_group_accepts_offsets_without_a_member(pair):
     pair.remove("a")
     pair.remove("b")
     assert (pair.phase, pair.may_commit("", -1, None)) == (Phase.EMPTY, Code.NONE)
+
+
+def static(id, *topics, generation=-1, protocol="range"):
+    """A consumer whose instance id is the first letter of `id`. Its metadata ends with its last generation."""
+    names = b"".join(pack(">h", len(topic)) + topic for topic in topics)
+    metadata = pack(">hi", 2, len(topics)) + names + pack(">iii", -1, 0, generation)
+    return Joining(id, id[0], "client", "host", 1000, 5000, "consumer", [(protocol, metadata)])
+
+
+@pytest.mark.parametrize(
+    "level, restarted, generation",
+    [
+        (7, static("a2", b"y", b"x"), 1),
+        (6, static("a2", b"x", b"y"), 2),
+        (7, static("a2", b"x"), 2),
+        (7, static("a2", b"x", b"y", protocol="sticky"), 2),
+    ],
+)
+def test_a_static_restart_rebalances_only_for_other_topics_or_another_assignor(level, restarted, generation):
+    topics = Topics()
+    topics.join(Context(level=level), "g", static("a1", b"x", b"y", generation=5), first=True)
+    topics.sync("g", "a1", 1, [("a1", b"1")])
+    assert topics.join(Context(level=level), "g", restarted, first=True) == Code.NONE
+    assert topics.standing("g", "a2").generation == generation
+
+
+def test_a_static_member_that_misses_a_rebalance_gets_its_share_when_it_is_back():
+    group = Group()
+    group.join(static("a1", b"x"), first=True)
+    group.join(static("b1", b"x"), first=True)
+    group.go_on(1, keep_static=True)
+    assert (group.phase, group.leader, list(group.members)) == (Phase.SYNCING, "b1", ["a1", "b1"])
+    group.sync("b1", 2, [("a1", b"1"), ("b1", b"2")])
+    group.join(static("a2", b"x"), first=True)
+    assert (group.phase, group.generation, group.standing("a2").assignment) == (Phase.STABLE, 2, b"1")
+    group.remove("b1")
+    group.go_on(2, keep_static=True)
+    assert (group.phase, list(group.members)) == (Phase.JOINING, ["a2"]), "no member could assign"
