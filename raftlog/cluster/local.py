@@ -90,6 +90,7 @@ class LocalCluster:
         machine: str | Sequence[str] | None = None,
         flags: Sequence[str] = (),
         front_end_port: int | None = None,
+        own_front_ends: Iterable[str] = (),
         http_port: int | None = None,
         supervised: bool = False,
         on_event: Callable[[str], None] = lambda text: None,
@@ -104,8 +105,9 @@ class LocalCluster:
             flags: more flags for every `raftlog serve`, such as `("--election-timeout", "300")`, or in tests
                 `("--disk-factory", "module:callable")`, which opens the data directory in place of `LocalDisk`.
             front_end_port: where clients of the machine's front end reach the first node; each later node has the port
-                after that. None: there is no front end.
-            http_port: the same for the console and the HTTP API. 0: any free ports, which restarted nodes keep.
+                after that. 0: any free ports, which restarted nodes keep. None: there is no front end.
+            own_front_ends: names of further state machines whose front ends get free ports of their own.
+            http_port: like `front_end_port`, for the console and the HTTP API.
             supervised: start a node again when it ends by itself.
             on_event: called with a sentence for each start and end of a process.
         """
@@ -123,7 +125,9 @@ class LocalCluster:
         self._flags = tuple(flags)
         self._front_end_port = front_end_port
         self._http_port = http_port
-        self._free_http_ports: dict[str, int] = {}
+        self.own_front_ends = sorted(own_front_ends)
+        self._free_ports: dict[tuple[str, str], int] = {}
+        """The ports that were chosen here, by node name and purpose."""
         self._supervised = supervised
         self._on_event = on_event
         self._processes: list[NodeProcess] = []
@@ -199,6 +203,11 @@ class LocalCluster:
     def front_ends(self) -> tuple[str, ...]:
         """`host:port` where clients of the machine's front end reach each node; empty without one."""
         return tuple(filter(None, (self._front_end(node.entry) for node in self._processes)))
+
+    def front_ends_of(self, machine: str) -> tuple[str, ...]:
+        """Return each member's front-end address for a state machine: its own port, or else the general one."""
+        entries = (self._processes[node].entry for node in self.members)
+        return tuple(filter(None, (self._front_end(entry, machine) for entry in entries)))
 
     @property
     def urls(self) -> tuple[str, ...]:
@@ -306,6 +315,19 @@ class LocalCluster:
         await self.gone(node)
         self._start(self._processes[node])
         await self._until_answering([node])
+
+    async def set_own_front_ends(self, machines: Iterable[str]) -> None:
+        """Change `own_front_ends`. If the names differ, the members are restarted one after the other.
+
+        Raises:
+            ClusterFailed: a node does not start.
+        """
+        if (names := sorted(machines)) == self.own_front_ends:
+            return
+        self.own_front_ends = names
+        for node in self.members:
+            self.kill(node, signal.SIGTERM)
+            await self.restart(node)
 
     async def add(self, *, seconds: float = _CHANGE_SECONDS) -> int:
         """Start another node, add it to the cluster, and wait until it votes in every group; returns its number.
@@ -425,21 +447,28 @@ class LocalCluster:
             flags += [f"--machine={each}" for each in (self._machine, *self._further_machines)]
         if front_end := self._front_end(node.entry):
             flags += ["--front-end", front_end]
+        for name in self.own_front_ends:
+            flags += ["--machine-front-end", f"{name}={self._front_end(node.entry, name)}"]
         if http := self._http(node.entry):
             flags += ["--http", http, "--http-on-demand"]
         node.start(flags)
 
-    def _front_end(self, entry: NodeEntry) -> str:
-        return _counted_from(self._front_end_port, entry)
+    def _front_end(self, entry: NodeEntry, machine: str = "") -> str:
+        if machine in self.own_front_ends:
+            return self._address(entry, f"front end of {machine}", 0)
+        return self._address(entry, "front end", self._front_end_port)
 
     def _http(self, entry: NodeEntry) -> str:
-        if self._http_port != 0:
-            return _counted_from(self._http_port, entry)
-        while entry.name not in self._free_http_ports:
+        return self._address(entry, "http", self._http_port)
+
+    def _address(self, entry: NodeEntry, purpose: str, first_port: int | None) -> str:
+        if first_port != 0:
+            return _counted_from(first_port, entry)
+        while (entry.name, purpose) not in self._free_ports:
             (port,) = reserve_ports(1)
-            if port not in self._free_http_ports.values() and f"{LOCALHOST}:{port}" not in self.addresses:
-                self._free_http_ports[entry.name] = port
-        return f"{LOCALHOST}:{self._free_http_ports[entry.name]}"
+            if port not in self._free_ports.values() and f"{LOCALHOST}:{port}" not in self.addresses:
+                self._free_ports[entry.name, purpose] = port
+        return f"{LOCALHOST}:{self._free_ports[entry.name, purpose]}"
 
     async def _supervise(self) -> None:
         """Start nodes that ended by themselves again, with increasing delays if they keep ending."""

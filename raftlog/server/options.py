@@ -66,6 +66,10 @@ class ServeOptions:
     machine that has one, also if it is added later. None: nowhere."""
     advertise_front_end: Address | None = None
     """The address at which they reach it; None: the one where it listens."""
+    machine_front_ends: Mapping[str, Address] = field(default_factory=dict)
+    """Further front-end addresses by state machine name, for example for a second `Topics`."""
+    advertise_machine_front_ends: Mapping[str, Address] = field(default_factory=dict)
+    """Where clients reach these front ends, if not at the listening address."""
     routes: Mapping[str, str] = field(default_factory=dict)
     """`host:port` to dial in place of one that another node advertises: the near end of a tunnel or a proxy."""
     name: str = ""
@@ -111,6 +115,7 @@ class ServeOptions:
             ("", self.listen),
             ("for HTTP ", self.http),
             ("for the front end's clients ", self.front_end),
+            *((f"for the clients of {name} ", address) for name, address in self.machine_front_ends.items()),
         ):
             if address is not None and self.tls is None and not self.insecure and not address.loopback:
                 raise BadOptions(
@@ -124,6 +129,7 @@ class ServeOptions:
             )
         if self.front_end is not None:
             self._check_front_end(self.front_end)
+        self._check_machine_front_ends()
         if self.access is not None and self.tls is None:
             raise BadOptions(
                 f"the access list {self.access} names certificates and tokens, and only TLS carries them: give "
@@ -154,6 +160,18 @@ class ServeOptions:
             raise BadOptions(
                 f"{listen} cannot be dialed: say with --advertise-front-end where clients reach it"
             )
+
+    def _check_machine_front_ends(self) -> None:
+        for name, listen in self.machine_front_ends.items():
+            if objection := name_objection(name):
+                raise BadOptions(objection)
+            if listen.wildcard and name not in self.advertise_machine_front_ends:
+                raise BadOptions(
+                    f"{listen} cannot be dialed: say with --advertise-machine-front-end {name}=HOST:PORT where "
+                    "clients reach it"
+                )
+        for name in sorted(self.advertise_machine_front_ends.keys() - self.machine_front_ends.keys()):
+            raise BadOptions(f"{name} has no port to advertise: add --machine-front-end {name}=HOST:PORT")
 
     def class_of(self, listed: ListedGroup) -> type[StateMachine]:
         """The class that runs a further group on this node.

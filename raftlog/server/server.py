@@ -84,7 +84,7 @@ class Server:
         self._context: ServerContext
         self._port: GrpcPort
         self._http: HttpListener | None = None
-        self._front_end: FrontEndPort | None = None
+        self._front_ends: list[FrontEndPort] = []
         self._runner: NodeRunner | None = None
         self._enrolment: Enrolment
 
@@ -158,10 +158,12 @@ class Server:
             self._enrolment = Enrolment(self._context, runner, self.advertised)
             if self.options.http is not None:
                 await self._open_http(self.options.http, stack)
-            if self.options.front_end is not None:
-                self._front_end = FrontEndPort(self.options.front_end, self._context, lambda: self.node)
-                await self._front_end.open()
-                stack.push_async_callback(self._front_end.close)
+            for name, address in (("", self.options.front_end), *self.options.machine_front_ends.items()):
+                if address is not None:
+                    front_end = FrontEndPort(address, self._context, lambda: self.node, name)
+                    await front_end.open()
+                    stack.push_async_callback(front_end.close)
+                    self._front_ends.append(front_end)
             wal: Wal | None = None
             if not self.waiting:  # reading the log may take minutes, in which operators can ask how far it is
                 await self._port.start()
@@ -176,8 +178,8 @@ class Server:
                 await self._port.start()
             following = self._context.tasks.create_task(self._context.files.follow(), name="followed files")
             stack.callback(following.cancel)
-            if self._front_end is not None:
-                self._front_end.start()
+            for front_end in self._front_ends:
+                front_end.start()
             stack.push_async_exit(self._stop)
             if self.waiting and self.options.single_node:
                 alone = record({self.advertised: status_reply(self.status())}, 1)
@@ -226,8 +228,8 @@ class Server:
         await self._enrolment.close()
         if error is None:
             await self._runner.drain(self.options.drain_seconds)
-        if self._front_end is not None:
-            await self._front_end.close()  # until now it has told clients where to go
+        for front_end in self._front_ends:
+            await front_end.close()  # until now it has told clients where to go
         await self._port.log.close()
         await self._runner.stop()
 

@@ -176,7 +176,6 @@ def test_a_cluster_shows_commands_that_fit_its_machine(tmp_path: Path) -> None:
     cluster: Any = SimpleNamespace(
         directory=tmp_path,
         addresses=["127.0.0.1:1"],
-        front_ends=(),
         pids=(7,),
         members=(0,),
         urls=("http://a:1",),

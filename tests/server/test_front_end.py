@@ -77,8 +77,8 @@ async def exchange(port, text, tls=None):
             writer.close()
 
 
-def port_of(server):
-    return server._front_end._server.sockets[0].getsockname()[1]
+def port_of(server, number=0):
+    return server._front_ends[number]._server.sockets[0].getsockname()[1]
 
 
 async def test_front_end_calls_enter_the_log_in_order(tmp_path):

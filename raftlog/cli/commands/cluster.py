@@ -4,13 +4,14 @@ import asyncio
 import shlex
 import signal
 from collections.abc import Iterator, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 import click
 from rich.text import Text
 
 from raftlog.admin import Operator
+from raftlog.cli.chosen_machine import read_directory
 from raftlog.cli.commands.status import as_document, as_table
 from raftlog.cli.exits import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
@@ -18,10 +19,16 @@ from raftlog.cli.machine import MACHINES_HELP, find_machines
 from raftlog.cli.output import typed_command
 from raftlog.cli.parameters import DIRECTORY, ELECTION_TIMEOUT, HEARTBEAT
 from raftlog.cli.terminal import busy, remark
+from raftlog.client.blocking import BlockingClient
 from raftlog.cluster import ClusterFailed, LocalCluster
+from raftlog.machine.calls import CallError
+from raftlog.machine.directory import ServedMachine
 from raftlog.operations.groups import GroupView, group_views
 from raftlog.operations.status import settled_status
+from raftlog.server.front_end.served import has_front_end
 
+_TOPICS = "Topics"
+_WATCH_SECONDS = 2.0
 _EXAMPLES = {
     "KeyValue": ("kv put greeting hello {flags}", "kv get greeting {flags}"),
     "Sql": ('sql "select 1 + 1" {flags}',),
@@ -48,8 +55,10 @@ _EXAMPLES = {
 @click.option("--heartbeat", type=HEARTBEAT, help="Milliseconds; see `raftlog serve`.")
 @click.option(
     "--front-end-port",
-    type=click.IntRange(1, 65_527),
-    help="Where clients of the machine's front end reach the first node; the others have the ports after it.",
+    type=click.IntRange(0, 65_527),
+    default=0,
+    help="Where clients of the machine's front end, such as Kafka's, reach the first node; the others have the ports "
+    "after it.  [default: free ports]",
 )
 @click.option(
     "--http-port",
@@ -66,14 +75,15 @@ def command(
     machine: tuple[str, ...],
     election_timeout: int | None,
     heartbeat: int | None,
-    front_end_port: int | None,
+    front_end_port: int,
     http_port: int,
 ) -> None:
     """Run several nodes on this machine until Ctrl-C; one that ends by itself is started again.
 
     With --json, the nodes are printed as one document as soon as they serve.
     """
-    find_machines(machine)  # as the nodes do
+    classes = find_machines(machine)  # as the nodes do
+    with_front_end = [name for name, kind in classes.items() if has_front_end(kind)]
     flags: list[str] = []
     for flag, value in (("--election-timeout", election_timeout), ("--heartbeat", heartbeat)):
         if value is not None:
@@ -84,34 +94,98 @@ def command(
         machine=machine,
         flags=flags,
         front_end_port=front_end_port,
+        own_front_ends=with_front_end[1:],
         http_port=http_port,
         supervised=True,
         on_event=remark,
     )
     try:
-        asyncio.run(_run(cluster, invocation))
+        asyncio.run(_run(cluster, invocation, with_front_end))
     except* ClusterFailed as failed:
         raise CommandFailed(str(failed.exceptions[0])) from failed
 
 
-async def _run(cluster: LocalCluster, invocation: Invocation) -> None:
+async def _run(cluster: LocalCluster, invocation: Invocation, with_front_end: Sequence[str]) -> None:
     stop = asyncio.Event()
     async with AsyncExitStack() as stack:
         with busy("starting the nodes"):
             await stack.enter_async_context(cluster)
             await until_serving(cluster)
+            # The directory may hold state machines that no flag names.
+            served = await _front_end_machines(cluster, with_front_end)
+            await cluster.set_own_front_ends(_need_own_port(served))
+            await until_serving(cluster)
             async with Operator() as operator:
                 answers = await settled_status(operator, list(cluster.addresses))
         invocation.report(
-            {"dir": str(cluster.directory), **as_document(answers)},
+            {
+                "dir": str(cluster.directory),
+                **as_document(answers),
+                "front_ends": {each.name: cluster.front_ends_of(each.name) for each in served},
+            },
             as_table(answers),
+            *(Text(_describe_front_end(cluster, each)) for each in served),
             Text(commands_to_try(cluster, group_views(answers.values())), style="dim"),
         )
         # Not earlier: until now a Ctrl-C gives up the start.
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
-        await stop.wait()
+        async with asyncio.TaskGroup() as tasks:
+            watcher = tasks.create_task(_report_added_front_ends(cluster, with_front_end, served))
+            await stop.wait()
+            watcher.cancel()
         remark("stopping")
+
+
+async def _front_end_machines(cluster: LocalCluster, with_front_end: Sequence[str]) -> list[ServedMachine]:
+    """Return the cluster's `Topics` state machines, and those named in `with_front_end`, oldest first."""
+
+    def read() -> Sequence[ServedMachine]:
+        with BlockingClient(cluster.addresses) as client:
+            directory = read_directory(client)
+        return () if directory is None else directory.machines
+
+    try:
+        machines = await asyncio.to_thread(read)
+    except CallError as error:
+        raise ClusterFailed(f"the nodes do not list their state machines: {error}") from error
+    return [each for each in machines if _TOPICS in each.classes or each.name in with_front_end]
+
+
+def _need_own_port(served: Sequence[ServedMachine]) -> list[str]:
+    """Return the names of the state machines that `--front-end` does not serve."""
+    first = next((each for each in served if not each.by_name_only), None)
+    return [each.name for each in served if each is not first]
+
+
+def _describe_front_end(cluster: LocalCluster, machine: ServedMachine) -> str:
+    what = "Kafka bootstrap servers" if _TOPICS in machine.classes else "Front end"
+    return f"{what} of {machine.name}: {','.join(cluster.front_ends_of(machine.name))}"
+
+
+async def _report_added_front_ends(
+    cluster: LocalCluster, with_front_end: Sequence[str], served: Sequence[ServedMachine]
+) -> None:
+    """Print the address of each state machine with a front end that is added while the cluster runs."""
+    seen = {view.group for view in group_views(await cluster.statuses())}
+    while True:
+        await asyncio.sleep(_WATCH_SECONDS)
+        groups = {view.group for view in group_views(await cluster.statuses())}
+        if groups <= seen:
+            continue
+        with suppress(ClusterFailed):  # the next round asks again
+            known, served = (
+                {each.group for each in served},
+                await _front_end_machines(cluster, with_front_end),
+            )
+            seen |= groups
+            for each in served:
+                if each.group in known:
+                    continue
+                if each.name in _need_own_port(served) and each.name not in cluster.own_front_ends:
+                    remark(f"{each.name} has no port for its clients yet: stop this command and run it again")
+                else:
+                    remark(_describe_front_end(cluster, each))
 
 
 async def until_serving(cluster: LocalCluster) -> None:
@@ -130,8 +204,6 @@ def commands_to_try(cluster: LocalCluster, machines: Sequence[GroupView]) -> str
     calls = "".join(f"  {program} {example}\n" for example in _examples(machines, where))
     if any(each.machine not in _EXAMPLES for each in machines):
         calls += f"  raftlog.Client({list(cluster.addresses)})    # in Python\n"
-    if cluster.front_ends:
-        calls += f"  {','.join(cluster.front_ends)}    # for clients of its front end\n"
     return (
         f"\nThe console, on any node: {'  '.join(cluster.urls[node] for node in cluster.members)}\n"
         "The cluster runs until Ctrl-C. To play with it, from another terminal:\n"

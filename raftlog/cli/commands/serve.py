@@ -45,6 +45,18 @@ from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
     help="Also listen here for clients of a machine's front end, such as Kafka's.",
 )
 @click.option("--advertise-front-end", type=ADDRESS, help="Where they reach it, if not at --front-end.")
+@click.option(
+    "--machine-front-end",
+    metavar="NAME=HOST:PORT",
+    multiple=True,
+    help="A front-end port for the state machine of this name, such as a second `topics`; may be repeated.",
+)
+@click.option(
+    "--advertise-machine-front-end",
+    metavar="NAME=HOST:PORT",
+    multiple=True,
+    help="Where clients reach that port, if not at --machine-front-end.",
+)
 @click.option("--name", default="", help="For people; the data directory's name if not given.")
 @click.option("--machine", multiple=True, default=[DEFAULT_MACHINE], show_default=True, help=MACHINES_HELP)
 @click.option(
@@ -123,6 +135,8 @@ def command(
     invocation: Invocation,
     /,
     machine: tuple[str, ...],
+    machine_front_end: tuple[str, ...],
+    advertise_machine_front_end: tuple[str, ...],
     join: tuple[Address, ...],
     learner: bool,
     replace: str,
@@ -149,6 +163,8 @@ def command(
             machine=first,
             machine_name=name,
             further_machines=dict(further),
+            machine_front_ends=_parse_named_addresses(machine_front_end),
+            advertise_machine_front_ends=_parse_named_addresses(advertise_machine_front_end),
             join=_parse_join(join, replace, learner=learner),
             initial=_parse_initial_cluster(initial, initial_size, joins=bool(join)),
             tls=invocation.tls(),
@@ -167,6 +183,16 @@ def command(
         run(served, log_json=log_json, parent_fd=parent_fd)
     except ServerFailed as error:
         raise _exit_error(error) from error
+
+
+def _parse_named_addresses(values: tuple[str, ...]) -> dict[str, Address]:
+    addresses = {}
+    for value in values:
+        name, _, address = value.rpartition("=")
+        if not name.strip():
+            raise click.UsageError(f"{value!r} names no state machine: write NAME=HOST:PORT")
+        addresses[name.strip().lower()] = Address.parse(address)
+    return addresses
 
 
 def _parse_join(via: tuple[Address, ...], replaces: str, *, learner: bool) -> Joining | None:

@@ -52,12 +52,16 @@ class OwnNode:
         node: Callable[[], Node | None],
         advertised: Address,
         group: GroupId = META_GROUP,
+        *,
+        has_own_port: bool = False,
     ) -> None:
         """`node` gives the running node; clients reach the front end at `advertised`; `group` is its machine's."""
         self._context = context
         self._node = node
         self._group = group
         self.advertised = advertised
+        self.has_own_port = has_own_port
+        """Whether the front end listens at `--machine-front-end` instead of `--front-end`."""
 
     @property
     def machine_name(self) -> str:

@@ -11,7 +11,7 @@ from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.front_end.own_node import OwnNode
 from raftlog.server.front_end.served import ServedFrontEnd, has_front_end
-from raftlog.server.services.finding import running_machines
+from raftlog.server.services.finding import RunningMachine, running_machines
 from raftlog.text import describe_error
 
 _CHECK_SECONDS = 0.1
@@ -27,11 +27,15 @@ class FrontEndPort:
     """Takes connections and hands them to the front end of the earliest machine that has one.
 
     When that machine is removed its connections end. A machine that gets calls by its name only never takes its place.
+    A port of `ServeOptions.machine_front_ends` serves only the state machine of its name, which the other port skips.
     """
 
-    def __init__(self, listen: Address, context: ServerContext, node: Callable[[], Node | None]) -> None:
-        """`node` gives the running node."""
+    def __init__(
+        self, listen: Address, context: ServerContext, node: Callable[[], Node | None], machine: str = ""
+    ) -> None:
+        """`node` gives the running node; `machine` names the state machine, if the port is reserved for one."""
         self._listen = listen
+        self._machine = machine
         self._context = context
         self._node = node
         self._connections: set[asyncio.Task[None]] = set()
@@ -67,15 +71,20 @@ class FrontEndPort:
             ) from None
         address = Address(self._listen.host, self._server.sockets[0].getsockname()[1])
         options = self._context.options
-        self._advertised = options.advertise_front_end or address
-        if has_front_end(options.machine):  # it is there for good
+        advertised = (
+            options.advertise_machine_front_ends.get(self._machine)
+            if self._machine
+            else options.advertise_front_end
+        )
+        self._advertised = advertised or address
+        if has_front_end(options.machine) and not options.machine_front_ends:  # it is there for good
             self._group = META_GROUP
             self._served = ServedFrontEnd(
                 options.machine, OwnNode(self._context, self._node, self._advertised)
             )
-        elif not any(map(has_front_end, options.further_machines.values())):
+        elif not any(map(has_front_end, (options.machine, *options.further_machines.values()))):
             self._context.log("the front end waits for a machine that has one, such as topics")
-        self._context.front_end_connections = 0
+        self._count_connections(0)
         self._context.log("listens for clients of the machine's front end", address=str(address))
 
     def start(self) -> None:
@@ -109,17 +118,19 @@ class FrontEndPort:
             return
         if self._served is not None:
             self._served.end()
-            self._context.front_end_remarks.clear()
-            self._context.front_end_gauges.clear()
+            if not self._machine:
+                self._context.front_end_remarks.clear()
+                self._context.front_end_gauges.clear()
             self._context.log("the machine of the front end was removed: its connections end")
         self._group = self._served = None
-        running = running_machines(node)
-        found = next((each for each in running if has_front_end(each.kind) and not each.by_name_only), None)
+        found = next(filter(self._may_serve, running_machines(node)), None)
         if found is None:
             return
         self._group = found.group
         try:
-            own_node = OwnNode(self._context, self._node, self._advertised, found.group)
+            own_node = OwnNode(
+                self._context, self._node, self._advertised, found.group, has_own_port=bool(self._machine)
+            )
             self._served = ServedFrontEnd(found.kind, own_node)
         except Exception as error:  # noqa: BLE001 - it would end all nodes, whatever else they run
             self._context.log("cannot start a front end", machine=found.name, error=describe_error(error))
@@ -127,11 +138,21 @@ class FrontEndPort:
         self._served.start(self._context.tasks)
         self._context.log("the front end serves a machine", machine=found.name)
 
+    def _may_serve(self, machine: RunningMachine) -> bool:
+        if not has_front_end(machine.kind):
+            return False
+        if self._machine:
+            return machine.name == self._machine
+        return not machine.by_name_only and machine.name not in self._context.options.machine_front_ends
+
+    def _count_connections(self, change: int) -> None:
+        self._context.front_end_connections = (self._context.front_end_connections or 0) + change
+
     async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
         assert task is not None, "connections are served by tasks"
         self._connections.add(task)
-        self._context.front_end_connections = len(self._connections)
+        self._count_connections(1)
         access, served = self._context.access, None
         permit = Permit(access, caller_by(names_in(writer.get_extra_info("peercert") or {}), ""))
         try:
@@ -143,7 +164,8 @@ class FrontEndPort:
                 self._choose_machine()
                 refusal = None if (served := self._served) is None else served.refusal(permit)
             if served is None or refusal is not None:
-                self._log_refusal(refusal or _NO_MACHINE)
+                missing = f"this node runs no state machine {self._machine!r} with a front end"
+                self._log_refusal(refusal or (missing if self._machine else _NO_MACHINE))
             else:
                 await served.serve(reader, writer, permit if access.restricted else None)
         except ConnectionRefusedError as error:
@@ -160,7 +182,7 @@ class FrontEndPort:
             )
         finally:
             self._connections.discard(task)
-            self._context.front_end_connections = len(self._connections)
+            self._count_connections(-1)
             writer.close()
 
     def _log_refusal(self, reason: str) -> None:

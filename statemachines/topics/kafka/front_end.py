@@ -83,7 +83,8 @@ class FrontEnd:
     async def run(self) -> None:
         """Do what is due without a request."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(LinkRunner(self._node).run(), name="links")
+            if not self._node.has_own_port:  # a node has one set of link metrics and warnings
+                tasks.create_task(LinkRunner(self._node).run(), name="links")
             tasks.create_task(self._send_clients_away())
             await self._maintain()
 
