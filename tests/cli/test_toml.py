@@ -15,6 +15,8 @@ advertise = "[fe80::1]:7003"
 http = "127.0.0.1:8003"
 front-end = "127.0.0.1:9092"
 advertise-front-end = "localhost:9092"
+machine-front-end = ["audit=127.0.0.1:9192"]
+advertise-machine-front-end = ["audit=localhost:9192"]
 name = "Zo\N{LATIN SMALL LETTER E WITH DIAERESIS}"
 machine = "counter:Counter"
 join = ["127.0.0.1:7001", "127.0.0.1:7002"]
