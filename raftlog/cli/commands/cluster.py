@@ -26,9 +26,11 @@ from raftlog.machine.directory import ServedMachine
 from raftlog.operations.groups import GroupView, group_views
 from raftlog.operations.status import settled_status
 from raftlog.server.front_end.served import has_front_end
+from raftlog.transport.clients.levels import Level
 
 _TOPICS = "Topics"
 _WATCH_SECONDS = 2.0
+_READ_SECONDS = 5.0
 _EXAMPLES = {
     "KeyValue": ("kv put greeting hello {flags}", "kv get greeting {flags}"),
     "Sql": ('sql "select 1 + 1" {flags}',),
@@ -130,10 +132,7 @@ async def _run(cluster: LocalCluster, invocation: Invocation, with_front_end: Se
         # Not earlier: until now a Ctrl-C gives up the start.
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
-        async with asyncio.TaskGroup() as tasks:
-            watcher = tasks.create_task(_report_added_front_ends(cluster, with_front_end, served))
-            await stop.wait()
-            watcher.cancel()
+        await _report_added_front_ends(cluster, with_front_end, served, stop)
         remark("stopping")
 
 
@@ -142,7 +141,10 @@ async def _front_end_machines(cluster: LocalCluster, with_front_end: Sequence[st
 
     def read() -> Sequence[ServedMachine]:
         with BlockingClient(cluster.addresses) as client:
-            directory = read_directory(client)
+            try:
+                directory = read_directory(client.options(deadline=_READ_SECONDS))
+            except CallError:  # the first state machine may have halted, which must not end this command
+                directory = read_directory(client, Level.LOCAL)
         return () if directory is None else directory.machines
 
     try:
@@ -164,12 +166,16 @@ def _describe_front_end(cluster: LocalCluster, machine: ServedMachine) -> str:
 
 
 async def _report_added_front_ends(
-    cluster: LocalCluster, with_front_end: Sequence[str], served: Sequence[ServedMachine]
+    cluster: LocalCluster, with_front_end: Sequence[str], served: Sequence[ServedMachine], stop: asyncio.Event
 ) -> None:
-    """Print the address of each state machine with a front end that is added while the cluster runs."""
+    """Print the address of each state machine with a front end that is added, until `stop` is set."""
     seen = {view.group for view in group_views(await cluster.statuses())}
     while True:
-        await asyncio.sleep(_WATCH_SECONDS)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_WATCH_SECONDS):
+                await stop.wait()
+        if stop.is_set():
+            return
         groups = {view.group for view in group_views(await cluster.statuses())}
         if groups <= seen:
             continue
