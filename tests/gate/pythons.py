@@ -16,7 +16,6 @@ PLACE = ROOT / "build" / "pythons"
 EXTRAS_TESTS = (
     "tests/archive/test_bucket_quirks.py",
     "tests/archive/test_key_change.py",
-    "tests/docs/test_django.py",
     "tests/statemachines/topics/links/test_schemas.py",
 )
 """With `tests/statemachines/sql`, they use each package that an extra installs."""
@@ -28,6 +27,7 @@ TESTS = (
     "tests/client",
     "tests/statemachines/sql",
     "tests/test_parsers.py",
+    "tests/docs/test_django.py",
     *EXTRAS_TESTS,
 )
 FEW_TESTS = ("tests/machine/test_reasons.py", "tests/machine/test_typed.py", "tests/user/test_simulate.py")
