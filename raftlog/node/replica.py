@@ -167,6 +167,8 @@ class Replica(ReplicaView):
         """It does not lead, since it cannot apply."""
         self._origin: Origin | None = None
         """Which code made the state, as the core was told last."""
+        self._has_ended = False
+        """The group was removed. A write that was under way may still finish, and must not start another."""
         self._restoring = False
         """The core knows that its state is not here yet."""
         self._leadership = self.raft.leadership
@@ -183,6 +185,7 @@ class Replica(ReplicaView):
 
     async def end(self) -> None:
         """The group has ended: answer all callers, and wait until nothing of it reads or writes files any more."""
+        self._has_ended = True
         self.close("its machine was removed from the cluster")
         self.context.writer.discard(self.group)
         await self.snapshot_schedule.end()
@@ -382,7 +385,7 @@ class Replica(ReplicaView):
     # -- performing
 
     def _perform_ready(self, now: Micros) -> None:
-        if self.raft.has_ready:
+        if self.raft.has_ready and not self._has_ended:
             self._perform(self.raft.ready(), now)
 
     def _perform(self, ready: Ready, now: Micros) -> None:
