@@ -80,6 +80,8 @@ class MembershipFollower:
         """The memberships that were last found to need no step."""
         self._retry_at: Micros = 0
         self._reading = False
+        self._tried: set[NodeId] = set()
+        """The voters that were asked to take over. One may refuse because it was removed after this node was."""
 
     @property
     def _cluster(self) -> Membership:
@@ -101,7 +103,7 @@ class MembershipFollower:
             return
         self._retry_at = now + _RETRY
         if is_leaving and (target := self._successor()) is not None:
-            self._replica.transfer.ask(target, lambda end: None, now)
+            self._replica.transfer.ask(target, lambda end: self._tried.add(target), now)
             self._replica.context.schedule_full_turn()
         elif next(steps_towards(own, cluster), None) is None:
             self._alike = None if is_leaving else (own, cluster)
@@ -115,13 +117,15 @@ class MembershipFollower:
             self._take_step(cluster)
 
     def _successor(self) -> NodeId | None:
-        """A voter that stays one, and answers."""
+        """Return a voter that stays a voter and answers. Each is tried once before any is tried again."""
         raft = self._replica.raft
         staying = set(raft.state.membership.voters) & set(self._cluster.voters)
         answering = [
             (peer.match, peer.id) for peer in raft.role.peers if peer.id in staying and not peer.silent
         ]
-        return max(answering)[1] if answering else None
+        if all(node in self._tried for _, node in answering):
+            self._tried.clear()
+        return max((each for each in answering if each[1] not in self._tried), default=(0, None))[1]
 
     def _on_read(self, cluster: Membership, refused: Result | None) -> None:
         self._reading = False
