@@ -16,7 +16,6 @@ from raftlog import BlockingCalls, CallError, SqlScript, TlsFiles, parse_duratio
 from statemachines.sql.dbapi.clients import CLIENTS
 from statemachines.sql.dbapi.cursor import Convert, Cursor
 from statemachines.sql.dbapi.errors import add_code, error_of
-from statemachines.sql.dbapi.limits import LIMITS
 from statemachines.sql.dbapi.parameters import Parameters
 from statemachines.sql.dbapi.pragmas import LocalPragmas
 from statemachines.sql.dbapi.statements import Kind, kind_of
@@ -40,6 +39,24 @@ _NEVER_MANY = ("", "select", "values", "begin", "commit", "end", "rollback", "sa
 _UPSERT = re.compile(r"\bdo\s+update\b", re.IGNORECASE)
 _FACTORY_POSITION = 4
 """The position of `factory` among the arguments of `connect` that follow `database`."""
+_MAX_STATEMENT_BYTES = 1_000_000
+"""A statement and its parameters must fit into one command."""
+
+LIMITS = {
+    sqlite3.SQLITE_LIMIT_LENGTH: _MAX_STATEMENT_BYTES,
+    sqlite3.SQLITE_LIMIT_SQL_LENGTH: _MAX_STATEMENT_BYTES,
+    sqlite3.SQLITE_LIMIT_COLUMN: 2000,
+    sqlite3.SQLITE_LIMIT_EXPR_DEPTH: 1000,
+    sqlite3.SQLITE_LIMIT_COMPOUND_SELECT: 500,
+    sqlite3.SQLITE_LIMIT_VDBE_OP: 250_000_000,
+    sqlite3.SQLITE_LIMIT_FUNCTION_ARG: 127,
+    sqlite3.SQLITE_LIMIT_ATTACHED: 0,
+    sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH: 50_000,
+    sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER: 32_766,
+    sqlite3.SQLITE_LIMIT_TRIGGER_DEPTH: 1000,
+    sqlite3.SQLITE_LIMIT_WORKER_THREADS: 0,
+}
+"""The limits that `Connection.getlimit` reports. Every node accepts a statement that stays within them."""
 
 
 def connect(database: Target, *args: Any, **kwargs: Any) -> "Connection":

@@ -20,7 +20,7 @@ import pytest
 
 from statemachines.sql import dbapi
 from statemachines.sql.dbapi import connection as connection_module
-from statemachines.sql.dbapi.limits import LIMITS
+from statemachines.sql.dbapi.connection import LIMITS
 from tests.statemachines.sql.local import LocalClient, connect
 
 
