@@ -157,7 +157,7 @@ class LibraryFunctions:
         self._present = self._has_django_6 = False
 
     def follow_level(self, level: int) -> None:
-        """Add the functions of this feature level, and remove those of higher levels."""
+        """Register the SQL functions that a feature level has, and remove the functions of higher levels."""
         self._set_present(level >= TRANSACTIONS)
         self._set_django_6(level >= DJANGO_6_FUNCTIONS)
 

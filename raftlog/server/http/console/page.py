@@ -121,7 +121,7 @@ class ConsolePage:
         *,
         destructive: Iterable[Method[..., ..., Any]] = (),
     ) -> None:
-        """Of the methods of `kind`, offer forms only for `methods` and, with red buttons, for `destructive`.
+        """Choose which methods of the class `kind` get a form: `methods`, and `destructive` with red buttons.
 
         Methods that a subclass of `kind` adds keep their forms. This is no access control: roles are.
         """
