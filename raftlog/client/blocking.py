@@ -61,11 +61,19 @@ class BlockingCalls:
         return self._calls().deadline
 
     def options(
-        self, *, deadline: float | None = None, level: Level | None = None, machine: int | None = None
+        self,
+        *,
+        deadline: float | None = None,
+        level: Level | None = None,
+        machine: int | None = None,
+        idempotency_key: str | None = None,
     ) -> "BlockingCalls":
-        """Return a view of this client with a different deadline in seconds, consistency level or machine id."""
+        """Return a view of this client with other options, which are those of `Calls.options`."""
         return BlockingCalls(
-            self._run, lambda: self._calls().options(deadline=deadline, level=level, machine=machine)
+            self._run,
+            lambda: self._calls().options(
+                deadline=deadline, level=level, machine=machine, idempotency_key=idempotency_key
+            ),
         )
 
     def at(self, level: Level) -> "BlockingCalls":

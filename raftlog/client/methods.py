@@ -60,6 +60,7 @@ class Calls:
         machine: int,
         version: int,
         name: str = "",
+        idempotency_key: str | None = None,
     ) -> None:
         """Bind the call options.
 
@@ -67,6 +68,9 @@ class Calls:
         """
         if deadline <= 0:
             raise ValueError(f"the deadline must be more than 0 s, not {deadline} s")
+        if idempotency_key is not None and not (isinstance(idempotency_key, str) and idempotency_key):
+            raise ValueError(f"the idempotency key is {idempotency_key!r}: give a non-empty string")
+        self._key = idempotency_key
         self._routes = routes
         self._deadline = deadline
         self._level = level
@@ -80,12 +84,26 @@ class Calls:
         return self._deadline
 
     def options(
-        self, *, deadline: float | None = None, level: Level | None = None, machine: int | None = None
+        self,
+        *,
+        deadline: float | None = None,
+        level: Level | None = None,
+        machine: int | None = None,
+        idempotency_key: str | None = None,
     ) -> "Calls":
         """Return a view of this client with a different deadline in seconds, consistency level or machine id.
 
+        With an `idempotency_key`, a command is applied once, however often and from whichever process you send it.
+        A repetition returns the first result or declared error, and any other command with that key raises
+        `IdempotencyKeyReused`. Queries ignore the key. The command runs outside the client's session.
+
+        Each state machine keeps its own keys, separately for each caller if there is an access list. A key is kept
+        for 24 hours or until 200,000 newer keys exist, but at least for two minutes. Beyond 64 MiB the oldest results
+        are dropped, and a repetition then raises `AnswerGone`.
+
         Example:
             await client.options(deadline=2.0).call(Counter.add, 3)
+            await client.options(idempotency_key=f"order {order.id}").call(Shop.sell, order.item)
         """
         return Calls(
             self._routes,
@@ -94,6 +112,7 @@ class Calls:
             machine=self._machine if machine is None else machine,
             version=self._version,
             name=self._name,
+            idempotency_key=self._key if idempotency_key is None else idempotency_key,
         )
 
     def at(self, level: Level) -> "Calls":
@@ -129,7 +148,7 @@ class Calls:
         except AttributeError:
             raise not_a_method_error(method) from None
         body, level = spec.encode(*args, **kwargs), self._query_level() if spec.is_query else COMMAND
-        if (engine := self._routes().engine(self._name, spec.owner)) is None:
+        if self._key or (engine := self._routes().engine(self._name, spec.owner)) is None:
             return decode_result(method, await self._run(body, level, spec))
         call, answer = engine.queue_call(body, level, self._deadline, self._machine, spec.version, spec)
         try:
@@ -200,12 +219,17 @@ class Calls:
 
         Raises:
             TypeError: some arguments do not match the method's signature. Earlier chunks may have been sent.
+            ValueError: the view has an idempotency key, which stands for a single command.
 
         Example:
             outcomes = await client.call_many(Counter.add, [(1,), (2,), (3,)])
         """
         outcomes: list[Outcome[R]] = []
         level = self._query_level() if is_query(method) else COMMAND
+        if self._key and level is COMMAND:
+            raise ValueError(
+                "an idempotency key stands for one command: use `call`, with a key for each command"
+            )
         for start in range(0, len(arguments), CALLS_PER_CHUNK):
             bodies = [encode_call(method, *args) for args in arguments[start : start + CALLS_PER_CHUNK]]
             outcomes += [
@@ -257,7 +281,11 @@ class Calls:
             if isinstance(engine := await self._engine_for(method, expires_at), Result):
                 return engine
             version = self._version if method is None else method.version
-            result = await engine.run_call(body, level, expires_at - _now(), self._machine, version, method)
+            timeout = expires_at - _now()
+            if self._key and level is COMMAND:
+                result = await engine.run_with_key(self._key, body, timeout, self._machine, version, method)
+            else:
+                result = await engine.run_call(body, level, timeout, self._machine, version, method)
         return result
 
     async def _run_bulk(

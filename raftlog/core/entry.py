@@ -7,6 +7,7 @@ commands.
 import struct
 from collections.abc import Sequence
 from enum import IntEnum
+from typing import ClassVar
 
 import msgspec
 import xxhash
@@ -42,14 +43,17 @@ class EntryKind(IntEnum):
     """Reserved to mark where the log was truncated. No release writes this kind, and applying it does nothing."""
 
 
-class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unknown_fields=True):
     """One client request to a state machine, as stored in a log entry.
 
     The client encodes `body` once: the same bytes go over the wire, into the log and into `apply`.
     """
 
     client_id: int
-    """The id (u64) of the client's session. 0 means no session, so retries are not deduplicated."""
+    """The id (u64) of the client's session. 0 means no session, so retries are not deduplicated.
+
+    With the top bit set, this field and the next two carry an idempotency key (`raftlog.machine.idempotency`).
+    """
     sequence: int
     """The command's number within its session, starting at 1."""
     answered_below: int
@@ -59,6 +63,36 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):
     machine_version: int
     """The command version (u32) of the client's copy of the state machine class."""
     body: bytes
+
+    caller: ClassVar[int] = 0
+    """The sender's identity. It is 0, and not stored, unless the command is an `AuthenticatedCommand`."""
+    by_admin: ClassVar[bool] = False
+
+
+class AuthenticatedCommand(Command, frozen=True, forbid_unknown_fields=False):
+    """A command to which the receiving node has added who sent it, so that sessions can belong to their callers.
+
+    Earlier releases ignore the additional fields.
+    """
+
+    caller: int = 0  # type: ignore[misc]
+    """A hash of the sender's credentials; 0 if the receiving node has no access list."""
+    by_admin: bool = False  # type: ignore[misc]
+    """Whether the sender is an administrator, who may use any session."""
+
+    @classmethod
+    def of(cls, command: Command, caller: int, by_admin: bool) -> "AuthenticatedCommand":
+        """Return `command` with this sender, in place of any sender that the client has claimed."""
+        return cls(
+            command.client_id,
+            command.sequence,
+            command.answered_below,
+            command.machine,
+            command.machine_version,
+            command.body,
+            caller,
+            by_admin,
+        )
 
 
 class CommandId(msgspec.Struct, frozen=True, array_like=True):
@@ -124,6 +158,7 @@ def _checksum(group: int, index: int, term: int, kind: int, log_time: int, paylo
 
 _commands_encoder = msgspec.msgpack.Encoder()
 _commands_decoder = msgspec.msgpack.Decoder(tuple[Command, ...])
+_authenticated_decoder = msgspec.msgpack.Decoder(tuple[AuthenticatedCommand, ...])
 
 
 def encode_commands(commands: Sequence[Command]) -> bytes:
@@ -137,4 +172,7 @@ def decode_commands(payload: bytes) -> tuple[Command, ...]:
     Raises:
         ValueError: the payload is not an encoded sequence of commands.
     """
-    return _commands_decoder.decode(payload)
+    try:
+        return _commands_decoder.decode(payload)
+    except msgspec.ValidationError:  # a command has further fields
+        return _authenticated_decoder.decode(payload)

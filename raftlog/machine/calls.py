@@ -9,6 +9,7 @@ from typing import Any, ParamSpec, TypeVar
 import msgspec
 
 from raftlog.machine.errors import MachineError
+from raftlog.machine.idempotency import KEY_REUSED
 from raftlog.machine.method import Method, QueryMethod
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.serialization import with_private_fields
@@ -79,6 +80,10 @@ class MachineFault(CallError):
 
 class BadCommand(CallFailed):
     """The call had no effect: the state machine has no such method, or the arguments do not match it."""
+
+
+class IdempotencyKeyReused(CallFailed):
+    """The command had no effect: its caller has already used the idempotency key for another method or arguments."""
 
 
 class CallForbidden(CallFailed):
@@ -279,7 +284,9 @@ def call_error(method: str, result: Result) -> CallError:
             default_refusal = Refusal("the machine broke while running it; the nodes' logs say how")
             return MachineFault(method, _read_refusal(result) if result.body else default_refusal)
         case Kind.BAD_COMMAND:
-            return BadCommand(method, _read_refusal(result))
+            return (IdempotencyKeyReused if result == KEY_REUSED else BadCommand)(
+                method, _read_refusal(result)
+            )
         case Kind.SESSION_EXPIRED:
             reason = "its session is gone, with what was bound to it, such as locks"
             return SessionExpired(method, Refusal(f"{reason}, {_READ_FIRST}"))

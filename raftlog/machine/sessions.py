@@ -1,7 +1,8 @@
 """The session table: a replicated cache of results, so that a retried command takes effect only once (thesis 6.3).
 
 `Sessions` is the built-in state machine that `CommandRunner` consults before each command with a session. Each
-`Session` stores its results in a `ResultCache`, and an `ExpiryHeap` finds the next session to expire.
+`Session` stores its results in a `ResultCache`, and an `ExpiryHeap` finds the next session to expire. The table
+also holds the `IdempotencyKeys` of callers that have no session.
 """
 
 import heapq
@@ -15,6 +16,8 @@ import msgspec
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import Index, Micros
+from raftlog.core.versions import KNOWS_CALLERS
+from raftlog.machine.idempotency import IdempotencyKeys, is_chunk_of_keys
 from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import Context
@@ -52,6 +55,10 @@ class SessionLimits(msgspec.Struct, frozen=True):
     session_bytes: int = 16 << 20
     total_bytes: int = 64 << 20
     """The limit for the results of all sessions together. Each result counts as its body plus 64 bytes."""
+    keys: int = 200_000
+    """The max number of idempotency keys."""
+    key_bytes: int = 64 << 20
+    """The limit for the results of all idempotency keys together."""
 
 
 class Session:
@@ -74,6 +81,7 @@ class Session:
         "next",
         "open",
         "ordered",
+        "owner",
         "top",
         "ttl",
         "used",
@@ -96,6 +104,13 @@ class Session:
         self.open = True
         self.bound = False
         """Whether a command has read `Context.session`, so that a lock or the like may be bound to the session."""
+        self.owner = 0
+        """The `Command.caller` who opened the session; 0 if unknown, so that every writer may use the session."""
+
+    def accepts(self, command: Command) -> bool:
+        """Return whether the sender of a command may use this session."""
+        # A caller of 0 came through a node without an access list, where everyone is an administrator.
+        return not self.owner or command.caller in (self.owner, 0) or command.by_admin
 
     @property
     def due(self) -> Micros:
@@ -123,6 +138,9 @@ class Sessions(Machine):
 
     A client whose session ended with something bound to it, such as a lock, must learn that before it opens a new
     session. So the table remembers the ids of the newest such sessions, up to the max number of sessions.
+
+    Session ids are easy to guess, so a session belongs to the caller who opened it. To every other caller except an
+    administrator, the session appears to have ended.
     """
 
     name = "raftlog.sessions"
@@ -135,8 +153,16 @@ class Sessions(Machine):
         self._expiry = ExpiryHeap()
         self._ended: list[int] = []
         self._lost: OrderedDict[int, None] = OrderedDict()  # the newest last
+        self._running: Command | None = None
+        """The table's own command that is being applied, if its sender is known."""
+        self.keys = IdempotencyKeys(self._limits.keys, self._limits.key_bytes)
         self.time: Micros = 0
         """The table's clock. Only differences are meaningful: the clock restarts with each restored state."""
+
+    def apply_command(self, command: Command, context: Context) -> Result:
+        """Apply a command of the table itself on behalf of the command's sender."""
+        self._running = command if context.level >= KNOWS_CALLERS else None
+        return self.apply(command.body, context)
 
     @command
     def open(self, context: Context, ordered: bool = False, ttl: Ttl = DEFAULT_TTL) -> int:
@@ -147,13 +173,14 @@ class Sessions(Machine):
         while len(self._sessions) >= self._limits.sessions:
             self._remove(next(iter(self._sessions)))
         session = Session(context.identity, ordered=ordered, used=context.index, ttl=ttl, seen=self.time)
+        session.owner = self._running.caller if self._running else 0
         self._add(session)
         return session.id
 
     @command
     def renew(self, context: Context, session: int) -> bool:
         """Keep an idle client's session from expiring, and return whether the session is still open."""
-        record = self._sessions.get(session)
+        record = self._session_of_sender(session)
         if record is not None:
             self._mark_used(record, context.index)
         return record is not None
@@ -174,7 +201,7 @@ class Sessions(Machine):
     @command
     def close(self, session: int) -> bool:
         """Close a session, and return whether it was open."""
-        return self._remove(session, closed=True)
+        return self._session_of_sender(session) is not None and self._remove(session, closed=True)
 
     @query
     def count(self) -> int:
@@ -212,6 +239,9 @@ class Sessions(Machine):
         session = self._sessions.get(command.client_id)
         if session is None:
             return LOST if command.client_id in self._lost else EXPIRED
+        if session.owner and not session.accepts(command):
+            # The sender may be the owner with new credentials, who must learn that its locks are out of reach.
+            return LOST if session.bound else EXPIRED
         if session.used != index:
             self._mark_used(session, index)
         sequence = command.sequence
@@ -270,13 +300,14 @@ class Sessions(Machine):
             else sequence <= session.top or sequence < session.floor
         ):
             return start, None
-        number = sequence
+        number, owner = sequence, session.owner
         for queued in commands[start:end]:
             if (
                 queued.sequence != number
                 or queued.client_id != client
                 or queued.machine_version != version
                 or queued.machine != machine
+                or (owner and queued.caller != owner)
             ):
                 break
             if queued.answered_below != below:
@@ -284,7 +315,7 @@ class Sessions(Machine):
                     break
                 below = queued.answered_below
             number += 1
-        if session.used != index:
+        if number > sequence and session.used != index:
             self._mark_used(session, index)
         return start + number - sequence, session
 
@@ -315,6 +346,10 @@ class Sessions(Machine):
         session.top = session.next - 1
         # `answered_below` never decreases within a batch, so the last command confirms the most.
         self._confirm(session, commands[start + len(new_results) - 1].answered_below)
+
+    def _session_of_sender(self, session_id: int) -> Session | None:
+        session, running = self._sessions.get(session_id), self._running
+        return session if session is None or running is None or session.accepts(running) else None
 
     def _confirm(self, session: Session, below: int) -> None:
         if below > session.floor:
@@ -365,16 +400,22 @@ class Sessions(Machine):
         return True
 
     def capture(self) -> object:
-        """Return a row for each lost and each open session, least recently used first. Takes about 60 ns per result."""
+        """Return the lost and the open sessions, least recently used first, and the keys. Takes 60 ns per result."""
         lost = [_Row(id, False, 0, 1, 1, [], _LOST) for id in self._lost]
-        return lost + [_row(session, self.time) for session in self._sessions.values()]
+        rows = lost + [_row(session, self.time) for session in self._sessions.values()]
+        return rows, self.keys.capture(self.time)
 
     def write(self, view: Any) -> Iterator[bytes]:
-        """Serialize each captured session as one chunk."""
-        return (msgspec.msgpack.encode(row) for row in view)
+        """Serialize each captured session as one chunk, and then the idempotency keys."""
+        rows, write_keys = view
+        yield from map(msgspec.msgpack.encode, rows)
+        yield from write_keys()
 
     def restore(self, chunks: Iterable[bytes], version: int) -> None:
         for chunk in chunks:
+            if is_chunk_of_keys(chunk):
+                self.keys.restore(chunk, self.time)
+                continue
             row = _decode_row(chunk)
             if row.ttl == _LOST:
                 self._lost[row.id] = None
@@ -384,6 +425,7 @@ class Sessions(Machine):
             session.floor = row.floor
             session.next = row.next
             session.bound = row.bound
+            session.owner = row.owner
             session.answers.restore(row.answers)
             session.top = session.answers.highest()
             self._add(session)
@@ -405,13 +447,19 @@ class _Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
     bound: bool = False
 
 
+class _OwnedRow(_Row, frozen=True):
+    """A session with an owner. Other sessions keep the row of earlier releases, so that state digests agree."""
+
+    owner: int = 0
+
+
 _LOST = 0
 """The `ttl` that marks the row of a session which ended with something bound to it."""
-_decode_row = msgspec.msgpack.Decoder(_Row).decode
+_decode_row = msgspec.msgpack.Decoder(_OwnedRow).decode
 
 
 def _row(session: Session, time: Micros) -> _Row:
-    return _Row(
+    row = _Row(
         session.id,
         session.ordered,
         session.used,
@@ -422,6 +470,7 @@ def _row(session: Session, time: Micros) -> _Row:
         session.due - time,
         session.bound,
     )
+    return _OwnedRow(**msgspec.structs.asdict(row), owner=session.owner) if session.owner else row
 
 
 class ResultCache:

@@ -7,9 +7,7 @@ directory.
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
-import msgspec
-
-from raftlog.core.entry import Command
+from raftlog.core.entry import Command, decode_commands
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
 from raftlog.core.membership import Member
@@ -39,9 +37,6 @@ JOINING_NODE_EXPIRY = 20
 
 ADDRESS_ATTEMPT_TIMEOUTS = 2
 """Election timeouts for which one of the leader's two addresses is dialed before the other is tried."""
-
-
-_commands = msgspec.msgpack.Decoder(list[Command])
 
 
 class Peers:
@@ -238,7 +233,7 @@ async def _raise(error: BaseException) -> None:
 
 def _decode_commands(forward: Forward) -> list[Command]:
     try:
-        return _commands.decode(forward.commands)
+        return list(decode_commands(forward.commands))
     except (ValueError, RecursionError) as error:
         raise BadFrame(f"cannot decode the forwarded commands: {error}") from None
 

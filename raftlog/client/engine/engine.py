@@ -29,6 +29,7 @@ from raftlog.client.engine.timer_wheel import TimerWheel
 from raftlog.client.options import EngineOptions
 from raftlog.core.ids import META_GROUP, ClusterId, Index
 from raftlog.machine.event import BEGINNING, Position, history_of
+from raftlog.machine.idempotency import FIRST_KEY_ID, key_fields
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.state_machine import SESSIONS
@@ -169,6 +170,22 @@ class Engine:
             self.abandon(call)
             raise
 
+    async def run_with_key(
+        self, key: str, body: bytes, timeout: float, machine: int, version: int, method: Call | None
+    ) -> Result:
+        """Run a command with an idempotency key, which takes the place of a session and a sequence number."""
+        self._check_loop()
+        answer: asyncio.Future[Result] = self._loop.create_future()
+        call = PendingCall(body, COMMAND, machine, version, self.time + timeout, len(body), method, answer)
+        call.client_id, call.sequence, call.key_call_hash = key_fields(key, body)
+        self._deadlines.add_deadline(call)
+        self._enqueue(call)
+        try:
+            return await answer
+        except asyncio.CancelledError:
+            self.abandon(call)
+            raise
+
     async def query_with_position(
         self, body: bytes, level: Level | None, timeout: float, machine: int, version: int
     ) -> tuple[Result, Position]:
@@ -229,7 +246,7 @@ class Engine:
             call.state = CallState.SENT  # so that `_resolve` does not count it as queued
             self._resolve(call, pending_calls.CLOSED if self._closed else pending_calls.too_large(call))
             return
-        if call.level is COMMAND and call.machine != SESSIONS and self._in_session:
+        if call.level is COMMAND and call.machine != SESSIONS and self._in_session and not call.client_id:
             self._queues.commands.append(call)
         else:
             self._queues.plain.append(call)
@@ -387,6 +404,11 @@ class Engine:
         If no earlier attempt may have been applied, the command is retried in a new session. The exception is a
         non-empty `result.body`, which means that state bound to the session, such as a lock, was lost.
         """
+        if call.client_id >= FIRST_KEY_ID:
+            # A group below feature level 7 takes the key for the id of an unknown session.
+            has_no_keys = result.kind is Kind.SESSION_EXPIRED and not call.uncertain
+            self._resolve(call, pending_calls.NO_KEYS_YET if has_no_keys else result)
+            return
         if (
             result.kind is Kind.SESSION_EXPIRED
             and self._sessions.mark_expired(call.client_id)
@@ -624,7 +646,10 @@ class FrameBuilder:
         # Plain calls go first, because they include the command that opens the session.
         if queues.plain:
             size = self._pick_plain(commands, queries, room, size)
-        rows = [(0, 0, 0, call.machine, call.version, call.body) for call in commands]
+        rows = [
+            (call.client_id, call.sequence, call.key_call_hash, call.machine, call.version, call.body)
+            for call in commands
+        ]
         if not self.held:
             self._pick_commands(commands, rows, room - len(commands) - len(queries), size)
         first_call = in_flight.next_number

@@ -65,6 +65,11 @@ class OrderedEngine(Engine):
         if self._release_timer is not None:
             self._release_timer.cancel()
 
+    async def run_with_key(self, key: str, *call: object) -> Result:  # type: ignore[override]
+        raise ValueError(
+            "a pipeline cannot order commands with idempotency keys: call them on the client itself"
+        )
+
     def _enqueue(self, call: PendingCall) -> None:
         if self._broken_reason is not None:
             call.state = CallState.SENT  # so that `_resolve` does not count it as queued

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from raftlog.core.versions import KNOWS_CALLERS
 from raftlog.machine.calls import DEADLINE_PASSED, SESSION_LOST
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
@@ -69,6 +70,8 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     """The most recent rejection, which explains a timeout."""
     tick: int = 0
     """The call's slot in the timer wheel."""
+    key_call_hash: int = 0
+    """The hash of a command with an idempotency key. Its `client_id` and `sequence` are the hash of the key."""
 
 
 def deliver_results(calls: Sequence[PendingCall], results: Sequence[Result]) -> None:
@@ -121,6 +124,10 @@ MACHINE_REMOVED = refusal(Kind.UNKNOWN, "its machine was removed from the cluste
 SENT_TO_FIRST = refusal(
     Kind.UNKNOWN,
     f"it went to the first machine before others were known, and got no answer: {MAY_HAVE_HAPPENED}",
+)
+NO_KEYS_YET = refusal(
+    Kind.FAILED,
+    f"idempotency keys need feature level {KNOWS_CALLERS}, so nothing was changed: upgrade every node first",
 )
 CLOSED = refusal(Kind.FAILED, "the client is closed, so nothing was sent: open a new one")
 

@@ -4,6 +4,7 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 
 from raftlog.client.engine.pending_calls import COMMAND, CallState, PendingCall
+from raftlog.machine.idempotency import FIRST_KEY_ID
 from raftlog.machine.state_machine import SESSIONS
 
 _MIN_FINISHED = 64
@@ -25,13 +26,18 @@ class CallQueues:
         self.commands: deque[PendingCall] = deque()
         """Commands that are sent in the session."""
         self.plain: deque[PendingCall] = deque()
-        """Queries, commands without a session, and the commands that open, renew and close the session."""
+        """Queries, commands outside the session, and the commands that open, renew and close the session."""
         self.finished = 0
         """The number of calls in both queues that are already resolved."""
 
     def in_session(self, call: PendingCall) -> bool:
         """Return whether a call is a command that is sent in the session."""
-        return call.level is COMMAND and call.machine != SESSIONS and self._in_session
+        return (
+            call.level is COMMAND
+            and call.machine != SESSIONS
+            and self._in_session
+            and call.client_id < FIRST_KEY_ID
+        )
 
     def has_unsent_command(self) -> bool:
         """Return whether a session command is waiting, after dropping resolved calls from the queue's front."""

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
-from raftlog.core.versions import MANY_GROUPS
+from raftlog.core.versions import KNOWS_CALLERS, MANY_GROUPS
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.faults import (
     FaultReport,
@@ -21,6 +21,7 @@ from raftlog.machine.applying.faults import (
 )
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.groups import Groups
+from raftlog.machine.idempotency import FIRST_KEY_ID
 from raftlog.machine.protocols import ExplainsCommands, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.sessions import Session, Sessions
@@ -206,8 +207,14 @@ class CommandRunner:
     def _run_one(self, command: Command, ordinal: int, index: Index, results: list[Result]) -> None:
         """Filter one command through the session table, dispatch it to its state machine, and append its result."""
         self.context.ordinal = ordinal
-        self.context.session = command.client_id
-        admitted = self.sessions.admit(command, index) if command.client_id else None
+        admitted: Session | Result | None
+        has_key = command.client_id >= FIRST_KEY_ID and self.context.level >= KNOWS_CALLERS
+        if has_key:
+            self.context.session = 0
+            admitted = self.sessions.keys.admit(command, self.sessions.time)
+        else:
+            self.context.session = command.client_id
+            admitted = self.sessions.admit(command, index) if command.client_id else None
         # The command is a retry or its session is gone, so the session table supplies the result.
         if type(admitted) is Result:
             results.append(admitted)
@@ -232,6 +239,8 @@ class CommandRunner:
             result = self._handle_fault(command, ordinal, error)
         if type(admitted) is Session:
             self.sessions.store_answer(admitted, command.sequence, result)
+        elif has_key:
+            self.sessions.keys.store(command, result, self.sessions.time)
         results.append(result)
 
     def _call(self, method: Callable[..., R], *args: object) -> R:
@@ -289,7 +298,7 @@ class CommandRunner:
                 f"version {known_version}: upgrade it"
             )
         self.context.version = command.machine_version
-        result = machine.apply(command.body, self.context)
+        result = self.sessions.apply_command(command, self.context)
         for session in self.sessions.pop_ended():
             self._notify_session_ended(session)
             self._apply_timer_changes()  # the next call has the same ordinal, and may be undone

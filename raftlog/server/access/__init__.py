@@ -10,7 +10,8 @@ A caller has the roles of every name in its certificate (the common name and the
 
 A role that is limited to a state machine covers its calls, events, timers and HTTP routes. Any limited role also allows
 `raftlog status`, the list of state machines, and the OpenAPI document of the caller's own state machines. A role for a
-part never covers events or the routes of an HTTP front end.
+prefix, such as `read:kv/app/*`, covers the events whose keys start with that prefix. No other role for a part covers
+events.
 
 In `Topics`, `read` for a topic, consumer group or transactional id allows describing it, and fetching a topic's
 records. `write` for a topic also allows creating it and deleting its records. `write` for a group allows joining and
@@ -19,7 +20,7 @@ that they may not read. A call that names no part, such as `Topics.sizes` or a m
 overrides, needs a role for the whole state machine.
 """
 
-from raftlog.server.access.access_control import Access, Permit
+from raftlog.server.access.access_control import Access, OwnNodePermit, Permit
 from raftlog.server.access.access_list import AccessList, BadAccessList, read_access_list
 from raftlog.server.access.caller import Caller, fingerprint, identify_caller, names_in
 from raftlog.server.access.roles import AccessRole, Scope
@@ -30,6 +31,7 @@ __all__ = [
     "AccessRole",
     "BadAccessList",
     "Caller",
+    "OwnNodePermit",
     "Permit",
     "Scope",
     "fingerprint",

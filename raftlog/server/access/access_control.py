@@ -5,22 +5,23 @@ by the state machine and the parts that the call touches. A *part* is a named su
 as one topic. Client streams, unary calls, HTTP and front ends all use these classes.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping
-from functools import cache
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import cache, cached_property
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, TypeAlias
 
 import msgspec
 
+from raftlog.core.entry import AuthenticatedCommand, Command
 from raftlog.machine.calls import method_named
 from raftlog.machine.method import Method
 from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS, TIMERS, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.access.access_list import AccessList, BadAccessList, read_access_list
-from raftlog.server.access.caller import Caller, fingerprint
-from raftlog.server.access.roles import CLUSTER, AccessRole, Rights, Scope
+from raftlog.server.access.caller import OWN_NODE, Caller, fingerprint
+from raftlog.server.access.roles import ANY_SUFFIX, CLUSTER, AccessRole, Rights, Scope
 from raftlog.util.text import printable
 
 _ALL_RIGHTS, _NOTHING = Rights({CLUSTER: AccessRole.ADMIN}), Rights()
@@ -33,6 +34,8 @@ Given a method and its arguments by name, the function returns a `(role, part)` 
 `write`) that the call needs, or None if the call needs the role for the whole state machine. A command that makes
 the nodes work on another state machine adds that state machine's name, as in `("read", "", "sql")`. That role is
 required even of a caller who has a role for the whole of the called state machine.
+
+A part that ends in `*` is covered by the role for any prefix of that part: `write:kv/app/*` covers `app/color*`.
 """
 _OWN_SESSION = (Sessions.open, Sessions.renew, Sessions.close)
 """The commands of the session table that clients send."""
@@ -188,6 +191,21 @@ class Permit:
         """
         return self._access.why_denied_within(self._caller, role, machine)
 
+    def why_events_denied(self, machine: str, prefix: str) -> str | None:
+        """Return why the caller may not receive a state machine's events whose keys start with `prefix`, or None."""
+        if (denial := self.why_denied(AccessRole.READ, Scope(machine))) is None or not prefix:
+            return denial
+        return self.why_denied(AccessRole.READ, Scope(machine, prefix + ANY_SUFFIX))
+
+    def authenticate(self, commands: Sequence[Command]) -> Sequence[Command]:
+        """Return the commands with this caller as their sender, so that they can only use the caller's sessions."""
+        owner, is_admin = self._owner, self._access.role(self._caller) is AccessRole.ADMIN
+        return [AuthenticatedCommand.of(command, owner, is_admin) for command in commands]
+
+    @cached_property
+    def _owner(self) -> int:
+        return self._caller.owner
+
     def why_call_denied(
         self, role: AccessRole, name: str, kind: type[StateMachine] | None, body: bytes, number: int = MACHINE
     ) -> str | None:
@@ -223,6 +241,14 @@ class Permit:
         if (requirements := _required_roles(name, kind, body, is_query=is_query)) is None:
             return machine_denial
         return next(filter(None, (self.why_denied(needed, scope) for needed, scope in requirements)), None)
+
+
+class OwnNodePermit(Permit):
+    """The permit of the clients inside a node, which authorize their own callers."""
+
+    def __init__(self) -> None:
+        super().__init__(Access(), Caller())
+        self._owner = OWN_NODE
 
 
 def _shorten(roles: str) -> str:

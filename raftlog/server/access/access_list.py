@@ -150,9 +150,9 @@ def _parse_section(title: str, location: str) -> tuple[Scope, AccessRole]:
         raise BadAccessList(f"{location}: admin is for the whole cluster; only write and read can be limited")
     if name_error := why_invalid_name(machine.lower()):
         raise BadAccessList(f"{location}: {name_error}")
-    if has_part and (not part or part != part.strip() or "*" in part):
+    if has_part and (not part or part != part.strip() or "*" in part[:-1]):
         raise BadAccessList(
-            f"{location}: write the whole name of one topic after the slash, or leave that out"
+            f"{location}: after the slash, write the whole name of one topic, or a key prefix that ends in *"
         )
     return Scope(machine.lower(), part), role
 

@@ -9,6 +9,9 @@ import msgspec
 
 from raftlog.transport.address import normalize_host
 
+OWN_NODE = 1
+"""The owner of the sessions that a node opens for itself, such as that of its HTTP port."""
+
 
 class Caller(msgspec.Struct, frozen=True):
     """The credentials that the sender of a request has presented."""
@@ -17,6 +20,15 @@ class Caller(msgspec.Struct, frozen=True):
     """The common and alternative names in the caller's certificate, in lower case. Empty without a certificate."""
     token: str = ""
     """The SHA-256 of the caller's token, in hexadecimal. Empty without a token."""
+
+    @property
+    def owner(self) -> int:
+        """The number under which the caller owns sessions and idempotency keys: a hash of its token, or else names.
+
+        Callers without credentials share one number. The number is equal on all nodes, and is never 0 or `OWN_NODE`.
+        """
+        credentials = f"token {self.token}" if self.token else "\0".join(["names", *sorted(self.names)])
+        return int.from_bytes(hashlib.sha256(credentials.encode(errors="surrogatepass")).digest()[:8]) | 2
 
     def __str__(self) -> str:
         """Describe the caller for a "permission denied" message."""

@@ -39,6 +39,8 @@ class Scope(NamedTuple):
 
 
 CLUSTER = Scope()
+ANY_SUFFIX = "*"
+"""Ends a part that stands for everything with a prefix, as in `write:kv/app/*`."""
 
 
 class Rights(msgspec.Struct, frozen=True):
@@ -48,9 +50,16 @@ class Rights(msgspec.Struct, frozen=True):
 
     def role(self, scope: Scope = CLUSTER) -> AccessRole:
         """Return the highest role that covers the whole of `scope`."""
-        return max(
-            self.roles.get(enclosing, AccessRole.NONE) for enclosing in (CLUSTER, Scope(scope.machine), scope)
-        )
+        enclosing = [CLUSTER, Scope(scope.machine), scope]
+        if scope.part.endswith(ANY_SUFFIX):
+            enclosing += [
+                granted
+                for granted in self.roles
+                if granted.machine == scope.machine
+                and granted.part.endswith(ANY_SUFFIX)
+                and scope.part.startswith(granted.part[:-1])
+            ]
+        return max(self.roles.get(granted, AccessRole.NONE) for granted in enclosing)
 
     def role_within(self, machine: str = "") -> AccessRole:
         """Return the highest role for any part of a state machine, or of the cluster if `machine` is empty."""

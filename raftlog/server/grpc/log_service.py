@@ -13,7 +13,7 @@ import grpc
 import grpc.aio
 
 from raftlog.node.replica import NoSuchGroup
-from raftlog.server.access import Access
+from raftlog.server.access import Access, OwnNodePermit
 from raftlog.server.access.grpc_guard import permit_of
 from raftlog.server.connection_limit import ConnectionLimit
 from raftlog.server.services import CallRefused, Code, EventService, Service
@@ -104,7 +104,7 @@ class LogService:
         service = self._events if purpose is Purpose.EVENTS else self._service
         if service is None:
             raise LinkBroken("the node does not run")
-        await service.serve_link(link)
+        await service.serve_link(link, OwnNodePermit())
 
     def handlers(self) -> grpc.GenericRpcHandler:
         """Return the handlers to register with the gRPC server."""

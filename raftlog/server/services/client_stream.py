@@ -72,6 +72,7 @@ class ClientStream:
         self._node = node
         self._link = link
         self._limits = limits
+        self._permit = permit
         self._calls = 0
         self._bytes = 0
         self._answers: deque[tuple[ReceivedFrame, int, Sequence[Result], Position | None]] = deque()
@@ -167,6 +168,8 @@ class ClientStream:
                 [first + position for position in accepted],
                 [commands[position] for position in accepted],
             )
+        if self._permit is not None:
+            commands = self._permit.authenticate(commands)
         if commands:
             self._node.submit(
                 received.group, commands, partial(self._answer_commands, received, calls, commands)

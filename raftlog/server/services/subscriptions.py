@@ -14,7 +14,7 @@ from raftlog.machine.event import Emitted, Position
 from raftlog.machine.result import Refusal
 from raftlog.node import Node
 from raftlog.node.applying.event_stream import EventFilter, EventsGone
-from raftlog.server.access import AccessRole, Permit, Scope
+from raftlog.server.access import Permit
 from raftlog.server.services.routing import name_of
 from raftlog.storage import DiskError
 from raftlog.storage.events import EventPortion
@@ -228,7 +228,7 @@ class _Subscriber:
     def _why_forbidden(self) -> str | None:
         if self._permit is None:
             return None
-        return self._permit.why_denied(AccessRole.READ, Scope(self._machine_name))
+        return self._permit.why_events_denied(self._machine_name, self._request.prefix)
 
     def _reason_to_leave(self) -> str | None:
         """Return why the subscriber should switch to another node, or None."""

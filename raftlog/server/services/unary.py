@@ -22,6 +22,7 @@ from raftlog.machine.calls import (
     result_json,
 )
 from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.idempotency import FIRST_KEY_ID
 from raftlog.machine.result import Kind, Result, result_too_large
 from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
@@ -84,7 +85,7 @@ async def answer_call(
         size, limit = len(body), limits.command_bytes
         raise CallRefused(Code.INVALID_ARGUMENT, f"{size} bytes are over the limit of {limit} for one call")
     version = machine.version if machine is not None and request.method else 1
-    result = await (_query(node, request, body) if query else _execute(node, request, version, body))
+    result = await (_query(node, request, body) if query else _execute(node, request, version, body, permit))
     reply = _reply(machine, request, result)
     # Make the reply fit into one message: first drop the duplicate encoding, then the result itself.
     if reply.result_json and reply.ByteSize() > limits.frame_bytes:
@@ -144,14 +145,18 @@ def _body(machine: type[Machine] | None, request: pb.CallRequest) -> tuple[bool,
         raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
 
 
-async def _execute(node: Node, request: pb.CallRequest, version: int, body: bytes) -> Result:
+async def _execute(
+    node: Node, request: pb.CallRequest, version: int, body: bytes, permit: Permit | None
+) -> Result:
     group = GroupId(request.group)
-    answered_below = min(request.answered_below, request.sequence)
+    has_key = request.client_id >= FIRST_KEY_ID
+    answered_below = request.answered_below if has_key else min(request.answered_below, request.sequence)
     command = Command(request.client_id, request.sequence, answered_below, _USER_MACHINE, version, body)
     refused = node.check(group, command)
     if refused is not None:
         return Result(Kind.FAILED, refused.body)
-    results: Sequence[Result] = await future_of_callback(partial(node.submit, group, [command]))
+    commands = [command] if permit is None else permit.authenticate([command])
+    results: Sequence[Result] = await future_of_callback(partial(node.submit, group, commands))
     return results[0]
 
 

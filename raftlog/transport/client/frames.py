@@ -11,7 +11,7 @@ from typing import TypeAlias, TypeVar
 
 import msgspec
 
-from raftlog.core.entry import Command
+from raftlog.core.entry import AuthenticatedCommand, Command
 from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Kind, Result, refusal
@@ -128,7 +128,20 @@ def decode_rows(decoder: msgspec.msgpack.Decoder[list[T]], rows: bytes) -> list[
         raise BadFrame(f"malformed MessagePack array: {error}") from None
 
 
-decode_commands = partial(decode_rows, msgspec.msgpack.Decoder(list[Command]))
+def decode_commands(rows: bytes) -> list[Command]:
+    """Decode the commands of a frame, with their senders if the frame has those.
+
+    Raises:
+        BadFrame: the bytes are not an array of commands.
+    """
+    try:
+        return decode_rows(_commands, rows)
+    except BadFrame:
+        return [*decode_rows(_authenticated_commands, rows)]
+
+
+_commands = msgspec.msgpack.Decoder(list[Command])
+_authenticated_commands = msgspec.msgpack.Decoder(list[AuthenticatedCommand])
 decode_queries = partial(decode_rows, msgspec.msgpack.Decoder(list[Query]))
 decode_runs = partial(decode_rows, msgspec.msgpack.Decoder(list[tuple[int, list[Result]]]))
 

@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftlog.core.entry import Command, Entry
+from raftlog.core.entry import AuthenticatedCommand, Command, Entry
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.calls import encode_call
 from raftlog.machine.method import command
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.sessions import EXPIRED, GONE, SessionLimits, Sessions
+from raftlog.machine.sessions import EXPIRED, GONE, LOST, SessionLimits, Sessions
 from raftlog.machine.state_machine import SESSIONS, Context
 from raftlog.machine.typed_machine import Machine
 from tests.raftlog.machine.reference_sessions import SlowSession, SlowTable
@@ -61,6 +61,51 @@ def test_confirming_sequences_far_ahead_costs_no_time(below: int) -> None:
         assert applier.machine.applied.count(f"{session}/1") == 1
         assert applier.machine.applied.count(f"{session}/2") <= 1
     assert applier.sessions.stored() < 1000
+
+
+OWNER, STRANGER = 2, 3
+
+
+def sent_by(caller: int, *commands: Command, admin: bool = False) -> list[Command]:
+    return [AuthenticatedCommand.of(command, caller, admin) for command in commands]
+
+
+def owned_session(level: int = 7) -> tuple[Log, Applier, int]:
+    log, applier = Log(), Applier(Journal)
+    applier.apply(log.rise(level=level))
+    [opened] = applier.apply(log.entry(*sent_by(OWNER, opening())))
+    applier.restore(list(applier.write(applier.capture())))
+    return log, applier, value_of(opened)
+
+
+def test_a_stranger_cannot_read_use_renew_or_close_a_session() -> None:
+    log, applier, session = owned_session()
+    renew, close = (
+        sessionless(encode_call(method, session), machine=SESSIONS)
+        for method in (Sessions.renew, Sessions.close)
+    )
+    # The stranger's commands continue the owner's numbers, so they could pass as one batch.
+    own, foreign = [note(session, 1), note(session, 2)], [note(session, 3, below=3), note(session, 1)]
+    results = applier.apply(log.entry(*sent_by(OWNER, *own), *sent_by(STRANGER, *foreign, renew, close)))
+    assert results[2:] == [EXPIRED, EXPIRED, Result(Kind.OK, b"\xc2"), Result(Kind.OK, b"\xc2")]
+    assert applier.apply(log.entry(*sent_by(OWNER, *own))) == results[:2]
+    assert applier.machine.applied == [f"{session}/1", f"{session}/2"]
+
+    applier.sessions.bind(session)
+    assert applier.apply(log.entry(*sent_by(STRANGER, note(session, 3)))) == [LOST]
+    applier.apply(log.entry(*sent_by(STRANGER, close, admin=True)))
+    assert applier.sessions.count() == 0
+
+
+def test_a_node_without_an_access_list_passes_on_commands_of_any_session() -> None:
+    log, applier, session = owned_session()
+    results = applier.apply(log.entry(note(session, 1), note(session, 2)))
+    assert [result.kind for result in results] == [Kind.OK, Kind.OK]
+
+
+def test_below_level_7_the_table_ignores_senders_as_earlier_releases_do() -> None:
+    log, applier, session = owned_session(level=6)
+    assert applier.apply(log.entry(*sent_by(STRANGER, note(session, 1))))[0].kind is Kind.OK
 
 
 def test_an_unknown_session_is_expired_and_never_made() -> None:

@@ -94,7 +94,7 @@ def test_a_changed_access_list_is_applied_and_an_invalid_one_is_ignored(tmp_path
         ("['write:']\nnames = ['a']", "is no name for a machine"),
         ("['write:*']\nnames = ['a']", "is no name for a machine"),
         ("['write:topics/']\nnames = ['a']", "the whole name of one topic"),
-        ("['write:topics/or*']\nnames = ['a']", "the whole name of one topic"),
+        ("['write:kv/*/color']\nnames = ['a']", "the whole name of one topic"),
     ],
 )
 def test_an_invalid_access_list_is_refused_with_its_path_and_error(tmp_path, text, says):

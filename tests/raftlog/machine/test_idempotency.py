@@ -1,0 +1,215 @@
+"""Idempotency keys: in the applier, against a simple model, and through clients of a simulated cluster with faults."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from raftlog import (
+    AnswerGone,
+    CallError,
+    CallFailed,
+    Context,
+    IdempotencyKeyReused,
+    Machine,
+    MachineError,
+    command,
+    query,
+)
+from raftlog.core.entry import AuthenticatedCommand, Command
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.calls import encode_call
+from raftlog.machine.idempotency import KEY_REUSED, MIN_RETENTION, RETENTION, TABLE_FULL, key_fields
+from raftlog.machine.result import Kind
+from raftlog.machine.sessions import EXPIRED, GONE, SessionLimits
+from raftlog.machine.state_machine import MACHINE
+from tests.support.cluster import client_of, cluster_test, current_leader, run_cluster, wait_for_equal_states
+from tests.support.logs import Log
+
+
+class Closed(MachineError):
+    pass
+
+
+class Journal(Machine):
+    marks: list[str]
+    is_open: bool = True
+
+    def __init__(self):
+        self.marks = []
+
+    @command(errors=(Closed,))
+    def note(self, mark: str) -> str:
+        if not self.is_open:
+            raise Closed
+        self.marks.append(mark)
+        return f"{len(self.marks):08}"
+
+    @command
+    def set_open(self, is_open: bool) -> None:
+        self.is_open = is_open
+
+    @command
+    def session(self, context: Context) -> int:
+        return context.session
+
+    @query
+    def read(self) -> list[str]:
+        return self.marks
+
+
+def keyed(key, mark="x", caller=0):
+    body = encode_call(Journal.note, mark)
+    plain = Command(*key_fields(key, body), MACHINE, 1, body)
+    return AuthenticatedCommand.of(plain, caller, False) if caller else plain
+
+
+def started(**limits):
+    log, applier = Log(), Applier(Journal, limits=SessionLimits(**limits))
+    applier.apply(log.rise())
+    return log, applier
+
+
+def test_callers_have_separate_keys():
+    log, applier = started()
+    first, other, again = applier.apply(
+        log.entry(keyed("k", caller=2), keyed("k", caller=3), keyed("k", caller=2))
+    )
+    assert first == again != other
+    assert applier.machine.marks == ["x", "x"]
+
+
+def test_a_group_below_level_7_rejects_a_key_as_an_earlier_release_does():
+    log, applier = Log(), Applier(Journal)
+    applier.apply(log.rise(level=6))
+    assert applier.apply(log.entry(keyed("k"))) == [EXPIRED]
+    assert applier.machine.marks == []
+
+
+def test_a_full_table_rejects_new_keys_rather_than_forget_recent_ones():
+    log, applier = started(keys=2)
+    first, _, third = applier.apply(log.entry(keyed("a"), keyed("b"), keyed("c")))
+    assert third == TABLE_FULL
+    assert applier.apply(log.entry(keyed("c"), keyed("a"), step=MIN_RETENTION - 1)) == [TABLE_FULL, first]
+    assert applier.apply(log.entry(keyed("c"), step=1))[0].kind is Kind.OK
+    assert len(applier.sessions.keys) == 2
+
+
+def test_time_between_leaders_does_not_age_keys():
+    log, applier = started()
+    first = applier.apply(log.entry(keyed("a")))
+    assert applier.apply(log.entry(keyed("a"), term=2, step=2 * RETENTION)) == first
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_table_equals_a_list_of_records_also_across_snapshots(seed):
+    random, max_keys, max_results = Random(seed), 6, 3
+    log, applier = started(keys=max_keys, key_bytes=9 * max_results)
+    replica, records, now = started(keys=max_keys, key_bytes=9 * max_results)[1], [], 0
+    for _ in range(200):
+        step = random.choices((1, MIN_RETENTION // 3, RETENTION // 2), (20, 10, 1))[0]
+        key, mark, now = random.choice("abcdefghij"), random.choice("xxxy"), now + step
+        entry, applied = log.entry(keyed(key, mark), step=step), len(applier.machine.marks)
+        [result] = applier.apply(entry)
+        assert replica.apply(entry) == [result]
+
+        records = [record for record in records if now - record["at"] < RETENTION]
+        known = next((record for record in records if record["key"] == key), None)
+        is_new = known is None and (len(records) < max_keys or now - records[0]["at"] >= MIN_RETENTION)
+        assert len(applier.machine.marks) == applied + is_new
+        if is_new:
+            records = [*records, {"key": key, "mark": mark, "at": now, "result": result}][-max_keys:]
+            for record in records[:-max_results]:
+                record["result"] = GONE
+        else:
+            assert result == (
+                TABLE_FULL if known is None else known["result"] if known["mark"] == mark else KEY_REUSED
+            )
+
+        snapshot = list(replica.write(replica.capture()))
+        assert snapshot == list(applier.write(applier.capture()))
+        if random.random() < 0.2:
+            replica.restore(snapshot)
+
+
+@cluster_test(machine=Journal)
+async def test_another_client_gets_the_first_outcome(world):
+    async with client_of(world, "a") as first, client_of(world, "b", session=False) as second:
+        number = await first.options(idempotency_key="k").call(Journal.note, "x")
+        repeat = second.options(idempotency_key="k").options(deadline=3.0)
+        assert await repeat.call(Journal.note, "x") == number
+        assert await repeat.call(Journal.read) == ["x"], "a query ignores the key"
+        with pytest.raises(IdempotencyKeyReused, match="use a new key"):
+            await repeat.call(Journal.note, "y")
+
+        for is_open in (False, True):  # a declared error is the outcome too
+            await first.call(Journal.set_open, is_open)
+            with pytest.raises(Closed):
+                await first.options(idempotency_key="error").call(Journal.note, "z")
+        assert await first.options(idempotency_key="session").call(Journal.session) == 0
+        assert await first.call(Journal.session) > 0
+
+
+@cluster_test(machine=Journal)
+async def test_uses_that_cannot_work_are_rejected(world):
+    async with client_of(world, "a") as client, client.pipeline() as pipeline:
+        with pytest.raises(ValueError, match="non-empty string"):
+            client.options(idempotency_key="")
+        with pytest.raises(ValueError, match="one command"):
+            await client.options(idempotency_key="k").call_many(Journal.note, [("x",), ("x",)])
+        with pytest.raises(ValueError, match="pipeline"):
+            await pipeline.options(idempotency_key="k").call(Journal.note, "x")
+        assert await client.call(Journal.read) == []
+
+
+@cluster_test(machine=Journal, level=6)
+async def test_a_cluster_that_is_not_upgraded_says_so(world):
+    async with client_of(world, "a") as client:
+        with pytest.raises(CallFailed, match="upgrade every node"):
+            await client.options(idempotency_key="k").call(Journal.note, "x")
+        assert await client.call(Journal.read) == []
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("seed", range(3))
+def test_each_key_is_applied_once_while_leaders_crash_and_are_cut_off(seed):
+    unconfirmed = []
+
+    async def request(world, key, origin):
+        """Retry from a new client each time, as an HTTP caller does."""
+        await asyncio.sleep(world.random.uniform(0, 8))
+        while True:
+            host = world.random.choice(world.hosts)
+            async with client_of(world, origin, [host], follow=False, deadline=0.3) as client:
+                outcome = await client.options(idempotency_key=key).outcome(Journal.note, key)
+            assert not isinstance(outcome, AnswerGone | IdempotencyKeyReused)
+            if not isinstance(outcome, CallError):
+                return outcome.value
+            unconfirmed.append(outcome)
+            await asyncio.sleep(0.1)
+
+    async def faults(world):
+        for number in range(4):
+            await asyncio.sleep(1)
+            leader = current_leader(world) or world.hosts[0]
+            if number % 2:
+                await leader.crash()
+                await asyncio.sleep(1)
+                await leader.start()
+            else:
+                world.network.isolate(leader.name, [host.name for host in world.hosts if host is not leader])
+                await asyncio.sleep(1)
+                world.network.heal()
+
+    async def scenario(world):
+        keys = [f"key {number}" for number in range(40)]
+        requests = [request(world, key, f"{origin}{n}") for origin in "ab" for n, key in enumerate(keys)]
+        _, *results = await asyncio.gather(faults(world), *requests)
+        async with client_of(world, "reader") as client:
+            marks = await client.call(Journal.read)
+        assert sorted(marks) == sorted(keys)
+        assert results == [f"{marks.index(key) + 1:08}" for key in keys] * 2
+        await wait_for_equal_states(world)
+
+    run_cluster(scenario, seed=seed, machine=Journal)
+    assert any(not isinstance(outcome, CallFailed) for outcome in unconfirmed), "no outcome was ever unknown"
