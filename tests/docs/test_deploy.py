@@ -34,6 +34,12 @@ def test_systemd_leaves_a_node_running_whose_snapshot_process_was_killed() -> No
     assert "OOMPolicy=continue" in (DEPLOY / "raftlog.service").read_text().splitlines()
 
 
+def test_systemd_starts_a_node_after_the_clock_is_set() -> None:
+    unit = (DEPLOY / "raftlog.service").read_text()
+    for setting in ("Wants", "After"):
+        assert re.search(rf"^{setting}=.*\btime-sync\.target\b", unit, re.MULTILINE)
+
+
 def test_systemd_does_not_restart_a_node_that_needs_an_operator() -> None:
     unit = (DEPLOY / "raftlog.service").read_text()
     never = re.search(r"^RestartPreventExitStatus=(.*)$", unit, re.MULTILINE)
