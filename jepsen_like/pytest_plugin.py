@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 SIMULATE = (
     "simulate(seeds=20, machine=..., faults=(), nodes=3, span='30s', deadline=10.0, limit='10min', model=None,"
-    " record=None, invariant=None, machine_faults=False, slow='20ms', another_process=True): run this async test on"
-    " a simulated cluster, once per seed (jepsen_like)"
+    " check=None, record=None, invariant=None, machine_faults=False, slow='20ms', another_process=True): run this"
+    " async test on a simulated cluster, once per seed (jepsen_like)"
 )
 RAFT_CLUSTER = (
     "raft_cluster(machine=statemachines.kv.KeyValue, nodes=3, disk='local', scope='function'): options of the fixture"
