@@ -22,7 +22,7 @@ CONNECTING_AT_ONCE = 12
 """Max clients per worker process that connect concurrently."""
 DEADLINE = 1.5
 _CONNECT_TIMEOUT = 3_600.0
-_REASON = re.compile(r"\((?:no link to \S+: )?(?P<reason>.*)\)")
+_REASON = re.compile(r"\((?:no connection to \S+: )?(?P<reason>.*)\)")
 
 
 async def _connect(address: str, clients: int) -> None:

@@ -138,7 +138,9 @@ class History:
 
     def _complete(self, kind: EventType, process: Hashable, value: Value, time: int, error: Value) -> None:
         invocation = self._open.pop(process, None)
-        assert invocation is not None, f"process {process!r} is answered ({kind.value}) and has nothing open"
+        assert invocation is not None, (
+            f"process {process!r} has a completion ({kind.value}) but no open operation"
+        )
         self.events.append(
             Event(kind, process, invocation.f, value, time, len(self.events), invocation.key, error)
         )
@@ -189,12 +191,14 @@ def pair_events(events: Sequence[Event]) -> list[Operation]:
             if event.f != invocation.f or (event.key is not None and event.key != invocation.key):
                 raise Malformed(
                     position,
-                    f"process {event.process} invoked {_describe(invocation)} and is answered about {_describe(event)}",
+                    f"process {event.process} invoked {_describe(invocation)} but has a completion for "
+                    f"{_describe(event)}",
                 )
             completion_of[invoked] = position
         elif event.type is not EventType.INFO:
             raise Malformed(
-                position, f"process {event.process} is answered ({event.type.value}) without an invocation"
+                position,
+                f"process {event.process} has a completion ({event.type.value}) without an invocation",
             )
     return [
         _operation(events, position, completion_of.get(position))

@@ -200,7 +200,7 @@ class RaftCluster:
             statuses = await self._cluster.statuses()
             names = {info.name: info.group for status in statuses.values() for info in status.machines}
             if machine and machine not in names and any(status.serving for status in statuses.values()):
-                raise ValueError(f"there is no machine {machine!r}, only {', '.join(names)}")
+                raise ValueError(f"there is no state machine {machine!r}, only {', '.join(names)}")
             leading.extend(
                 (group.term, name)
                 for name, status in statuses.items()
@@ -338,7 +338,9 @@ def raft_cluster(
             if further:
                 _wait(
                     loop,
-                    cluster.until("all machines are led", partial(_all_have_leaders, cluster, len(specs))),
+                    cluster.until(
+                        "all state machines have a leader", partial(_all_have_leaders, cluster, len(specs))
+                    ),
                 )
             yield RaftCluster(cluster, directory, loop)
         finally:
@@ -361,7 +363,8 @@ def _specs_by_name(machines: Sequence[Given]) -> dict[str, str]:
         name = flag.name or default_name(load_machine(flag.spec).name)
         if name in specs:
             raise BadMachine(
-                f"two machines are called {name}: give one another name, as in 'other={flag.spec}'"
+                f"two state machines are called {name}: give one of them a different name, as in "
+                f"'other={flag.spec}'"
             )
         if name_error := why_invalid_name(name):
             raise BadMachine(name_error)

@@ -144,8 +144,8 @@ def _machine(item: pytest.Function) -> Any:
         return item._request.getfixturevalue("machine")
     except pytest.FixtureLookupError:
         pytest.fail(
-            f"{item.name} names no machine: @pytest.mark.simulate(machine=...), or a fixture `machine` that gives"
-            " the class",
+            f"{item.name} names no state machine: @pytest.mark.simulate(machine=...), or a fixture "
+            "`machine` that gives the class",
             pytrace=False,
         )
 

@@ -97,7 +97,7 @@ class UserCode:
         try:
             if self.invariant is None or self.invariant(machines) is not False:
                 return None
-            return "the invariant answered False"
+            return "the invariant returned False"
         except Unsealed:
             raise
         except Exception as error:  # noqa: BLE001 - any exception of the user's invariant is a violation

@@ -252,7 +252,7 @@ def violation_from(error: BaseException, client: str, check_name: str) -> Violat
 def _explain(impossible: Impossible) -> str:
     """Explain why a history is not linearizable."""
     if not impossible.is_certain:
-        return f"no order of the calls up to {impossible.operation} explains their answers"
+        return f"no order of the calls up to {impossible.operation} explains their results"
     longest = max(impossible.prefixes, key=lambda prefix: len(prefix.order), default=None)
     if longest is None:
         return f"nothing explains {impossible.operation}"

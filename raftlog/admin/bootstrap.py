@@ -181,7 +181,9 @@ async def require_statuses(operator: Operator, addresses: Sequence[str]) -> dict
         raise CannotInitialise(f"{'; '.join(denied)}; nothing was changed")
     silent = [str(answer) for answer in answers.values() if isinstance(answer, Unreachable | Refused)]
     if silent:
-        raise NotReady(f"{'; '.join(silent)}. Every node of the new cluster must answer; nothing was changed")
+        raise NotReady(
+            f"{'; '.join(silent)}. Every node of the new cluster must respond; nothing was changed"
+        )
     return {address: answer for address, answer in answers.items() if isinstance(answer, StatusReply)}
 
 
@@ -285,7 +287,7 @@ def plan_initial_cluster(answers: Mapping[str, StatusReply], size: int) -> Boots
     if len(nodes) < size:
         raise NotReady(f"{len(nodes)} of {size} nodes are up")
     if len(nodes) > size:
-        raise CannotInitialise(f"{len(nodes)} nodes answer, and the initial cluster is to have {size}")
+        raise CannotInitialise(f"{len(nodes)} nodes respond, but the initial cluster must have {size}")
     ids = sorted(nodes)
     cluster = ClusterId(xxhash.xxh3_64_intdigest(struct.pack(f"<{len(ids)}Q", *ids)))
     return plan_bootstrap(dict(nodes[id] for id in ids), cluster)
@@ -335,8 +337,8 @@ def _refuse_different_releases(nodes: Mapping[str, StatusReply]) -> None:
         if len(set(releases.values())) > 1:
             listed = ", ".join(f"{release} at {address}" for address, release in releases.items())
             raise CannotInitialise(
-                f"the nodes have different releases of {name}, and their machine needs the same on all: {listed}; "
-                "nothing was changed"
+                f"the nodes have different releases of {name}, and their state machine needs the same "
+                f"release on all nodes: {listed}; nothing was changed"
             )
 
 
@@ -404,5 +406,5 @@ def _refuse_non_members(
     if outside:
         raise CannotInitialise(
             f"{', '.join(done)} belongs to cluster {cluster:016x} already, which does not name "
-            f"{', '.join(outside)}: a wiped or new node is no member of it; nothing was changed"
+            f"{', '.join(outside)}: a wiped or new node is not a member of that cluster; nothing was changed"
         )

@@ -63,7 +63,7 @@ class Unreachable(Portable, Exception):
     """No node responds at an address. The message gives the address and, if known, the reason."""
 
     def __init__(self, address: str, reason: str) -> None:
-        super().__init__(f"no node answers at {address}: {reason}")
+        super().__init__(f"no node responds at {address}: {reason}")
         self.address = address
         self.reason = reason
 
@@ -180,7 +180,7 @@ class Operator:
             if reply.leader:
                 return NewLeader(NodeId(reply.leader), reply.term)
             address = reply.ask
-        raise Refused(f"{address} refused: leadership is changing hands just now; try again")
+        raise Refused(f"{address} rejected the request: leadership is being transferred; try again")
 
     async def compare_states(self, address: str, group: GroupId, *, begin: bool) -> ComparisonProgress:
         """Start a comparison of all replicas' states if `begin` is set, and return the comparison's progress.
@@ -201,7 +201,7 @@ class Operator:
             if not reply.ask:
                 break
             address = reply.ask
-        raise Refused(f"{address} refused: no leader is known at the moment; try again")
+        raise Refused(f"{address} rejected the request: no leader is known at the moment; try again")
 
     async def manifest(self, address: str, group: GroupId) -> bytes:
         """Return the encoded manifest of a node's newest snapshot of a group.
@@ -329,8 +329,8 @@ class Operator:
             if isinstance(error, grpc.aio.AioRpcError) and error.code() is grpc.StatusCode.NOT_FOUND:
                 raise Absent(f"{address}: {reason}") from None
             if isinstance(error, grpc.aio.AioRpcError) and error.code() in DENIED:
-                raise Forbidden(f"{address} refused: {reason}") from None
-            raise Refused(f"{address} refused: {reason}") from None
+                raise Forbidden(f"{address} rejected the request: {reason}") from None
+            raise Refused(f"{address} rejected the request: {reason}") from None
 
     def _channel(self, address: str) -> grpc.aio.Channel:
         channel = self._channels.get(address)

@@ -132,7 +132,9 @@ def machines_suffix(names: Sequence[str], total: int) -> str:
     if total == 1:
         return ""
     return (
-        " (all machines)" if len(names) == total else f" (machine{'s' * (len(names) > 1)} {', '.join(names)})"
+        " (all state machines)"
+        if len(names) == total
+        else f" (state machine{'s' * (len(names) > 1)} {', '.join(names)})"
     )
 
 
@@ -159,7 +161,7 @@ def _differences(own: GroupStatus, cluster: GroupStatus) -> list[str]:
         if each.promote_when_ready:
             continue
         if each.id not in members:
-            differences.append(f"{each.name} is no member yet")
+            differences.append(f"{each.name} is not a member yet")
         elif (each.id in cluster.voters) != (each.id in own.voters):
             differences.append(
                 f"{each.name} {'still votes' if each.id in own.voters else 'has not caught up yet'}"

@@ -358,7 +358,7 @@ class LocalCluster:
         if late:
             names = ", ".join(self.names[node] for node in late)
             raise ClusterFailed(
-                f"{names} did not come to serve within {seconds:g} s; see {self.log_of(late[0])}"
+                f"{names} did not start serving within {seconds:g} s; see {self.log_of(late[0])}"
             )
 
     async def _wait_for_nodes(
@@ -507,7 +507,7 @@ class LocalCluster:
             )
 
         if late := await self._wait_for_nodes(nodes, answers):
-            raise ClusterFailed(f"{self.names[late[0]]} does not answer; see {self.log_of(late[0])}")
+            raise ClusterFailed(f"{self.names[late[0]]} does not respond; see {self.log_of(late[0])}")
 
     # -- processes
 
@@ -523,8 +523,9 @@ class LocalCluster:
                 cluster_file.write(self.directory)
                 return cluster_file
             raise ClusterFailed(
-                f"{self.directory} holds a cluster that runs {cluster_file.machine or 'the key-value store'}, not "
-                f"{self._machine}: take another directory"
+                f"{self.directory} holds a cluster that runs "
+                f"{cluster_file.machine or 'the key-value store'}, not {self._machine}: use another "
+                "directory"
             )
         return cluster_file
 

@@ -102,7 +102,8 @@ async def remove_machine(members: Members, name: str, *, timeout: float) -> Grou
     row = next((candidate for candidate in rows if candidate.name == name.strip().lower()), None)
     if row is None:
         raise ChangeNotDone(
-            f"the cluster has no machine {name!r}; it has: {', '.join(candidate.name for candidate in rows)}"
+            f"the cluster has no state machine {name!r}; it has: "
+            f"{', '.join(candidate.name for candidate in rows)}"
         )
     try:
         await _request_from_leader(
@@ -152,17 +153,18 @@ async def _check_on_all(
             case AddedMachine():
                 checked[node.name] = answer
             case Unreachable():
-                on_warning(f"{node.name} does not answer: it needs {flag.spec} too, once it is back")
+                on_warning(f"{node.name} does not respond: it needs {flag.spec} too, once it is back")
             case Refused() if not isinstance(answer, Forbidden):
-                raise ChangeNotDone(f"{node.name} cannot run it, so nothing was changed: {answer}")
+                raise ChangeNotDone(
+                    f"{node.name} cannot run the state machine, so nothing was changed: {answer}"
+                )
             case _:
                 raise answer
     for (first_name, first), (second_name, second) in pairwise(sorted(checked.items())):
         if (first.machine, first.code) != (second.machine, second.code):
             raise ChangeNotDone(
-                f"{first_name} and {second_name} have different code for {flag.spec}: "
-                "give all nodes the same, and restart one that "
-                "had imported the module before it changed"
+                f"{first_name} and {second_name} have different code for {flag.spec}: give all nodes the "
+                "same code, and restart any node that had imported the module before it changed"
             )
         if first.releases != second.releases:
             raise ChangeNotDone(

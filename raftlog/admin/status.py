@@ -59,7 +59,7 @@ def cluster_problem(answers: NodeStatuses) -> str | None:
     if not replies:
         if denied := next((answer for answer in answers.values() if isinstance(answer, Forbidden)), None):
             return str(denied)
-        return f"none of the nodes answers: {', '.join(answers)}"
+        return f"none of the nodes responds: {', '.join(answers)}"
     if all(not reply.cluster_id for reply in replies):
         return "the nodes wait to be initialised: run `raftlog init` with all their addresses"
     if len({reply.cluster_id for reply in replies if reply.cluster_id}) > 1:
@@ -73,7 +73,7 @@ def cluster_problem(answers: NodeStatuses) -> str | None:
     leaderless = [view.name for view in views if not view.has_quorum]
     if leaderless or not views:
         suffix = machines_suffix(leaderless, len(views) or 1)
-        return f"no leader is followed by a majority of the nodes that answer{suffix}"
+        return f"no leader is followed by a majority of the nodes that respond{suffix}"
     return None
 
 
@@ -98,7 +98,10 @@ def _divergence(view: GroupView) -> str | None:
     """Return an error message if replicas run different classes, or have different digests at the same index."""
     machines = sorted({status.machine for _, status in view.replicas})
     if len(machines) > 1:
-        return f"the nodes run different machines, {' and '.join(machines)}: start all of them with the same --machine"
+        return (
+            f"the nodes run different state machines, {' and '.join(machines)}: start all of them with the "
+            "same --machine"
+        )
     digests: dict[tuple[int, int, int], set[int]] = {}
     for _, group in view.replicas:
         made_by = group.applied, group.code, group.lineage
@@ -106,8 +109,8 @@ def _divergence(view: GroupView) -> str | None:
     for (applied, *_), distinct in sorted(digests.items()):
         if len(distinct) > 1:
             return (
-                f"replicas that have applied the log up to {applied} differ: the machine is not deterministic, or uses"
-                " a package of which nodes have different versions"
+                f"replicas that have applied the log up to {applied} differ: the state machine is not "
+                "deterministic, or uses a package of which nodes have different versions"
             )
     return None
 
@@ -209,8 +212,8 @@ def _different_runtimes(answers: NodeStatuses) -> Iterator[str]:
         if len(set(releases.values())) > 1:
             listed = ", ".join(f"{name} {release}" for name, release in releases.items())
             yield (
-                f"warning: different releases of {dependency} ({listed}): replicas come to differ where the machine "
-                "depends on it; install the same on all nodes"
+                f"warning: different releases of {dependency} ({listed}): replicas diverge if the state "
+                "machine depends on the difference; install the same release on all nodes"
             )
 
 
@@ -224,7 +227,7 @@ def _group_warnings(view: GroupView, first: GroupView) -> Iterator[str]:
         if not any(
             f"(group {view.group})" in impairment for impairment in node.impairments
         ):  # else it says why
-            yield f"{node.name} has yet to start what the cluster lists"
+            yield f"{node.name} has not started all of the cluster's state machines yet"
     if view is not first and view.replicas and (pending := view.pending_change(first.newest)):
         yield f"a change of members is under way, so keep leaving nodes running: {pending}"
 
@@ -252,9 +255,9 @@ def _waiting_versions(view: GroupView) -> Iterator[str]:
         if any(version > in_force for version in supported.values()):
             late = ", ".join(name for name, version in supported.items() if version <= in_force)
             waits = (
-                f"it rises when {late} can do more"
+                f"it rises when {late} can run a higher one"
                 if late
-                else "it rises when every member has said that it can"
+                else "it rises when every member has reported support for a higher one"
             )
             yield f"{label} {in_force} is in force: {waits} (`raftlog docs upgrading`)"
 
@@ -273,8 +276,9 @@ def _different_code(view: GroupView) -> Iterator[str]:
         )
     if others := [node.name for node in differing if node.name not in upgrading]:
         yield (
-            f"{', '.join(others)} and the leader {leader.node.name} run different code of {leader.status.machine}: "
-            "their states are compared once all run the same (`raftlog docs class-upgrades`)"
+            f"{', '.join(others)} and the leader {leader.node.name} run different code of "
+            f"{leader.status.machine}: their states are compared once all run the same code (`raftlog docs "
+            "class-upgrades`)"
         )
 
 
@@ -288,8 +292,9 @@ def _silent_voters(view: GroupView) -> Iterator[str]:
         for node, _ in view.replicas:
             if node.node_id in silent:
                 yield (
-                    f"the leader {leader.name} does not hear {node.name}, which answers here: until it does, there is "
-                    "one voter less; check addresses and certificates, and what the logs of both say"
+                    f"the leader {leader.name} gets no messages from {node.name}, which responds to this "
+                    "command: the cluster has one voter fewer meanwhile; check addresses and certificates, "
+                    "and the logs of both nodes"
                 )
 
 

@@ -262,7 +262,7 @@ class Archive:
                 chosen, key=lambda history: history.group
             ):  # group 0 decides which others exist
                 if history.group not in cut.pasts:
-                    raise NotArchived(f"the cluster had no machine {history.name} at that moment")
+                    raise NotArchived(f"the cluster had no state machine {history.name} at that moment")
                 last = cut.pasts[history.group].position
                 taken_out = self._resolve_skipped(
                     history, [command for command in commands if command.machine in ("", history.name)], last
@@ -386,7 +386,7 @@ class Archive:
         for command in sorted(commands, key=lambda command: command[1:]):
             if command.machine not in ("", history.name):
                 raise ArchiveError(
-                    f"{command} is not a command of {history.name}: replay one machine at a time"
+                    f"{command} is not a command of {history.name}: replay one state machine at a time"
                 )
             entry = history.command_entry(command)
             if not history.commands(entry) or Position(command.entry, command.ordinal) >= last:

@@ -211,8 +211,8 @@ class Audit:
                 ]
                 self._report(
                     "restore",
-                    f"{where} differs after a restore from a snapshot: {original_machine.method_of(query)} answers "
-                    f"{texts[0]}, but then {texts[1]}",
+                    f"{where} differs after a restore from a snapshot: {original_machine.method_of(query)} "
+                    f"returns {texts[0]}, but then {texts[1]}",
                 )
         return applier
 
@@ -237,8 +237,8 @@ class Audit:
             command_text = self._describe_command(original, entry, len(results) - 1)
             self._report(
                 "determinism",
-                f"the nodes of the run answered otherwise than the same log does now, up to {command_text}: "
-                f"{self.causes.find(entry.index)}",
+                "the nodes of the run returned different results than the same log does now, up to "
+                f"{command_text}: {self.causes.find(entry.index)}",
             )
 
     def _check_view(self, original: Applier, entry: Entry) -> None:
@@ -346,8 +346,8 @@ class Audit:
             for replica_results in (results, other_results)
         )
         return (
-            f"{self._describe_command(original, entry, differing_ordinals[0])} answers"
-            f" {original_text}, but {other_text}"
+            f"{self._describe_command(original, entry, differing_ordinals[0])} returns {original_text}, but "
+            f"{other_text}"
         )
 
     def _describe_command(self, original: Applier, entry: Entry, ordinal: int) -> str:
@@ -390,7 +390,9 @@ class Audit:
             changed = None not in (state, self._hash_before) and state != self._hash_before
             if isinstance(error, OverflowError) and "serialize" in str(error):
                 place = self._location(context, location_of_return)
-                reason = f"answers with a number of more than 64 bits{place}: limit it, or make it a Decimal or str"
+                reason = (
+                    f"returns a number of more than 64 bits{place}: limit it, or make it a Decimal or str"
+                )
             else:
                 reason = f"raised {describe_fault(error, changed=changed)}"
             self._report("fault", f"{command_text} {reason}", error, changed_state=changed, after=this_call)
@@ -429,10 +431,11 @@ class Audit:
             else:
                 method.call.decode_result(result.body)
                 if changes_when_decoded(method.call.decode_result, result.body):
-                    self._report("result", f"{command_text} answers with {_CHANGED_OBJECT}{place()}")
+                    self._report("result", f"{command_text} returns {_CHANGED_OBJECT}{place()}")
         except ValueError as error:
             self._report(
-                "result", f"{command_text} answered what its annotation does not promise: {error}{place()}"
+                "result",
+                f"{command_text} returned a value that does not match its annotation: {error}{place()}",
             )
 
     def _time_command(

@@ -229,7 +229,7 @@ class Replicas:
     def _broken_invariant(self, machine: StateMachine) -> str | None:
         assert self._invariant is not None, "the user gave no invariant"
         try:
-            return "the invariant answered False" if self._invariant([machine]) is False else None
+            return "the invariant returned False" if self._invariant([machine]) is False else None
         except Exception as error:  # noqa: BLE001 - any exception of the user's invariant is a violation
             return describe(error)
 

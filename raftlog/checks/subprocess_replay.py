@@ -117,8 +117,8 @@ class ReplayProcess:
             self._machine = describe_machine(machine)
         except NotImportable as reason:
             raise CannotImport(
-                "no other process can import the machine and show whether it depends on the hash seed:"
-                f" {reason}; define it at the top of a file, or leave that check out with {left_out_by}"
+                "no other process can import the state machine and show whether it depends on the hash "
+                f"seed: {reason}; define it at the top of a file, or leave that check out with {left_out_by}"
             ) from None
         self._worker: Worker | None = None
 
@@ -258,7 +258,7 @@ class ReplayProcess:
                 result_text(self._make(), step.body, step.result) for step in differing_steps
             )
             consequence = (
-                f"answers {altered_text}, not {original_text}"
+                f"returns {altered_text}, not {original_text}"
                 if original_text != altered_text
                 else "leaves another state"
             )
@@ -287,7 +287,7 @@ class ReplayProcess:
         remote_trace = self.replay(log, wanted=step_number, begins_with=begins_with)
         if local_step.result != remote_step.result:
             texts = [result_text(machine, local_step.body, step.result) for step in (local_step, remote_step)]
-            text = f"{self._name(local_step)} answers {texts[0]} here and {texts[1]} {where}"
+            text = f"{self._name(local_step)} returns {texts[0]} here and {texts[1]} {where}"
         else:
             text = (
                 f"{self._name(local_step)} leaves another state"

@@ -302,7 +302,8 @@ def _choose_group(
     if len(matches) != 1:
         machines = ", ".join(f"{names[group]} ({class_of[group]})" for group in names)
         raise LookupError(
-            f"{backup} has the machines {machines}: name one of them, as in machine={names[max(matches or names)]!r}"
+            f"{backup} has the state machines {machines}: name one of them, as in "
+            f"machine={names[max(matches or names)]!r}"
         )
     return matches[0]
 

@@ -160,7 +160,8 @@ def _print_error(error: Exception, invocation: Invocation) -> None:
         click.echo(f"Try '{error.ctx.command_path} --help'.", err=True)
     if exit_code_of(error) == Exit.UNREACHABLE and DEFAULT_ADDRESS in text:
         click.echo(
-            f"Nodes that are not at {DEFAULT_ADDRESS} are named by --dir, by address, or in {NODES_VARIABLE}.",
+            f"If the nodes are not at {DEFAULT_ADDRESS}, name them with --dir, by address, or in "
+            f"{NODES_VARIABLE}.",
             err=True,
         )
     if invocation.json:
@@ -171,10 +172,10 @@ def _print_error(error: Exception, invocation: Invocation) -> None:
 def _error_message(error: Exception) -> str:
     text = " ".join(str(error).split())
     if isinstance(error, MachineError):
-        return f"the machine refused: {text}"
+        return f"the state machine rejected the request: {text}"
     if isinstance(error, OSError) and error.strerror:
         subject = error.filename or (
-            "standard output" if error.errno in _WRITE_ERRORS else "the system refused"
+            "standard output" if error.errno in _WRITE_ERRORS else "operating system error"
         )
         return f"{subject}: {error.strerror}"
     is_raftlog_error = type(error).__module__.partition(".")[0] == "raftlog"

@@ -87,6 +87,6 @@ def difference_lines(differences: Differences) -> Iterator[str]:
         else "the state is the same"
     )
     yield (
-        f"{differences.machine}: {differences.count:,} of {differences.commands:,} "
-        f"commands answer otherwise; at the end {state}"
+        f"{differences.machine}: {differences.count:,} of {differences.commands:,} commands return a "
+        f"different result; at the end {state}"
     )

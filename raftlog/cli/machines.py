@@ -60,7 +60,8 @@ def find_machines(flags: Sequence[str]) -> dict[str, type[StateMachine]]:
             raise click.UsageError(str(error)) from error
         if (name := flag.name or default_name(machine.name)) in classes:
             raise click.UsageError(
-                f"two machines are called {name}: give one another name, as in other={flag.spec}"
+                f"two state machines are called {name}: give one of them a different name, as in "
+                f"other={flag.spec}"
             )
         classes[name] = machine
     return classes
@@ -85,7 +86,8 @@ def listed_machine_loader(
     names = [group.name for group in listed.groups]
     if unknown := sorted(set(overrides) - {*names, *listed.removed_names}):
         raise click.UsageError(
-            f"the cluster has no machine {unknown[0]!r} after its first; it has: {', '.join(names) or 'none'}"
+            f"the cluster has no state machine {unknown[0]!r} other than its first; it has: "
+            f"{', '.join(names) or 'none'}"
         )
 
     def load(group: ListedGroup) -> type[StateMachine]:
@@ -93,7 +95,7 @@ def listed_machine_loader(
             return load_listed_machine(group, overrides)
         except BadMachine as error:
             raise click.UsageError(
-                f"the machine {group.name}: {error}. After the first machine's flag, --machine "
+                f"the state machine {group.name}: {error}. After the first state machine's flag, --machine "
                 f"{group.name}=module:Class names its class"
             ) from error
 
@@ -114,7 +116,7 @@ def read_directory(client: BlockingCalls, level: Level = Level.LINEARIZABLE) -> 
         return msgspec.msgpack.decode(result.body, type=MachineDirectory)
     if result.kind is Kind.BAD_COMMAND:
         return None
-    raise call_error("the list of machines", result)
+    raise call_error("the list of state machines", result)
 
 
 def runs_only(client: BlockingCalls, kind: str) -> bool:
@@ -154,6 +156,6 @@ def _choose(directory: MachineDirectory | None, name: str, kind: str) -> str:
     if name:
         served = directory.named(name)
         if kind and kind not in served.classes:
-            raise NoSuchMachine(f"the machine {served.name} runs {served.classes[0]}, not {kind}")
+            raise NoSuchMachine(f"the state machine {served.name} runs {served.classes[0]}, not {kind}")
         return served.name
     return directory.of_class(kind).name

@@ -48,7 +48,7 @@ def run_query(words: Sequence[str], find_past: FindPast, *, json: bool) -> None:
     root = click.get_current_context().find_root()
     if not words:
         raise click.UsageError(
-            'say what to ask, such as: sql "select ...", kv get KEY, call QUERY, python EXPRESSION'
+            'give a query, such as: sql "select ...", kv get KEY, call QUERY, python EXPRESSION'
         )
     command = _ARCHIVE_ONLY_COMMANDS.get(words[0]) or plugin_command(words[0])
     if command is None:

@@ -118,7 +118,7 @@ class Client(Calls):
         )
         # Validate the arguments now, so that a mistake fails here instead of as a timeout later.
         if machine and group is not None:
-            raise ValueError("a machine has one group: give its name or its number, not both")
+            raise ValueError("a state machine has one group: give its name or its number, not both")
         if not SHORTEST_TTL <= session_ttl * 1_000 <= LONGEST_TTL:
             raise ValueError(f"session_ttl is {session_ttl:g} s: a session is kept for 1 to 86,400 s")
         self._target = checked_target(addresses)

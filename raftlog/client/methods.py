@@ -166,7 +166,7 @@ class Calls:
         """
         body = encode_call(query, *args, **kwargs)
         if not is_query(query):
-            raise TypeError(f"{query.name} is a command: only a query's answer has a position")
+            raise TypeError(f"{query.name} is a command: only a query's result has a position")
         result, position, expires_at = MISROUTED, BEGINNING, _now() + self._deadline
         while result is MISROUTED:
             if isinstance(engine := await self._engine_for(query.call, expires_at), Result):

@@ -126,7 +126,7 @@ class _PipelineRoute:
             first, *others = {self._router().group_of(*target) for target in targets}
         except NoSuchMachine as error:
             return str(error)
-        return "there is no order between machines: make a pipeline for each" if others else first
+        return "there is no order between state machines: make a pipeline for each" if others else first
 
     def _on_directory(self, encoded: bytes) -> None:
         assert self._running is not None, "only a running engine receives a directory"

@@ -82,8 +82,8 @@ class Versions(msgspec.Struct, frozen=True, array_like=True):
         if self.level >= MANY_GROUPS:
             return ""
         return (
-            f"the cluster is at feature level {self.level}, and several machines need {MANY_GROUPS}: upgrade every "
-            "node first (`raftlog docs upgrading`)"
+            f"the cluster is at feature level {self.level}, and several state machines need {MANY_GROUPS}: "
+            "upgrade every node first (`raftlog docs upgrading`)"
         )
 
     def why_unsupported(self, needs: "Versions") -> str:
@@ -95,8 +95,9 @@ class Versions(msgspec.Struct, frozen=True, array_like=True):
             )
         if self.command_version < needs.command_version:
             return (
-                f"the group speaks version {needs.command_version} of its machine, and this node's class has version"
-                f" {self.command_version}: start it with the class of that version, or a later one"
+                f"the group runs version {needs.command_version} of its state machine, and this node's "
+                f"class has version {self.command_version}: start it with the class of that version, or a "
+                "later one"
             )
         return ""
 

@@ -55,7 +55,7 @@ class MachineDirectory(msgspec.Struct, frozen=True):
         for machine in self.machines:
             if machine.name == name.strip().lower():
                 return machine
-        raise NoSuchMachine(f"the cluster has no machine {name!r}; it has: {self._listing}")
+        raise NoSuchMachine(f"the cluster has no state machine {name!r}; it has: {self._listing}")
 
     def of_group(self, group: GroupId) -> ServedMachine | None:
         """Return the state machine of a group, or None if the group does not exist."""
@@ -94,7 +94,8 @@ class MachineDirectory(msgspec.Struct, frozen=True):
             return self.machines[0]
         if not candidates:
             raise NoSuchMachine(
-                f"the cluster has no machine {description}; it has: {self._listing}. `raftlog machine add` adds one"
+                f"the cluster has no state machine {description}; it has: {self._listing}. `raftlog machine "
+                "add` adds one"
             )
         routable = [machine for machine in candidates if not machine.by_name_only]
         if len(candidates) > 1:
@@ -103,7 +104,7 @@ class MachineDirectory(msgspec.Struct, frozen=True):
             return routable[0]
         names = ", ".join(machine.name for machine in candidates)
         raise NoSuchMachine(
-            f"it is unclear which machine {description} is meant: name one of {names}, as in "
+            f"it is unclear which state machine {description} is meant: name one of {names}, as in "
             f"client.machine({candidates[0].name!r}) or --machine {candidates[0].name}"
         )
 

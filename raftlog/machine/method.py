@@ -93,8 +93,9 @@ class Method(Generic[Direct, Wire, R_co]):
             return self.function(machine, *args, **kwargs)
         name, has_arguments = self.__qualname__, machine is not None or args or kwargs
         raise TypeError(
-            f"{name} is called without a machine: write `client.call({name}{', ...' if has_arguments else ''})` "
-            "to have a cluster run it, or call it on an instance"
+            f"{name} is called without a state machine instance: write "
+            f"`client.call({name}{', ...' if has_arguments else ''})` to have a cluster run it, or call it "
+            "on an instance"
         )
 
     def __reduce__(self) -> str:

@@ -40,7 +40,10 @@ def why_invalid_name(name: str) -> str | None:
     """Return why a state machine's name is invalid, or None. Names must be safe in shells, URLs and roles."""
     if _NAME.fullmatch(name):
         return None
-    return f"{name!r} is no name for a machine: use a lowercase letter, then up to 63 of a-z, 0-9, _ and -"
+    return (
+        f"{name!r} is not a valid name for a state machine: use a lowercase letter, then up to 63 of a-z, "
+        "0-9, _ and -"
+    )
 
 
 def default_name(machine: str) -> str:
@@ -67,8 +70,9 @@ def why_not_importable(spec: str) -> str | None:
         return None
     name = path.rpartition("<locals>.")[2]
     return (
-        f"machine {spec!r} is defined {where}, and nodes are separate processes that cannot import it from there: "
-        f"define the class at the top level of a file such as app.py, import it from that file, and name it app:{name}"
+        f"state machine {spec!r} is defined {where}, and nodes are separate processes that cannot import it "
+        "from there: define the class at the top level of a file such as app.py, import it from that file, "
+        f"and name it app:{name}"
     )
 
 

@@ -394,7 +394,7 @@ def _check_method_names(cls: type[Machine], methods: Mapping[str, Method[..., ..
             )
         if any(name in vars(base) for base in Machine.__mro__) or name in StateMachine.__annotations__:
             raise MachineRefused(
-                f"{cls.__name__}.{name} is part of every machine: give the method another name"
+                f"{cls.__name__}.{name} is part of every state machine: give the method another name"
             )
         if method.name != name:
             raise MachineRefused(

@@ -41,7 +41,7 @@ def log_event(event: Event, group: GroupId, on_event: OnEvent) -> None:
             on_event(text, {"group": group, "peer": f"{event.peer:016x}"})
         case MessageRefused():
             fields = {"group": group, "peer": f"{event.sender:016x}"}
-            on_event(f"refused a message: {event.reason}", fields)
+            on_event(f"rejected a message: {event.reason}", fields)
         case Forgot():
             text = (
                 f"an older copy of its data directory was put back: its log ended with {event.last}, and it had "
@@ -52,7 +52,7 @@ def log_event(event: Event, group: GroupId, on_event: OnEvent) -> None:
             text = "has again all it ever acknowledged: votes and may lead"
             on_event(text, {"group": group, "index": event.at})
         case SnapshotContradicts():
-            text = f"refused a fetched snapshot: {event.reason}"
+            text = f"rejected a fetched snapshot: {event.reason}"
             on_event(text, {"group": group, "at": str(event.at)})
         case MembershipChanged():
             members = event.membership
@@ -73,12 +73,14 @@ def log_event(event: Event, group: GroupId, on_event: OnEvent) -> None:
             on_event(difference_text(difference), {"group": group})
         case NoStateRight():
             text = (
-                "no two nodes have the same state, so the machine is not deterministic: the others take over the "
-                "leader's; test the class with raftlog.check_machine"
+                "no two nodes have the same state, so the state machine is not deterministic: the other "
+                "nodes copy the leader's state; test the class with raftlog.check_machine"
             )
             on_event(text, {"group": group, "index": event.at})
         case Fenced():
-            text = f"fenced: {event.reason}; it answers no queries, and takes its state from a peer"
+            text = (
+                f"fenced: {event.reason}; this replica serves no queries, and fetches its state from a peer"
+            )
             on_event(text, {"group": group})
         case ReleaseOutdated():
             on_event(f"takes no further entries: {event.reason}", {"group": group, "index": event.at})

@@ -100,14 +100,13 @@ class DiskMonitor:
         wal = self._context.wal
         if wal.full:
             yield (
-                f"{self._full_message}: {wal.allocation_error}. It takes no commands "
-                "and leads only if no node with space can; "
-                "this ends by itself once there is space"
+                f"{self._full_message}: {wal.allocation_error}. The node accepts no commands and leads only "
+                "if no node with space can; this ends by itself once there is space"
             )
         if self.slow:
             yield (
                 f"{self._slow_message(hangs=self.hangs)}: a write takes longer than an election timeout. "
-                "It leads only if no other node can; this ends with the first prompt write"
+                "The node leads only if no other node can; this ends with the first fast write"
             )
         if META_GROUP in self._replicas:
             yield from _full_followers(self._replicas[META_GROUP].raft)

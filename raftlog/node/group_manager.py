@@ -161,7 +161,7 @@ class GroupManager:
         yield from self._rejections
         for group in self.listed.groups:
             if problem := self._problems.get(group.id):
-                yield f"it does not run the machine {group.name} (group {group.id}): {problem}"
+                yield f"it does not run the state machine {group.name} (group {group.id}): {problem}"
 
     async def catch_up(self) -> bool:
         """Wait until `listed` is up to date. Return False if group 0 has no leader to confirm that."""
@@ -215,7 +215,7 @@ class GroupManager:
             await asyncio.sleep(_DECLARED_SECONDS)
         for name in self._declared:
             if name in self.listed.removed_names and all(group.name != name for group in self.listed.groups):
-                message = f"the machine {name} was removed: only `raftlog machine add` can add it again"
+                message = f"the state machine {name} was removed: only `raftlog machine add` can add it again"
                 self._on_event(message, {})
         self._declared = {}
         self._meta_replica.context.schedule_full_run()
@@ -234,7 +234,7 @@ class GroupManager:
         except MachineNotChanged as refused:
             missing_names = ", ".join(self.awaited)
             self._rejections.append(
-                f"it was started with machines that cannot be added ({missing_names}): {refused}"
+                f"it was started with state machines that cannot be added ({missing_names}): {refused}"
             )
             return True
         return not self.awaited
@@ -315,9 +315,9 @@ class GroupManager:
     def _open(self, listed: ListedGroup, machine: MakeMachine | str) -> None:
         problem = machine if isinstance(machine, str) else self._try_to_open(listed.id, machine)
         if problem and problem != self._problems.get(listed.id):
-            self._on_event(f"cannot run the machine {listed.name}: {problem}", {"group": listed.id})
+            self._on_event(f"cannot run the state machine {listed.name}: {problem}", {"group": listed.id})
         elif not problem:
-            self._on_event(f"runs the machine {listed.name}", {"group": listed.id})
+            self._on_event(f"runs the state machine {listed.name}", {"group": listed.id})
         self._problems[listed.id], self._directory = problem, None
 
     def _try_to_open(self, group: GroupId, machine: MakeMachine) -> str:
@@ -388,7 +388,7 @@ async def remove_machine(meta_replica: Replica, directory: MachineDirectory, nam
         raise MachineNotChanged(str(error)) from None
     if group == META_GROUP:
         raise MachineNotChanged(
-            f"{name} is the cluster's first machine, whose log lists all others: it stays"
+            f"{name} is the cluster's first state machine, whose log lists all others: it cannot be removed"
         )
     (result,) = await _propose(meta_replica, encode_call(Groups.remove, group))
     decode_result(Groups.remove, result)
@@ -404,7 +404,7 @@ async def catch_up(meta_replica: Replica) -> None:
     meta_replica.context.schedule_run()
     refused: Result | None = await future_of_callback(partial(meta_replica.read, Level.LINEARIZABLE))
     if refused is not None:
-        raise call_error("the list of machines", refused)
+        raise call_error("the list of state machines", refused)
 
 
 async def _propose(meta_replica: Replica, *bodies: bytes) -> Sequence[Result]:

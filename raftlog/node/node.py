@@ -80,7 +80,9 @@ FULL_RUN_HEARTBEATS = 2
 """The max heartbeat intervals between two full runs of a busy replica. A leader has one with each heartbeat."""
 
 _client_address = attrgetter("client_address")
-_NOT_FOR_CLIENTS = refusal(Kind.BAD_COMMAND, "operators change the list of machines: see `raftlog machine`")
+_NOT_FOR_CLIENTS = refusal(
+    Kind.BAD_COMMAND, "only operators can change the list of state machines: see `raftlog machine`"
+)
 _machine_number, _first = attrgetter("machine"), itemgetter(0)
 
 
@@ -188,7 +190,7 @@ class Node:
             raise ValueError(f"node {identity.node:016x} waits to be initialised: there is no log to run yet")
         unlisted = (META_GROUP,) if load_machine is not load_nothing or wal.listed.changes else wal.groups()
         if missing := [group for group in unlisted if group not in machines]:
-            raise ValueError(f"no machine was given for the groups {missing} of this log")
+            raise ValueError(f"no state machine was given for the groups {missing} of this log")
         # The ports and settings that all groups share.
         self.boot = boot
         self.level = level
@@ -369,7 +371,9 @@ class Node:
 
     def _log_long_call(self, description: str, seconds: float) -> None:
         self._on_event(
-            f"{description} has been running for {seconds:g} s, and all calls of its machine wait for it", {}
+            f"{description} has been running for {seconds:g} s, and all calls of its state machine wait for "
+            "it",
+            {},
         )
 
     async def drain(self, grace: float) -> None:
@@ -513,7 +517,7 @@ class Node:
         """
         listed = self.machines.listed
         if listed.was_removed(group):
-            return refusal(Kind.FAILED, f"the machine of group {group} was removed from the cluster")
+            return refusal(Kind.FAILED, f"the state machine of group {group} was removed from the cluster")
         may_appear = expected or listed.find(group) is not None
         return refusal(Kind.FAILED, str(NoSuchGroup(group)), retry_after=self.settings.heartbeat * may_appear)
 
@@ -529,7 +533,7 @@ class Node:
     def _directory_reply(self) -> Result:
         """Return the encoded directory of state machines, without touching group 0's state, which may be busy."""
         if awaited := self.machines.awaited:
-            reason = f"the cluster is just adding the machines {', '.join(awaited)}"
+            reason = f"the cluster is still adding the state machines {', '.join(awaited)}"
             return refusal(Kind.FAILED, reason, retry_after=self.settings.heartbeat)
         return Result(Kind.OK, msgspec.msgpack.encode(self.machines.directory))
 
@@ -705,7 +709,7 @@ class Node:
     def _append_machine_name(self, group: GroupId, sentence: str) -> str:
         """Append the name of the group's state machine to a message, if the node runs several groups."""
         machine = self.machines.directory.of_group(group) if len(self._replicas) > 1 else None
-        return sentence if machine is None else f"{sentence} (machine {machine.name})"
+        return sentence if machine is None else f"{sentence} (state machine {machine.name})"
 
     def measures(self) -> NodeMeasures:
         """Collect the counters and problem flags of this node and its groups, for metrics."""

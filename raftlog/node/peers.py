@@ -358,6 +358,6 @@ class DirectoryCopies:
         for node, (address, refused_at) in sorted(self._refused.items()):
             if node in names and now - refused_at < self._expiry:
                 yield (
-                    f"a copy of the data directory of {names[node]} runs at {address}, and is refused: stop it and "
-                    "delete that copy"
+                    f"a copy of the data directory of {names[node]} runs at {address}, and is rejected: "
+                    "stop it and delete that copy"
                 )

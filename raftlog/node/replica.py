@@ -210,7 +210,7 @@ class Replica:
     async def end(self) -> None:
         """Shut down a removed group: answer all callers, and wait until the replica no longer uses any file."""
         self._has_ended = True
-        self.close("its machine was removed from the cluster")
+        self.close("its state machine was removed from the cluster")
         self.context.writer.discard(self.group)
         await self.snapshot_schedule.end()
         await self.context.cancel_tasks()
@@ -655,7 +655,7 @@ class Replica:
         messages = []
         if reason:
             advice = "where no peer is healthy any more, see `raftlog docs lost-quorum`"
-            messages.append(f"fenced, it answers no queries until it has a peer's state ({advice}): {reason}")
+            messages.append(f"fenced, it serves no queries until it has a peer's state ({advice}): {reason}")
         messages += (
             [f"it takes no further entries: {lacks}"] if (lacks := self.raft.state.unsupported_reason) else []
         )

@@ -72,13 +72,17 @@ class ConnectionLimit:
             return None
         if time.monotonic() - self._logged_at >= _LOG_SECONDS:
             self._logged_at = time.monotonic()
-            self._log(f"refuses connections: {self._limit_description}")
+            self._log(f"rejects connections: {self._limit_description}")
         return f"this node {self._limit_description}: ask another node, or close some"
 
     @property
     def warning(self) -> str | None:
         """A warning for operators while the limit is reached; otherwise None."""
-        return f"it {self._limit_description}, and refuses more" if self.count >= self.max_served else None
+        return (
+            f"it {self._limit_description}, and rejects new connections"
+            if self.count >= self.max_served
+            else None
+        )
 
     @property
     def _limit_description(self) -> str:

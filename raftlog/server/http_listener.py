@@ -49,7 +49,7 @@ class HttpListener:
         else:
             await self._serve(None)
         self._spawn(self._poller.run())
-        self._context.log("answers HTTP requests", url=f"{self._scheme}://{self.address}")
+        self._context.log("serves HTTP requests", url=f"{self._scheme}://{self.address}")
 
     async def close(self) -> None:
         """Reject new requests, and end those in flight within two seconds. Idempotent."""

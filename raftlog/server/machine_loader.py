@@ -78,13 +78,13 @@ def load_machine(spec: str) -> type[StateMachine]:
     module_name, colon, class_name = spec.partition(":")
     if not (colon and module_name and class_name):
         raise BadMachine(
-            f"machine {spec!r} is not written as module:Class, such as statemachines.kv:KeyValue, and is none of "
-            f"{', '.join(SHORT_NAMES)}"
+            f"state machine {spec!r} is not written as module:Class, such as statemachines.kv:KeyValue, and "
+            f"is none of {', '.join(SHORT_NAMES)}"
         )
     if "/" in module_name or module_name.endswith(".py"):
         name = module_name.removesuffix(".py").strip("./").replace("/", ".")
         raise BadMachine(
-            f"machine {spec!r} names a file: write its module as in an import, {name}:{class_name}"
+            f"state machine {spec!r} names a file: write its module as in an import, {name}:{class_name}"
         )
     return _validate_class(spec, _resolve_attribute(spec, _import_module(spec, module_name), class_name))
 
@@ -98,14 +98,16 @@ def _import_module(spec: str, name: str) -> object:
         if error.name is not None and (name == error.name or name.startswith(error.name + ".")):
             raise BadMachine(
                 why_not_importable(spec)
-                or f"machine {spec!r}: there is no module {error.name!r};"
-                " run from the directory that holds it, or install it"
+                or f"state machine {spec!r}: there is no module {error.name!r}; run from the directory "
+                "that holds it, or install it"
             ) from error
         raise BadMachine(
-            f"machine {spec!r}: its module needs {error.name!r}, which is not installed"
+            f"state machine {spec!r}: its module needs {error.name!r}, which is not installed"
         ) from error
     except (Exception, SystemExit) as error:  # a user's module may raise anything
-        raise BadMachine(f"machine {spec!r}: its module failed to load: {describe_error(error)}") from error
+        raise BadMachine(
+            f"state machine {spec!r}: its module failed to load: {describe_error(error)}"
+        ) from error
 
 
 def _resolve_attribute(spec: str, module: object, path: str) -> object:
@@ -114,7 +116,7 @@ def _resolve_attribute(spec: str, module: object, path: str) -> object:
         if not hasattr(attribute, name):
             raise BadMachine(
                 why_not_importable(spec)
-                or f"machine {spec!r}: the module has no {path!r}; it has: {_machines_in(module)}"
+                or f"state machine {spec!r}: the module has no {path!r}; it has: {_machines_in(module)}"
             )
         attribute = getattr(attribute, name)
     return attribute
@@ -122,21 +124,21 @@ def _resolve_attribute(spec: str, module: object, path: str) -> object:
 
 def _validate_class(spec: str, candidate: object) -> type[StateMachine]:
     if not (isinstance(candidate, type) and issubclass(candidate, StateMachine)):
-        raise BadMachine(f"machine {spec!r} is not a state machine: make it a subclass of raftlog.Machine")
+        raise BadMachine(f"{spec!r} is not a state machine: make it a subclass of raftlog.Machine")
     if inspect.isabstract(candidate):
         missing = ", ".join(sorted(candidate.__abstractmethods__))
-        raise BadMachine(f"machine {spec!r} is incomplete: it does not define {missing}")
+        raise BadMachine(f"state machine {spec!r} is incomplete: it does not define {missing}")
     if needed := _required_parameters(candidate):
         raise BadMachine(
-            f"machine {spec!r} cannot be made without arguments, and its __init__ wants {', '.join(needed)}: "
-            "give them defaults, or serve a subclass that gives them"
+            f"state machine {spec!r} cannot be created without arguments, and its __init__ requires "
+            f"{', '.join(needed)}: give them defaults, or serve a subclass that passes them"
         )
     try:
         check_restorable(candidate)
     except MachineRefused as error:
-        raise BadMachine(f"machine {spec!r} cannot be served: {error}") from error
+        raise BadMachine(f"state machine {spec!r} cannot be served: {error}") from error
     except (Exception, SystemExit) as error:
-        raise BadMachine(f"machine {spec!r}: its __init__ raised {describe_error(error)}") from error
+        raise BadMachine(f"state machine {spec!r}: its __init__ raised {describe_error(error)}") from error
     return candidate
 
 

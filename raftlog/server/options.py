@@ -177,7 +177,8 @@ class ServeOptions:
                 raise BadOptions(name_error)
         if len(self.machine.name.encode()) > MAX_NAME_BYTES:
             raise BadOptions(
-                f"the machine's name {self.machine.name[:40]}... is longer than {MAX_NAME_BYTES} bytes: shorten it"
+                f"the state machine's name {self.machine.name[:40]}... is longer than {MAX_NAME_BYTES} "
+                "bytes: shorten it"
             )
         check_name(self.display_name)
 
@@ -228,7 +229,7 @@ class ServeOptions:
         if tls is not None and certified:
             everyone = f"everyone with a certificate of {tls.ca}"
         else:
-            everyone = f"everyone {'on this machine' if self.listen.loopback else 'who can connect'}"
+            everyone = f"everyone {'on this host' if self.listen.loopback else 'who can connect'}"
         return Access(
             self.access,
             certified=certified,

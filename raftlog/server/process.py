@@ -131,8 +131,8 @@ def _install_signal_handlers(stop: asyncio.Event) -> None:
 def _ignore_hangup() -> None:
     """Log and ignore SIGHUP. Daemons take it as a request to reload files, which the server does automatically."""
     log_event(
-        "heard SIGHUP and goes on as it is: certificates and the access list are read whenever they change, flags "
-        "at the start only",
+        "ignored SIGHUP: certificates and the access list are read whenever they change, flags at the "
+        "start only",
         {},
     )
 

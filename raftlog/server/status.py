@@ -148,7 +148,10 @@ def impairments(
     yield from filter(None, context.front_end_warnings.values())
     for group in node.groups():
         if reason := node.wal.impairment(group):
-            yield f"group {group} neither votes nor leads until other nodes have told it what it has lost: {reason}"
+            yield (
+                f"group {group} neither votes nor leads until other nodes have restored what it lost: "
+                f"{reason}"
+            )
     member = node.status(META_GROUP).membership.member(context.directory.node)
     if member is not None and node.new_addresses.address_of(member) != advertised:
         yield (

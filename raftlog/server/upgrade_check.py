@@ -63,7 +63,8 @@ class UpgradeChecks:
         machine, needs = self._options.class_of(listed), wal.recovered(listed.id).versions
         if reason := Versions(self._options.level, machine.version).why_unsupported(needs):
             raise CannotServe(
-                f"node {self._options.display_name} was not started, because of the machine {listed.name}: {reason}"
+                f"node {self._options.display_name} was not started, because of the state machine "
+                f"{listed.name}: {reason}"
             )
         return self._make_check(machine, listed.id, listed.name)
 
@@ -140,7 +141,7 @@ class UpgradeCheck:
         if old_sources is None or not self._options.check_seconds:
             return
         if code in self._accepted:
-            self._log("runs a changed class as it was told to", code=code)
+            self._log("runs a changed class because of --accept-code", code=code)
             return
         self._log("compares the changed class with the one before", before=str(old_sources), code=code)
         last = wal.recovered(self.group).last
@@ -174,11 +175,11 @@ class UpgradeCheck:
     async def _compare(self, wal: Wal, old_sources: Path, *, after: Index) -> None:
         if (difference := await self._difference(wal, old_sources, after)) and self.group in wal.groups():
             outcome = (
-                "The node has stopped, after it answered queries with the changed class for a moment"
+                "The node has stopped, after it served queries with the changed class for a moment"
                 if after
                 else "The node was not started, and nothing was changed"
             )
-            machine_label = f"the machine {self._name}: " if self._name else ""
+            machine_label = f"the state machine {self._name}: " if self._name else ""
             codes = ",".join([*self._accepted, self._sources.name])
             raise CannotServe(
                 f"{machine_label}{difference}. {self._changes(old_sources)}{outcome}: "
@@ -213,7 +214,7 @@ class UpgradeCheck:
             self._log(f"the changed class was not compared with the one before: {reason}")
             return ""
         if not compared.difference:
-            self._log("the changed class does the same", commands=compared.commands)
+            self._log("the changed class behaves like the previous class", commands=compared.commands)
         return compared.difference
 
     def _prepare_comparison(self, wal: Wal, old_sources: Path, after: Index) -> "ProcessComparison":

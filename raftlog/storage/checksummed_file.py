@@ -75,11 +75,12 @@ def decode_checksummed(content: bytes, file: str, magic: bytes, type: type[T], *
     if len(content) < end + _CHECKSUM.size:
         raise LogDamaged(Damage(file, len(content), f"it is cut off: its body should have {length} bytes"))
     if _CHECKSUM.unpack_from(content, end)[0] != xxhash.xxh3_64_intdigest(content[:end]):
-        raise LogDamaged(Damage(file, 0, "it does not fit its checksum"))
+        raise LogDamaged(Damage(file, 0, "it does not match its checksum"))
     if version not in versions:
         supported = " and ".join(map(str, versions))
         raise StorageRefused(
-            f"{file} has format version {version}, this program reads {supported}: use the one that wrote it"
+            f"{file} has format version {version}, this program reads {supported}: use the release that "
+            "wrote it"
         )
     try:
         return msgspec.msgpack.decode(content[_HEAD.size : end], type=type)

@@ -253,7 +253,7 @@ class LocalDisk:
 
     def _check_not_poisoned(self, name: str) -> None:
         if (reason := self._poisoned.get(name)) is not None:
-            raise DiskError(f"{name}: refused, an earlier sync failed ({reason})")
+            raise DiskError(f"{name}: rejected, because an earlier sync failed ({reason})")
 
     def _check_writable(self) -> None:
         assert not self._read_only, f"{self.directory} was opened for reading only"

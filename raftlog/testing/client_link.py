@@ -79,7 +79,7 @@ class SimLink:
             await self._wait(self._room)
         self._raise_if_broken()
         if self._closed_locally or self.ended_cleanly:
-            raise LinkBroken("the link was closed")
+            raise LinkBroken("the connection was closed")
         self._put(charge, frame, lambda other_end: other_end._receive_frame(frame))
 
     async def receive(self) -> bytes | None:
@@ -216,9 +216,9 @@ class SimDialer:
             async with asyncio.timeout(self._timeout):
                 link_or_reason = await answer
         except TimeoutError:
-            raise LinkBroken(f"{address} did not answer in {self._timeout} s") from None
+            raise LinkBroken(f"{address} did not respond in {self._timeout} s") from None
         if isinstance(link_or_reason, str):
-            raise LinkBroken(f"no link to {address}: {link_or_reason}")
+            raise LinkBroken(f"no connection to {address}: {link_or_reason}")
         self._links = [link for link in self._links if not link.ended_cleanly]
         self._links.append(link_or_reason)
         return link_or_reason

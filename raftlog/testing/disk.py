@@ -306,7 +306,7 @@ class SimDisk(OperationFaults):
         self.check_power()
         self._check_exists(name)
         if name in self._poisoned:
-            raise DiskError(f"{name}: refused, an earlier sync failed")
+            raise DiskError(f"{name}: rejected, because an earlier sync failed")
 
 
 def _chunks(size: int, piece: int | None) -> list[tuple[int, int]]:

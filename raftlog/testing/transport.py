@@ -340,7 +340,7 @@ class _Sender:
                 self.refuse(peer_host, attempt, "connection refused")
 
         timeout = self.owner.limits.handshake_timeout
-        self.owner.call_later(timeout, self._fail, attempt, f"no answer in {timeout} s")
+        self.owner.call_later(timeout, self._fail, attempt, f"no response in {timeout} s")
         network.carry(self.host, peer_host, arrive)
 
     def refuse(self, peer_host: str, attempt: object, reason: str) -> None:
@@ -459,7 +459,7 @@ class SimBulk:
             async with asyncio.timeout(self._limits.stall_timeout):
                 return await answer
         except TimeoutError:
-            raise PeerUnreachable(f"node {peer:016x} at {address} gave no answer") from None
+            raise PeerUnreachable(f"node {peer:016x} at {address} did not respond") from None
 
     def _request(
         self, address: str, hello: Hello, wanted: SnapshotRequest, answer: asyncio.Future[bytes]

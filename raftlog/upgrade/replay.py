@@ -77,7 +77,7 @@ class Answer(msgspec.Struct, frozen=True):
             case Kind.FAULT:
                 return f"a fault ({self.fault})" if self.fault else "a fault"
             case _:
-                return f"a refusal ({self.fault or 'there is no such command'})"
+                return f"a rejection ({self.fault or 'there is no such command'})"
 
 
 class Recording(msgspec.Struct):

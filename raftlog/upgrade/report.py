@@ -22,7 +22,7 @@ _KINDS = {
     "OK": "with a value",
     "ERROR": "with an error",
     "FAULT": "with a fault",
-    "BAD_COMMAND": "with a refusal",
+    "BAD_COMMAND": "with a rejection",
 }
 """The wording for each kind of query result."""
 
@@ -79,15 +79,15 @@ def _difference(machine: str, call: str, finding: BehaviorChange) -> str:
     where = _place_text(machine, difference)
     match finding.kind:
         case "answer" if difference.path:
-            return f"{call} answered with {difference.path.lstrip('.')} = {was}, and now with {now}"
+            return f"{call} returned a result with {difference.path.lstrip('.')} = {was}, and now with {now}"
         case "answer":
-            return f"{call} answered {was}, and now answers {now}"
+            return f"{call} returned {was}, and now returns {now}"
         case "start":
             return f"{where} was {was} before the change, and is {now} after it, before any command"
         case "query" if not call:
-            return f"{where} answered {was}, and now answers {now}, from the same state"
+            return f"{where} returned {was}, and now returns {now}, from the same state"
         case "query":
-            return f"after {call}, {where} answered {was}, and now answers {now}"
+            return f"after {call}, {where} returned {was}, and now returns {now}"
         case _:
             return f"after {call}, {where} was {was}, and is {now} now"
 

@@ -134,7 +134,7 @@ class Acquisition:
                 if self._clock() - sent < seconds / 2:
                     return Grant(token, sent, seconds, self._holder)
         raise _TooSlow(
-            f"Locks.acquire: answers take longer than half of the lease of {seconds:g} s: raise its ttl"
+            f"Locks.acquire: responses take longer than half of the lease of {seconds:g} s: raise its ttl"
         )
 
     async def _request_lease(self, seconds: float) -> int:

@@ -60,7 +60,7 @@ class HeldLock:
         if os.getpid() != self._pid:
             self._mark_lost("it stays with the process that this one was forked from")
         elif self._clock() >= self.valid_until:
-            cause = self._last_failure or "the cluster did not answer, or this process was paused or blocked"
+            cause = self._last_failure or "the cluster did not respond, or this process was paused or blocked"
             self._mark_lost(f"its lease was not renewed in time ({cause})")
         return bool(self._reason)
 

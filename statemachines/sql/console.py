@@ -156,7 +156,7 @@ async def _dry_run(page: ConsolePage, sql: str) -> StepAnswer:
 
 def _ask_confirmation(page: ConsolePage, sql: str, effect: str) -> None:
     if not page.may_write:
-        page.line(f"{effect} That takes the role write, and is not possible on a past state.")
+        page.line(f"{effect} Running it needs the write role, and is not possible on a past state.")
         return
     page.text("To be run", sql)
     question = f"{effect} Run it on all nodes?"

@@ -60,7 +60,7 @@ def topics(
     """Run a local cluster for Apache Kafka clients until Ctrl-C.
 
     This is `raftlog cluster` with the topics state machine and its Kafka port. With a COMMAND, nothing is started:
-    the commands link the topics of a running cluster to tables and events, or show open transactions.
+    the commands connect the topics of a running cluster to tables and events, or show open transactions.
     """
     if context.invoked_subcommand is not None:
         if any(context.get_parameter_source(name) is not ParameterSource.DEFAULT for name in context.params):

@@ -37,7 +37,7 @@ def test_a_machine_is_called_removed_and_added_again(address):
         client.machine("cache").call(KeyValue.put, "k", b"in cache")
     assert [run("kv get k").out, run("kv get k --machine cache").out] == ["in kv", "in cache"]
     assert run("machine remove cache").code == Exit.USAGE
-    assert "first machine" in run("machine remove kv --yes").error
+    assert "first state machine" in run("machine remove kv --yes").error
     assert "nothing was changed" in run("machine add nowhere:Shop").error
     assert run("machine remove cache --yes").code == run("machine add cache=kv").code == Exit.OK
     listed = json.loads(run("machine list --json").out)["machines"]

@@ -35,7 +35,7 @@ def test_the_example_front_end_answers_also_after_a_handler_raised(tmp_path):
     (tmp_path / "own_front_end.py").write_text(example.replace('"counter', '"own_front_end') + BROKEN)
     flags = ("--http", "127.0.0.1:0", "--machine", "own_front_end:Counter")
     with running_node(tmp_path / "n1", *flags, environ={"PYTHONPATH": str(tmp_path)}) as server:
-        url = server.event("answers HTTP requests")["url"]
+        url = server.event("serves HTTP requests")["url"]
         assert fetch(f"{url}/increment", "")[0] == 503
         initialise_cluster(server)
         assert fetch(f"{url}/increment", "") == (200, b"1")

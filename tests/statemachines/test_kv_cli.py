@@ -88,7 +88,7 @@ def test_what_the_store_refuses(node: str, tmp_path: Path) -> None:
     over = kv(node, "put", "large", "--file", large)
     assert (over.code, "over the limit of" in over.error) == (FAILED, True)
     long = kv(node, "put", "k" * 2000, "v")
-    assert (long.code, "refused: KeyTooLong(size=2000" in long.error) == (FAILED, True)
+    assert (long.code, "rejected the request: KeyTooLong(size=2000" in long.error) == (FAILED, True)
     assert kv(node, "count", "large").out == kv(node, "count", "kk").out == "0\n"
 
 

@@ -37,8 +37,8 @@ td.state { font-weight: 600 } code { background: #f3f4f6; padding: .1em .3em; bo
 """
 
 _LEGEND = """
-<p class=note>Each row is a client, each bar an operation from its call to its answer.
-<span class=key style="background:#d3ecd9;border-color:#5a9e6b"></span>answered
+<p class=note>Each row is a client, each bar an operation from its invocation to its response.
+<span class=key style="background:#d3ecd9;border-color:#5a9e6b"></span>completed
 <span class=key style="background:#fdf3d7;border-color:#c9a227"></span>indeterminate: may or may not take effect
 <span class=key style="background:#eceff2;border-color:#9aa4af"></span>did not happen
 <span class=key style="background:#f9d0cc;border-color:#c0392b"></span>cannot have had this answer.
@@ -285,9 +285,9 @@ def _older_operations_html(history: History, older: Sequence[Operation]) -> str:
 def _orders_html(impossible: Impossible) -> str:
     rows = [_row(prefix) for prefix in impossible.prefixes]
     return (
-        "<h2>Orders that explain what came before</h2><p class=note>The last operations of each order, and the state "
-        "it leaves, in which the red answer is impossible; operations under way may still take effect.</p>"
-        "<table><tr><th>order<th>state</tr>" + "".join(rows) + "</table>"
+        "<h2>Orders that explain what came before</h2><p class=note>The last operations of each order, and "
+        "the state it leaves, in which the red result is impossible; operations under way may still take "
+        "effect.</p><table><tr><th>order<th>state</tr>" + "".join(rows) + "</table>"
     )
 
 

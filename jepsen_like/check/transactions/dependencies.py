@@ -164,7 +164,7 @@ class Dependencies:
         for _, begins, transaction in moments:
             if begins:
                 for before in latest:
-                    self._add(Edge.REALTIME, before, transaction, "was answered before the other began")
+                    self._add(Edge.REALTIME, before, transaction, "completed before the other began")
             else:
                 began = transaction.operation.invoked
                 latest = [earlier for earlier in latest if (earlier.operation.returned or 0) >= began]

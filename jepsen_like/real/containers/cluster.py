@@ -113,7 +113,7 @@ class ContainerCluster(RaftlogCluster[Container]):
                 host.container_id = await self._container_id(name)
                 host.runs = True
             await stack.enter_async_context(self.network)
-            await self.until("all nodes answer", self.all_respond, TIMEOUT)
+            await self.until("all nodes respond", self.all_respond, TIMEOUT)
             await self.until("a leader is known", self.has_leader, TIMEOUT)
             self._stack = stack.pop_all()
         return self

@@ -80,7 +80,7 @@ class ProcessCluster(RaftlogCluster[Host]):
                 host.setting = msgspec.structs.replace(host.setting, routes=self.network.routes(host.name))
                 host.within = self.network.within(host.name)
             await self.start_all()
-            await self.until("all nodes answer", self.all_respond)
+            await self.until("all nodes respond", self.all_respond)
             await initialise(self.operator, self.addresses)
             await self.until("a leader is known", self.has_leader)
             # Startup succeeded, so defer the cleanup to `__aexit__`.

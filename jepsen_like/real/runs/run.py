@@ -180,7 +180,7 @@ class _Run:
         except HostFailed as failed:
             self._problems.append(str(failed))
         except TimeoutError:
-            self._problems.append("the last reads were never answered")
+            self._problems.append("the last reads got no response")
         return Index(0)
 
     async def _check_logs(self, committed: Index) -> CheckerVerdict:

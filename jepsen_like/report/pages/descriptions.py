@@ -12,7 +12,7 @@ GUARANTEES: Mapping[str, str] = {
     "set-full": "no added element is lost, and no read is stale",
     "list-append": "transactions are strictly serializable",
     "bank": "every read shows the same total, and no balance is negative",
-    "fenced-lock": "fencing tokens only grow, and old ones are refused",
+    "fenced-lock": "fencing tokens only grow, and old ones are rejected",
     "watch": "subscribers receive every change once and in order",
     "stream": "the stream of changes has every acknowledged write",
     "total-queue": "every enqueued value is dequeued once",

@@ -100,12 +100,12 @@ class OperatorCalls:
             async with asyncio.timeout(self.TIMEOUT):
                 return await call(service)
         except TimeoutError:
-            raise Unreachable(address, "no answer in time") from None
+            raise Unreachable(address, "no response in time") from None
         except NoSuchGroup as refused:
-            raise Refused(f"{address} refused: {refused}") from None
+            raise Refused(f"{address} rejected the request: {refused}") from None
         except CallRefused as refused:
             kind = Absent if refused.code is Code.NOT_FOUND else Refused
-            raise kind(f"{address} refused: {refused}") from None
+            raise kind(f"{address} rejected the request: {refused}") from None
 
     def _host(self, address: str) -> CalledHost | None:
         return next((host for host in self._hosts if address == host.client_address), None)

@@ -131,7 +131,7 @@ async def read_offline_node(disk: Disk) -> OfflineNode:
     if identity is None:
         raise StorageRefused("this is not a node's data directory: it holds no identity")
     if identity.cluster is None:
-        raise StorageRefused("its node waits to be initialised: it has no cluster data")
+        raise StorageRefused("this directory's node waits to be initialised, so it has no cluster data")
     damage: list[str] = []
     listed, skipped = await load_group_list(disk), await load_all_skipped(disk)
     groups = await _read_logs(disk, identity, listed, damage)
@@ -186,7 +186,7 @@ async def _read_logs(
         if META_GROUP not in groups:
             raise
         damage += [
-            f"nothing of the log of the machine {listed_group.name} can be read"
+            f"nothing of the log of the state machine {listed_group.name} can be read"
             for listed_group in listed.groups
             if listed_group.id not in groups
         ]

@@ -137,7 +137,9 @@ async def back_up(
             else:
                 writer.commit()
                 return Backup(writer.header, (first, *further), writer.size)
-    raise CannotBackUp(f"machines were added or removed during each of {_MAX_ATTEMPTS} attempts: try again")
+    raise CannotBackUp(
+        f"state machines were added or removed during each of {_MAX_ATTEMPTS} attempts: try again"
+    )
 
 
 async def _find_cluster(operator: BackupSource, addresses: Sequence[str]) -> dict[str, StatusReply]:
@@ -156,7 +158,9 @@ async def _find_cluster(operator: BackupSource, addresses: Sequence[str]) -> dic
     clusters = sorted({status.cluster_id for status in members.values()})
     if len(clusters) > 1:
         listed = " and ".join(f"{cluster:016x}" for cluster in clusters)
-        raise CannotBackUp(f"these nodes belong to different clusters, {listed}: name those of one")
+        raise CannotBackUp(
+            f"these nodes belong to different clusters, {listed}: name the nodes of one cluster"
+        )
     return members
 
 
@@ -274,8 +278,11 @@ class _GroupCopy:
 
     def _failure(self) -> CannotBackUp:
         name = self._cluster.listed.name_of(self._group)
-        label = f"the machine {name} (group {self._group})" if name else f"group {self._group}"
-        reasons = "; ".join(map(str, self._errors.values())) or "no member runs it; `raftlog status` says why"
+        label = f"the state machine {name} (group {self._group})" if name else f"group {self._group}"
+        reasons = (
+            "; ".join(map(str, self._errors.values()))
+            or "no member runs this state machine; `raftlog status` says why"
+        )
         return CannotBackUp(f"{label} could not be fetched from any node: {reasons}")
 
     def _candidates(self) -> Iterator[tuple[str, StatusReply]]:

@@ -91,7 +91,7 @@ class BackupReader:
     def _header(self) -> Header:
         fixed = self._source.read(HEADER_PREFIX.size)
         if fixed[:8] != MAGIC[: len(fixed)] or not fixed:
-            raise BackupRefused(f"{self._name} is no backup of raftlog")
+            raise BackupRefused(f"{self._name} is not a raftlog backup")
         if len(fixed) < HEADER_PREFIX.size:
             raise self._truncated("the header", len(fixed))
         _, version, length = HEADER_PREFIX.unpack(fixed)
@@ -106,7 +106,7 @@ class BackupReader:
         if len(rest) < length + CHECKSUM.size:
             raise self._truncated("the header", len(fixed) + len(rest))
         if CHECKSUM.unpack_from(rest, length)[0] != xxhash.xxh3_64_intdigest(fixed + rest[:length]):
-            raise self._damaged("the header", "does not fit its checksum")
+            raise self._damaged("the header", "does not match its checksum")
         self._advance(fixed + rest)
         try:
             return msgspec.msgpack.decode(rest[:length], type=Header)
@@ -136,16 +136,16 @@ class BackupReader:
             place, start = f"part {number} of group {manifest.group}", self.offset
             content = self._block(BlockKind.PART, place, group=manifest.group, number=number)
             if not part.matches(content):
-                raise BackupDamaged(self._name, place, start, "does not fit the manifest")
+                raise BackupDamaged(self._name, place, start, "does not match the manifest")
             yield content
 
     def _end(self) -> None:
         start, expected = self.offset, self._checksum.intdigest()
         content = self._block(BlockKind.END, "the end")
         if content != CHECKSUM.pack(expected):
-            raise BackupDamaged(self._name, "the end", start, "does not fit the checksum of the whole")
+            raise BackupDamaged(self._name, "the end", start, "does not match the checksum of the whole file")
         if self._source.read(1):
-            raise self._damaged("the end", "is followed by more")
+            raise self._damaged("the end", "is followed by extra data")
 
     def _block(self, kind: BlockKind, place: str, *, group: GroupId = META_GROUP, number: int = 0) -> bytes:
         raw = self._source.read(BLOCK_HEAD)
@@ -153,14 +153,14 @@ class BackupReader:
             raise self._truncated(place, self.offset + len(raw))
         head = decode_block_head(raw)
         if head is None:
-            raise self._damaged(place, "has a head that does not fit its checksum")
+            raise self._damaged(place, "has a header that does not match its checksum")
         if (head.kind, head.group, head.number) != (kind, group, number):
             raise self._damaged(place, f"is missing: {_describe_block(head)} is in its place")
         content = self._source.read(head.length)
         if len(content) < head.length:
             raise self._truncated(place, self.offset + len(raw) + len(content))
         if not head.matches(content):
-            raise self._damaged(place, "does not fit its checksum")
+            raise self._damaged(place, "does not match its checksum")
         self._advance(raw)
         self._advance(content)
         return content

@@ -135,7 +135,7 @@ async def salvage(
                 await write(*best[group], machine)
                 continue
             if load_machine is None:
-                raise CannotSalvage(f"no class was given for the machine {listed_group.name}")
+                raise CannotSalvage(f"no class was given for the state machine {listed_group.name}")
             empty_group = directory, OfflineGroup(log=initial_log(listed_group), snapshot=None)
             await write(*best.get(group, empty_group), load_machine(listed_group))
         writer.commit()

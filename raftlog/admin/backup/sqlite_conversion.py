@@ -98,9 +98,9 @@ def _why_not_exported(
     if databases:
         return f"{backup} has several databases: name one of {', '.join(databases)} with --machine"
     if machine and machine.lower() not in names:
-        return f"{backup} has no machine {machine!r}; it has: {', '.join(names)}"
+        return f"{backup} has no state machine {machine!r}; it has: {', '.join(names)}"
     if len(names) == 1:
-        return f"{backup} is of the machine {kind}, which keeps no SQLite database"
+        return f"{backup} is a backup of the state machine {kind}, which keeps no SQLite database"
     return f"{backup} has no SQLite database in {machine or ', '.join(names)}"
 
 

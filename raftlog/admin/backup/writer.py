@@ -154,8 +154,8 @@ class BackupWriter:
                 raise _failpoint_error()
         except OSError as error:
             raise CannotWrite(
-                f"{self.file} is there and whole, but a power failure may undo that: its directory cannot be synced "
-                f"({error.strerror})"
+                f"{self.file} is complete, but may not survive a power failure: its directory cannot be "
+                f"synced ({error.strerror})"
             ) from error
 
     def _refuse_existing(self) -> None:

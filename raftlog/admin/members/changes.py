@@ -129,7 +129,7 @@ class Members:
         """Return the state machines whose membership is behind `view`, each with the reason. Raises like `groups`."""
         first, *further = await self.groups()
         if first.newest.membership_index < view.index:  # the groups might match an outdated membership
-            raise Unled("no node that answers knows the newest members")
+            raise Unled("no node that responds knows the newest members")
         return {group.name: why for group in further if (why := _why_lagging(group, first))}
 
     async def until_followed(self, view: MembersView, *, patience: float) -> MembersView:
@@ -153,8 +153,9 @@ class Members:
                 why = str(error)
             if asyncio.get_running_loop().time() >= deadline:
                 raise ChangeUnknown(
-                    f"the cluster has these members, and not every machine has followed yet: {why}. That goes on by "
-                    "itself: keep leaving nodes running, and repeat the command to wait for it"
+                    "the cluster has these members, and not every state machine has applied the change "
+                    f"yet: {why}. The change continues in the background: keep leaving nodes running, and "
+                    "repeat the command to wait for it"
                 )
             await asyncio.sleep(_FOLLOW_POLL_SECONDS)
         return view
@@ -323,5 +324,5 @@ def _no_leader_error(answers: dict[str, StatusReply | Unreachable | Refused]) ->
     if not any(reply.cluster_id for reply in replies.values()):
         return Unled(f"{', '.join(replies)} waits for `raftlog init` and belongs to no cluster")
     silent = [address for address in answers if address not in replies]
-    suffix = f", and {', '.join(silent)} does not answer" if silent else ""
+    suffix = f", and {', '.join(silent)} does not respond" if silent else ""
     return Unled(f"none of {', '.join(replies)} leads{suffix}")

@@ -68,13 +68,13 @@ async def update(
             force = True  # the member already runs at the new address
         elif isinstance(at_new_address, StatusReply) and not force:
             raise ChangeNotDone(
-                f"{at_new_address.name} ({at_new_address.node_id:016x}) answers at "
-                f"{address}, not {member.name}; nothing was changed"
+                f"{at_new_address.name} ({at_new_address.node_id:016x}) responds at {address}, not "
+                f"{member.name}; nothing was changed"
             )
         else:
             next_step = (
-                f"{member.name} does not answer at {address} yet: start it there with its data directory, or take this "
-                f"back with `raftlog member update {member.name} --address {old_address}`"
+                f"{member.name} does not respond at {address} yet: start it there with its data directory, "
+                f"or undo the change with `raftlog member update {member.name} --address {old_address}`"
             )
         member = msgspec.structs.replace(member, peer_address=address, client_address=address)
     member = msgspec.structs.replace(
@@ -216,7 +216,9 @@ async def transfer(members: Members, key: str | None, group: GroupId = META_GROU
     try:
         new = await members.operator.transfer(view.address, group, target)
     except Unreachable as error:
-        raise ChangeUnknown(f"{error}. It may have handed over: `raftlog status` shows who leads") from error
+        raise ChangeUnknown(
+            f"{error}. Leadership may have been transferred: `raftlog status` shows who leads"
+        ) from error
     leader = view.membership.member(new.leader)
     name = f"{new.leader:016x}" if leader is None else leader.name
     if target not in (None, new.leader):

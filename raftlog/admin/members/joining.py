@@ -86,7 +86,7 @@ async def join(
             return await _earliest_invitation(members.operator, view, node.id)
         except ChangeNotDone as refused:
             if refused.reason not in (None, *_TRANSIENT):
-                raise CannotJoin(f"the cluster did not take this node: {_with_advice(refused)}") from None
+                raise CannotJoin(f"the cluster did not accept this node: {_with_advice(refused)}") from None
             why = str(refused)
         except NoSuchMember as unknown:
             raise CannotJoin(f"it is unclear which member this node replaces: {unknown}") from None
@@ -102,14 +102,14 @@ def _check_compatible(
 ) -> None:
     if view.machine != machine:
         raise CannotJoin(
-            f"cluster {view.cluster:016x} runs the machine {view.machine!r}, and this node was started with "
-            f"{machine!r}: start it with the same --machine"
+            f"cluster {view.cluster:016x} runs the state machine {view.machine!r}, and this node was "
+            f"started with {machine!r}: start it with the same --machine"
         )
     for name, release in view.releases.items():
         if runtime.get(name) != release:
             raise CannotJoin(
                 f"cluster {view.cluster:016x} runs with {name} {release}, and this node has {runtime.get(name)}: "
-                f"{'one of its machines' if view.further else machine} needs the same on all nodes"
+                f"{'one of its state machines' if view.further else machine} needs the same on all nodes"
             )
     if unsupported := supported.why_unsupported(view.membership.versions):
         raise CannotJoin(f"this node was not added to cluster {view.cluster:016x}: {unsupported}")
@@ -117,7 +117,7 @@ def _check_compatible(
 
 async def _check_further_machines(view: MembersView, load_class: LoadClass) -> None:
     for machine in view.further:
-        context = f"cluster {view.cluster:016x} has the machine {machine.name} ({machine.spec})"
+        context = f"cluster {view.cluster:016x} has the state machine {machine.name} ({machine.spec})"
         listed = ListedGroup(
             id=machine.group,
             name=machine.name,
@@ -163,7 +163,7 @@ def _with_advice(refused: ChangeNotDone) -> str:
     if "would both have" in message:
         return f"{message}. If this node is to take the other's place, say so with --replace and its name"
     if "would both wait" in message:
-        return f"{message}. Remove the one that will not come any more: raftlog member remove ID"
+        return f"{message}. Remove the member that will never join: raftlog member remove ID"
     return message
 
 

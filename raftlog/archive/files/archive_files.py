@@ -118,7 +118,9 @@ class ArchiveFiles:
             )
         if files.identity.encrypted != keys.can_write:
             advice = (
-                "give its public key" if files.identity.encrypted else "an encrypted one needs a new place"
+                "give its public key"
+                if files.identity.encrypted
+                else "an encrypted archive needs a new place"
             )
             raise ArchiveError(
                 f"{store.place} is {'' if files.identity.encrypted else 'not '}encrypted: {advice}"

@@ -62,7 +62,7 @@ class Keys:
             return bytes(_age().decrypt(content, self._identities))
         except _age().DecryptError as error:
             if "no matching keys" in str(error).lower():
-                raise WrongKey("was encrypted for another key, or its head is damaged") from None
+                raise WrongKey("was encrypted for another key, or its header is damaged") from None
             raise ValueError(str(error)) from None
         except OSError as error:
             raise ValueError(str(error)) from None

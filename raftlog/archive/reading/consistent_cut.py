@@ -77,12 +77,14 @@ class ConsistentCut:
             if not is_resolved:
                 unresolved.add(pair)
                 self._history.warn_once(
-                    f"{pair[0]} is ahead of {pair[1]}; `raftlog docs connectors#backups` says what links do then"
+                    f"{pair[0]} is ahead of {pair[1]}; `raftlog docs connectors#backups` says how "
+                    "connectors handle that"
                 )
             self._follow_list()
         if self._anchor not in (None, *self.pasts):
             raise NotArchived(
-                f"by the first machine's clock, the machine of {self._moment} was not there: name a time"
+                f"by the first state machine's clock, the state machine of {self._moment} did not exist: "
+                "name a time"
             )
 
     def replay(self, past: Past[Any], run: Callable[[Past[Any]], T]) -> T:
@@ -163,7 +165,8 @@ class ConsistentCut:
                 self.empty.append(listed_group)
             else:
                 raise NotArchived(
-                    f"the cluster had the machine {listed_group.name} then, and the archive has no snapshot of it"
+                    f"the cluster had the state machine {listed_group.name} then, and the archive has no "
+                    "snapshot of it"
                 )
 
     @cached_property

@@ -118,7 +118,7 @@ class History:
         if not (name or kind):
             if len(machines) > 1:
                 raise NotArchived(
-                    f"name a machine: the archive has {', '.join(machine.name for machine in machines)}"
+                    f"name a state machine: the archive has {', '.join(machine.name for machine in machines)}"
                 )
             return machines[0]
         directory = MachineDirectory(tuple(machine.served for machine in machines), changes=1)
@@ -129,7 +129,7 @@ class History:
                 str(error).replace("the cluster", "the archive").partition(". `raftlog")[0]
             ) from None
         if kind and self.machines[served.group].catalog.snapshots and kind not in served.classes:
-            raise NotArchived(f"the machine {served.name} ran {served.classes[0]}, not {kind}")
+            raise NotArchived(f"the state machine {served.name} ran {served.classes[0]}, not {kind}")
         return self.machines[served.group]
 
     def as_time(self, moment: Moment) -> Moment:
@@ -301,7 +301,7 @@ class MachineHistory:
         if any(forgotten.overlaps(self.name, start, end) for forgotten in self.archive.forgotten):
             return f"the entries {hole.first} to {hole.last} were forgotten"
         if start < self.archive.mark.thinned_until:
-            return f"what is older than {time_text(self.archive.mark.thinned_until)} was thinned out"
+            return f"retention has removed the moments before {time_text(self.archive.mark.thinned_until)}"
         return ""
 
     def describe_missing(self, hole: Gap, start: Micros, end: Micros) -> str:
@@ -326,7 +326,7 @@ class MachineHistory:
         if hole is not None and not self.hole_reason(*hole):
             return ArchiveDamaged(f"{self.describe_missing(*hole)}. {available}")
         if self.catalog.mark.left_out:
-            reason = ": the machine is left out"
+            reason = ": the state machine is left out"
         else:
             reason = f": {self.hole_reason(*hole)}" if hole else ""
         return NotArchived(f"the archive does not have {what} of {self.name}{reason}. {available}")

@@ -169,7 +169,7 @@ class _MachineCheck:
 
     def _part(self, name: str, fits: Callable[[bytes], bool]) -> Iterator[str]:
         if name not in self._read and not fits(self._files.read(name)):
-            yield str(self._files.damaged(name, "it does not fit its snapshot"))
+            yield str(self._files.damaged(name, "it does not match its snapshot"))
         self._read.add(name)
 
     def _missing_snapshot(self, name: str) -> Iterator[str]:

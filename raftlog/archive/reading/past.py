@@ -113,7 +113,7 @@ class Past(Generic[M]):
                 and self._has_unchecked_commands
             ):
                 self.history.archive.warn_once(
-                    f"the last answers of {self.history.name} could not be checked{self._changed_code_hint}"
+                    f"the last results of {self.history.name} could not be checked{self._changed_code_hint}"
                 )
         except BaseException:
             self.close()
@@ -173,7 +173,7 @@ class Past(Generic[M]):
         """
         body = encode_call(query, *args, **kwargs)
         if not is_query(query):
-            raise CallFailed(query.call.where, Refusal("the past can be read, and not changed"))
+            raise CallFailed(query.call.where, Refusal("a past state is read-only"))
         return decode_result(query, self.read(body))
 
     def read(self, body: bytes) -> Result:
@@ -184,7 +184,7 @@ class Past(Generic[M]):
             return deferred.work()
         except AnswerLater:
             raise CallFailed(
-                "the query", Refusal("it waits for a change, and a past state never changes")
+                "the query", Refusal("the query waits for a change, and a past state never changes")
             ) from None
 
     # -- going forward
@@ -254,12 +254,12 @@ class Past(Generic[M]):
     def _mismatch_error(self) -> ReplayFailed:
         cause = (
             self._changed_code_hint
-            or ". It is the same code, so the machine is not deterministic, or a package has changed"
+            or ". The code is the same, so the state machine is not deterministic, or a package has changed"
         )
         return ReplayFailed(
-            f"{self.history.name} answers otherwise than it did in the cluster, somewhere in the entries "
-            f"{max(self._last_match, self._snapshot_index) + 1} to "
-            f"{self._mismatches[0]}{cause}; --unchecked skips this check"
+            f"{self.history.name} returns different results than it did in the cluster, somewhere in the "
+            f"entries {max(self._last_match, self._snapshot_index) + 1} to {self._mismatches[0]}{cause}; "
+            "--unchecked skips this check"
         )
 
     @property
@@ -320,7 +320,7 @@ class Past(Generic[M]):
             )
             name = files.part_name(manifest.group, stored[part_name])
             if not part.matches(content := files.read(name)):
-                raise files.damaged(name, "it does not fit its snapshot")
+                raise files.damaged(name, "it does not match its snapshot")
             done += part.length
             if isinstance(part.checksum, bytes):
                 (folder / part_name).write_bytes(content)

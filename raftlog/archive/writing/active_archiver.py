@@ -173,7 +173,7 @@ class ActiveArchiver:
             tasks.create_task(self._write_marks())
             tasks.create_task(self._run_snapshots_and_reviews())
             while True:
-                await self._attempt("the list of machines", lambda: self._follow_list(tasks))
+                await self._attempt("the list of state machines", lambda: self._follow_list(tasks))
                 await asyncio.sleep(_POLL_SECONDS)
 
     async def _attempt(self, activity: str, work: Callable[[], Awaitable[None]]) -> bool:

@@ -110,11 +110,11 @@ async def _find_cluster(
     for name in sorted(options.leave_out):
         if name not in names:
             raise ArchiveError(
-                f"the cluster has no machine {name!r} to leave out; it has: {', '.join(names)}"
+                f"the cluster has no state machine {name!r} to leave out; it has: {', '.join(names)}"
             )
         if names[name] == META_GROUP:
             raise ArchiveError(
-                f"{name} cannot be left out: the first machine's log has the list of all others"
+                f"{name} cannot be left out: the first state machine's log has the list of all others"
             )
     return ClusterId(replies[0].cluster_id), tuple(member_addresses(statuses)), known_archives(statuses)
 

@@ -99,7 +99,7 @@ class ArchiverContext:
         """
         if error is None:
             if self.errors.pop(activity, None) is not None:
-                self.on_event(f"{activity}: it goes on")
+                self.on_event(f"{activity}: working again")
             return
         if type(self.errors.get(activity)) is not type(error):
             self.on_event(f"{activity}: {error}")

@@ -157,7 +157,7 @@ def check_witnesses(context: ArchiverContext, *, compared: bool) -> bool:
     # A node without any record may only have lost that file.
     is_stale = any(response.saved_mark or not compared for response in known)
     if (is_stale or not compared) and len(context.responses) < len(context.members):
-        raise Refused("no node that answers can confirm that this cluster wrote the archive")
+        raise Refused("no node that responds can confirm that this cluster wrote the archive")
     if is_stale:
         raise _rewritten("the nodes do not remember the archive's last runs")
     return not known

@@ -47,17 +47,21 @@ class KeepRule(NamedTuple):
             rule = cls(*map(parse_micros, text.split("/", 1)))
         except ValueError as error:
             raise ValueError(
-                f"{text!r} is no rule: {error}. 7d keeps every moment for a week, 90d/1d one a day for 90 days"
+                f"{text!r} is not a retention rule: {error}. 7d keeps every moment for a week, 90d/1d one a "
+                "day for 90 days"
             ) from None
         if rule.span < rule.step:
             span, step = text.split("/")
             raise ValueError(
-                f"{text!r} is no rule: write {step}/{span} to keep a moment every {span} for {step}"
+                f"{text!r} is not a retention rule: write {step}/{span} to keep a moment every {span} for "
+                f"{step}"
             )
         if rule.span < _MIN_SPAN:
-            raise ValueError(f"{text!r} is no rule: keep moments for a minute at least")
+            raise ValueError(f"{text!r} is not a retention rule: keep moments for a minute at least")
         if "/" in text and rule.span > MAX_MOMENTS * rule.step:
-            raise ValueError(f"{text!r} is no rule: keep 1 to {MAX_MOMENTS:,} moments, with a longer step")
+            raise ValueError(
+                f"{text!r} is not a retention rule: keep 1 to {MAX_MOMENTS:,} moments, with a longer step"
+            )
         return rule
 
     def __str__(self) -> str:

@@ -108,7 +108,7 @@ class SnapshotArchiver:
 
         Raises StoreFailed, or one of NODE_ERRORS.
         """
-        assert self._entries.newest is not None, "no snapshot is due before a node has answered"
+        assert self._entries.newest is not None, "no snapshot is due before a node has responded"
         (address, response), written, context = self._entries.newest, self._entries.written, self._context
         running = await context.nodes.read_class(address, self._group)
         if running.sources_id:

@@ -61,7 +61,8 @@ def describe_fault(error: BaseException, *, changed: bool) -> str:
         return f"{text}: what was changed before stays so on every node; check first, and raise a declared MachineError"
     if was_raised(error):
         return (
-            f"{text}: clients get that as a fault of the machine; raise a MachineError that errors= declares"
+            f"{text}: clients get that as a fault of the state machine; raise a MachineError that errors= "
+            "declares"
         )
     return text
 

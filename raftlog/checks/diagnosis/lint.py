@@ -23,8 +23,8 @@ _SET_ADVICE = (
     "a set has another order in each process: use sorted(...), or dict.fromkeys(...) to keep the order"
 )
 GLOBAL_STATE_ADVICE = (
-    "it is no part of the instance: no snapshot holds it, and all machines of a process "
-    f"share it; {_ATTRIBUTE_ADVICE}"
+    "it is not part of the instance: no snapshot holds it, and all state machines of a process share it; "
+    f"{_ATTRIBUTE_ADVICE}"
 )
 BUILTIN_ADVICE = {
     "hash": "the hash of a string differs in each process: use zlib.crc32(text.encode())",
@@ -151,7 +151,7 @@ def _is_view(node: ast.expr) -> bool:
 def _suspect_value(node: ast.expr, name: str, value: Any) -> Suspect | None:
     """Return a suspect if a value keeps state outside the instance, as a cache, generator or mutable default does."""
     if hasattr(value, "cache_info"):
-        text = "it answers from what was so earlier, and that is in no snapshot: compute it anew, or keep it in an"
+        text = "it returns cached results, which no snapshot holds: compute it anew, or keep it in an"
         return Suspect(0, node.lineno, f"{name}(), which has an lru_cache", f"{text} annotated attribute")
     if isinstance(value, random.Random):
         return Suspect(0, node.lineno, f"{name}, a generator outside the state", "use context.random")

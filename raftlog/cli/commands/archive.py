@@ -239,7 +239,7 @@ def show_command(invocation: Invocation, place: str) -> None:
 def _forgotten_text(forgotten: ForgottenRange) -> str:
     start = time_text(forgotten.start) if forgotten.start else "the beginning"
     end = "on" if forgotten.end == FOREVER else f"to {time_text(forgotten.end)}"
-    return f"{forgotten.machine or 'all machines'} from {start} {end}"
+    return f"{forgotten.machine or 'all state machines'} from {start} {end}"
 
 
 def _machine_lines(machine: MachineContents) -> list[str]:
@@ -324,7 +324,7 @@ def forget_command(
     Exit code 5: a damaged snapshot prevents the removal of snapshot parts. Delete the damaged file and try again.
     """
     if until is None and not machine:
-        raise click.UsageError("say until when with --until, or which machine with --machine")
+        raise click.UsageError("give an end time with --until, or a state machine with --machine")
     now = SystemClock().wall()
     first, last = _range_to_forget(start, until, now)
     with open_archive(place) as (archive, _):
@@ -439,9 +439,13 @@ def end_command(invocation: Invocation, place: str) -> None:
 
     missed = invocation.run(end)
     failed = (
-        CommandFailed(f"{', '.join(missed)} did not answer: repeat this when they do") if missed else None
+        CommandFailed(f"{', '.join(missed)} did not respond: repeat this command when they do")
+        if missed
+        else None
     )
-    invocation.report({"ended": place}, f"the nodes that answer expect no more of {place}", failed=failed)
+    invocation.report(
+        {"ended": place}, f"the nodes that respond no longer expect the archive {place}", failed=failed
+    )
 
 
 @command.command("key")
@@ -481,7 +485,7 @@ def _describe_range(forgotten: ForgottenRange) -> str:
     """Describe the state machines and the time range that `forget` removes."""
     start = time_in_words(forgotten.start) if forgotten.start else "the beginning"
     end = "on, for ever" if forgotten.end == FOREVER else f"to {time_in_words(forgotten.end)}"
-    return f"{forgotten.machine or 'all machines'} from {start} {end}"
+    return f"{forgotten.machine or 'all state machines'} from {start} {end}"
 
 
 def _removal_lines(removal: Removal, *, dry_run: bool = False) -> Iterator[str]:

@@ -111,7 +111,7 @@ def _check_host(host: str) -> None:
 def _check_file_name(name: str) -> str:
     check_name(name)
     if name == AUTHORITY:
-        raise BadOptions(f"{AUTHORITY!r} is the name of the authority's files: take another one")
+        raise BadOptions(f"{AUTHORITY!r} is the name of the authority's files: choose another name")
     return name
 
 

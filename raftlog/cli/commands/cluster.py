@@ -220,7 +220,7 @@ def commands_to_try(cluster: LocalCluster, machines: Sequence[GroupView]) -> str
         f"  {program} status {dir_flag} --watch\n"
         f"{calls}"
         f"  {program} kill leader {dir_flag}    # it is started again, and catches up\n"
-        f"What the nodes say is in {cluster.directory}/*.log"
+        f"The nodes' logs are in {cluster.directory}/*.log"
     )
 
 

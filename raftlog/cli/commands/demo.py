@@ -52,7 +52,7 @@ def command(context: click.Context, keep: bool, directory: Path | None, keys: in
     Every key is read back through every node. Exit code 1: a guarantee was violated.
     """
     if directory is not None and directory.exists() and any(directory.iterdir()):
-        raise click.UsageError(f"{directory} is not empty: the demonstration wants a directory of its own")
+        raise click.UsageError(f"{directory} is not empty: the demonstration needs a directory of its own")
     home = directory or Path(tempfile.mkdtemp(prefix="raftlog-"))
     keep_files = keep or directory is not None
     try:

@@ -77,9 +77,11 @@ def list_command(
 ) -> None:
     """List the commands in a time range, one line or JSON document each, for one state machine or all.
 
-    A command that a client retried may appear twice, but only the first was applied. If the name of a removed state
-    machine was reused, the list has the commands of both. A command id always refers to the later state machine,
-    while `find` and `replay` read the state machine that had the name at --until.
+    A command that a client retried may appear twice, but only the first was applied. `machine add` may appear once
+    per node, because every node proposes the state machines of its --machine flags; the repeats change nothing.
+
+    If the name of a removed state machine was reused, the list has the commands of both. A command id always refers
+    to the later state machine, while `find` and `replay` read the state machine that had the name at --until.
 
     Exit code 1: the list stopped at a range that the archive lacks. Continue with a later --from; `raftlog archive
     show` prints the available ranges.
@@ -154,7 +156,7 @@ def find_command(
 
             last = _query_output(question, find_last)
         if not queried:
-            raise click.UsageError(f"that question queries no state machine: {last}")
+            raise click.UsageError(f"that query reads no state machine: {last}")
 
         def holds(past: Past[Any], *, if_it_fails: bool) -> bool:
             answer = _query_output(question, lambda kind: past)
@@ -169,8 +171,8 @@ def find_command(
             culprit = archive.find(queried[0], partial(holds, if_it_fails=False), start, last_moment)
         if culprit is None:
             raise CommandFailed(
-                f"the answer is the same at every moment that was tried: {last}. If it differed only for a short "
-                "time, name a moment within that time with --from"
+                f"the result is the same at every moment that was tried: {last}. If it differed only for a "
+                "short time, name a moment within that time with --from"
             )
         with archive.at(f"before {culprit.id}", queried[0]) as past:
             before = _query_output(question, lambda kind: past)
@@ -223,14 +225,14 @@ def replay_command(
     """
     if start is None and not without:
         raise click.UsageError(
-            'say from when, as in --from "1d ago", or which command to take out with --without'
+            'give a start time, as in --from "1d ago", or a command to leave out with --without'
         )
     with open_archive(place, **options) as (archive, _):
         until = _last_moment(archive, start, until)
         differences = archive.replay(invocation.machine, start, until, without=map(str, without))
     differs = differences.unapproved and not without
     failed = (
-        CommandFailed(f"{differences.unapproved:,} answers differ that no revision approves")
+        CommandFailed(f"{differences.unapproved:,} results differ, and no revision approves the difference")
         if differs
         else None
     )

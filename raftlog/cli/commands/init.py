@@ -50,7 +50,8 @@ def command(invocation: Invocation, wait: float) -> None:
     shown = [_describe_plan(plan)]
     if late:
         shown.append(
-            f"not serving yet after {_TIMEOUT:g} s: {', '.join(late)}; look with `raftlog status {invocation.nodes[0]}`"
+            f"not serving yet after {_TIMEOUT:g} s: {', '.join(late)}; check with `raftlog status "
+            f"{invocation.nodes[0]}`"
         )
     invocation.report(_plan_json(plan) | {"not_serving": list(late)}, *shown)
     if len(plan.membership.voters) == 2 and not invocation.json:

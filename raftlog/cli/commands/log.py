@@ -156,7 +156,7 @@ def _report_lines(directory: Path, report: LogReport) -> Iterator[str]:
     elif report.identity.cluster is None:
         yield f"node {report.identity.node:016x} waits to be initialised"
     else:
-        machine = f", machine {report.identity.machine}" if report.identity.machine else ""
+        machine = f", state machine {report.identity.machine}" if report.identity.machine else ""
         yield f"node {report.identity.node:016x} of cluster {report.identity.cluster:016x}{machine}"
     yield f"{report.segments} segments" + (f", ending at {report.end}" if report.end else "")
     listed = report.listed
@@ -253,7 +253,7 @@ def _dump_lines(row: LogRow, listed: GroupList, *, payloads: bool) -> Iterator[t
                     "size": head.size,
                 },
                 f"{row.file}  segment {head.id:016x}, {head.size} bytes, node {head.node:016x} of {head.cluster:016x}"
-                + (f", goes on where {head.cut_point} breaks off" if head.cut_point else ""),
+                + (f", continues where {head.cut_point} breaks off" if head.cut_point else ""),
             )
         case BatchRow():
             yield _batch_line(row.file, row.batch)

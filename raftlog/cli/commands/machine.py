@@ -59,7 +59,7 @@ def add(invocation: Invocation, machine: str) -> None:
     name to the first one. Name the state machine in requests that follow immediately.
     """
     flag = MachineFlag.parse(machine)
-    with spinner("adding the machine"):
+    with spinner("adding the state machine"):
         added = invocation.run(
             lambda operator, addresses: add_machine(
                 Members(operator, addresses), flag, timeout=invocation.timeout, on_warning=print_note

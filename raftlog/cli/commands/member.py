@@ -21,7 +21,7 @@ from raftlog.core.membership import Member
 from raftlog.server import Address, BadOptions, check_name
 from raftlog.util.text import printable
 
-_COLUMNS = ("node", "id", "part", "address", "entries", "behind", "remark")
+_COLUMNS = ("node", "id", "role", "address", "entries", "behind", "note")
 
 
 @click.group("member")
@@ -222,7 +222,7 @@ def _report(invocation: Invocation, view: MembersView, lagging: Mapping[str, str
         value |= {"settled": view.settled and not lagging, "lagging": lagging}
     reasons = merge_messages({name: [why] for name, why in lagging.items()}, 1 + len(view.further))
     invocation.report(
-        value, _as_table(view), *(Text(printable(f"not followed yet: {why}")) for why in reasons)
+        value, _as_table(view), *(Text(printable(f"not applied everywhere yet: {why}")) for why in reasons)
     )
 
 
@@ -310,7 +310,7 @@ def _note(view: MembersView, member: Member) -> str:
     if member.id == view.leader:
         return "leads"
     if member.id in view.silent:
-        return "does not answer the leader"
+        return "does not respond to the leader"
     if not member.promote_when_ready:
         return ""
     old = None if member.replaces is None else view.membership.member(member.replaces)

@@ -122,7 +122,7 @@ def _from_archive(
     """Write a moment of an archive to the backup file `to`, or restore new nodes from that moment."""
     if at is None and not without:
         raise click.UsageError(
-            'say to which moment: --at "2026-05-01 14:04", --at "before sql:1234.0" or --at latest'
+            'give the moment to restore: --at "2026-05-01 14:04", --at "before sql:1234.0" or --at latest'
         )
     at = at or LATEST
     heading = f"restores to {at.in_words()}" + (
@@ -244,7 +244,8 @@ def _multi_machine_advice(listed: GroupList, first: str) -> str:
     machines = ", ".join(f"{group.name}={group.spec}" for group in listed.groups)
     return (
         machines
-        and f"{own}. The other machines need no flag, but each node must be able to import them: {machines}"
+        and f"{own}. The other state machines need no flag, but each node must be able to import them: "
+        f"{machines}"
     )
 
 
@@ -257,7 +258,7 @@ def _prepare_cluster_directory(
     try:
         if flag_class != name:
             raise CommandFailed(
-                f"the backup is of the machine {name!r}, not {flag_class!r}: name it with --machine"
+                f"the backup is of the state machine {name!r}, not {flag_class!r}: name it with --machine"
             )
         listed_machine_loader(contents.listed, flags[1:])
         if (directory / CLUSTER_FILE).exists():
@@ -319,7 +320,10 @@ def _machine_lines(machines: Sequence[RestoredMachine]) -> Iterator[str]:
         if not machine.before:
             yield f"{machine.name} begins empty: the archive does not have it"
             if machine.spec.startswith("statemachines.topics"):
-                yield f"the links of {machine.name} are lost with it: create them again (`raftlog docs connectors`)"
+                yield (
+                    f"the connectors of {machine.name} are lost with its state: create them again (`raftlog "
+                    "docs connectors`)"
+                )
         else:
             time = (
                 ""
@@ -331,8 +335,8 @@ def _machine_lines(machines: Sequence[RestoredMachine]) -> Iterator[str]:
             yield from difference_lines(machine.differences)
     if len(machines) > 1 and any(machine.differences for machine in machines):
         yield (
-            "Other machines keep what they got from the commands taken out "
-            "(`raftlog docs point-in-time-recovery#undo-one-command`)"
+            "Other state machines keep what they got from the removed commands (`raftlog docs "
+            "point-in-time-recovery#undo-one-command`)"
         )
 
 

@@ -34,7 +34,7 @@ THIS IS FOR A CLUSTER THAT IS LOST: most of its nodes are gone for good. If a ma
 - Every old node must be stopped for good, also one that is only unreachable from here: a majority of running nodes goes
   on committing and acknowledging writes, and the new cluster will have none of them.
 - Committed entries that never reached this node are lost, acknowledged or not.
-- Uncommitted entries may be in the backup: commands that had no answer may have happened, and so may failed ones."""
+- Uncommitted entries may be in the backup: commands that got no response may have happened, and so may failed ones."""
 
 
 @click.command("salvage")
@@ -151,8 +151,8 @@ async def _require_members_stopped(survivors: Survivors, tls: TlsFiles | None) -
     ]
     if living:
         raise CommandFailed(
-            f"the old cluster is not gone, {', '.join(living)} answered: stop every node of it for good, or start the "
-            "others again if they are a majority together. Nothing was written"
+            f"the old cluster is not gone, {', '.join(living)} responded: stop every node of it for good, "
+            "or start the others again if they are a majority together. Nothing was written"
         )
     # A node that requires TLS looks unreachable without the right flags, so also probe the port itself.
     silent = [address for address, answer in answers.items() if isinstance(answer, Unreachable)]
@@ -185,7 +185,7 @@ async def _write_backup(
     machine_class = find_machine(flags[0])
     if offline.identity.machine not in ("", machine_class.name):
         raise CommandFailed(
-            f"{directory} is of the machine {offline.identity.machine!r}, not "
+            f"{directory} belongs to the state machine {offline.identity.machine!r}, not "
             f"{machine_class.name!r}: name it with --machine"
         )
     load_machine = listed_machine_loader(latest_list(survivors), flags[1:])
@@ -213,8 +213,8 @@ def _damage_error(survivors: Survivors) -> CommandFailed | None:
     for directory, offline in survivors.items():
         if offline.damage:
             return CommandFailed(
-                f"{directory} is damaged ({'; '.join(offline.damage)}): look at the other survivors first; --damaged "
-                "goes on with what can be read here",
+                f"{directory} is damaged ({'; '.join(offline.damage)}): look at the other survivors first; "
+                "--damaged continues with what can be read here",
                 Exit.DAMAGED,
             )
     return None
@@ -222,7 +222,10 @@ def _damage_error(survivors: Survivors) -> CommandFailed | None:
 
 def _survivor_lines(offline: OfflineNode) -> Iterator[str]:
     identity = offline.identity
-    yield f"node {identity.node:016x} of cluster {offline.cluster:016x}, machine {identity.machine or 'unknown'}"
+    yield (
+        f"node {identity.node:016x} of cluster {offline.cluster:016x}, state machine "
+        f"{identity.machine or 'unknown'}"
+    )
     for group in offline.groups:
         label = group_label(group.group, offline.listed.name_of(group.group))
         yield f"{label}: last entry {group.last.index} of term {group.last.term}, {_proposal_time(group)}"
@@ -242,7 +245,10 @@ def _advice(survivors: Survivors) -> Iterator[str]:
         for group, (directory, _) in best_survivors(survivors).items():
             yield f"{directory} has most of {group_label(group, listed.name_of(group))}"
     elif listed.groups:
-        yield "another survivor may have more of some machine: name copies of their directories with --with"
+        yield (
+            "another survivor may have more entries of some state machine: name copies of their "
+            "directories with --with"
+        )
     else:
         yield "of several survivors take the one with the highest term and, among equals, the highest index"
 

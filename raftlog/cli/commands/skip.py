@@ -96,7 +96,7 @@ def _select_group(names: Mapping[GroupId, str], machine: str) -> GroupId:
     """
     matches = [group for group, name in names.items() if machine.lower() in ("", name)]
     if len(matches) != 1:
-        problem = "several machines" if matches else f"no machine {machine!r}"
+        problem = "several state machines" if matches else f"no state machine {machine!r}"
         choices = ", ".join(f"{name} (group {group})" for group, name in names.items())
         raise click.UsageError(f"the cluster has {problem}: name one of {choices} with --machine")
     return matches[0]

@@ -92,7 +92,9 @@ async def _take_snapshots(
         if len(views) > 1:
             row["machine"] = view.name
         if view.absent:
-            yield NoSnapshot(f"{status.name} does not run the machine {view.name}: see `raftlog status`")
+            yield NoSnapshot(
+                f"{status.name} does not run the state machine {view.name}: see `raftlog status`"
+            )
             continue
         task = bar.add_task(f"{status.name}, {_row_label(row)}", total=None)
 

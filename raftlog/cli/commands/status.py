@@ -54,8 +54,8 @@ _COLUMNS = (
     "address",
 )
 _IF_UNREACHABLE = (
-    ". If it was started, its log says why it ended: a changed class may have been refused "
-    "(`raftlog docs class-upgrades`)"
+    ". If it was started, its log says why it ended: a changed class may have been rejected (`raftlog docs "
+    "class-upgrades`)"
 )
 _GRPC_TIMEOUTS = ("timed out", "Deadline Exceeded")
 _NODE_COLUMNS = ("node", "id", "role", "leads", "lag", "level", "pid", "address")
@@ -104,7 +104,7 @@ def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
     if watch and invocation.json:
         raise click.UsageError("--watch cannot be combined with --json: poll with --json instead")
     if watch and wait:
-        raise click.UsageError("--watch goes on until Ctrl-C: leave out --wait")
+        raise click.UsageError("--watch runs until Ctrl-C: leave out --wait")
     if watch:
         with contextlib.suppress(KeyboardInterrupt):
             invocation.run(_watch)
@@ -207,7 +207,7 @@ def _problems(answers: NodeStatuses) -> Iterator[str]:
             reason = "timed out. The node is paused or overloaded, or its host cannot be reached"
         else:
             reason = f"{error.reason}{_IF_UNREACHABLE}"
-        yield f"{name} does not answer at {error.address}: {reason}"
+        yield f"{name} does not respond at {error.address}: {reason}"
     if down:
         yield describe_tolerance(spare_voters(views))
 

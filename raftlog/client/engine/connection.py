@@ -183,7 +183,7 @@ class Connection:
             self._full_until = self._loop.time() + self._limits.avoid
         elif self._loop.time() < self._full_until:
             return
-        reason = str(error) or f"no answer within {self._limits.dial_timeout:g} s"
+        reason = str(error) or f"no response within {self._limits.dial_timeout:g} s"
         self.disconnected_reason = f"{address} cannot be reached ({reason})"
 
     async def _use_link(self, address: str, link: Link) -> None:
@@ -209,7 +209,7 @@ class Connection:
         finally:
             self.connected = False
             self._link_timeout = None
-            drop_reason = f"the link to {address} was given up: {self._end_reason}"
+            drop_reason = f"the connection to {address} was closed: {self._end_reason}"
             self.disconnected_reason = (
                 f"{address} named another node to ask" if self.draining else drop_reason
             )

@@ -275,9 +275,9 @@ class Engine:
         if call.state is CallState.SENT:
             delay_reason = f", for {self._delay_reason}" if self._delay_reason else ""
             last_rejection = (
-                f"; it had refused before: {call.last_refusal.reason}" if call.last_refusal else ""
+                f"; an earlier attempt was rejected: {call.last_refusal.reason}" if call.last_refusal else ""
             )
-            return f"{self._connection.address} has not answered{delay_reason}{last_rejection}"
+            return f"{self._connection.address} has not responded{delay_reason}{last_rejection}"
         for candidate in (call, self._sessions.opening):
             if candidate is not None and candidate.last_refusal is not None:
                 return candidate.last_refusal.reason
@@ -466,7 +466,7 @@ class Engine:
         if group_removed and call.uncertain:
             self._resolve(call, pending_calls.MACHINE_REMOVED)
         elif not group_removed and (call.uncertain or (call.machine == SESSIONS and self._sessions.current)):
-            self._retry(call, Refusal("the cluster has several machines now"))
+            self._retry(call, Refusal("the cluster has several state machines now"))
         else:
             self._resolve(call, MISROUTED)
 

@@ -101,7 +101,7 @@ class OrderedEngine(Engine):
         """Return the result for a command that a broken pipeline will not send."""
         if call.uncertain:
             return refusal(Kind.UNKNOWN, f"{self._broken_reason}: {MAY_HAVE_HAPPENED}")
-        return refusal(Kind.FAILED, f"{self._broken_reason}: this one has not happened and will not")
+        return refusal(Kind.FAILED, f"{self._broken_reason}: this command has not happened and will not")
 
     def _can_resend(self, call: PendingCall) -> bool:
         return super()._can_resend(call) and (
@@ -126,7 +126,7 @@ class OrderedEngine(Engine):
 
     def _handle_misrouted(self, call: PendingCall) -> None:
         if self._broken_reason is None:
-            self._retry(call, Refusal("the cluster has several machines"))
+            self._retry(call, Refusal("the cluster has several state machines"))
         else:
             self._resolve(call, self._broken_result(call))
 

@@ -117,10 +117,12 @@ OTHER_LOOP = (
 )
 EXPIRED = Result(Kind.SESSION_EXPIRED)
 CANCELLED = refusal(Kind.UNKNOWN, "its caller was cancelled")
-MACHINE_REMOVED = refusal(Kind.UNKNOWN, "its machine was removed from the cluster before the answer came")
+MACHINE_REMOVED = refusal(
+    Kind.UNKNOWN, "its state machine was removed from the cluster before the response arrived"
+)
 SENT_TO_FIRST = refusal(
     Kind.UNKNOWN,
-    f"it went to the first machine before others were known, and got no answer: {MAY_HAVE_HAPPENED}",
+    f"it went to the first state machine before others were known, and got no response: {MAY_HAVE_HAPPENED}",
 )
 CLOSED = refusal(Kind.FAILED, "the client is closed, so nothing was sent: open a new one")
 
@@ -146,14 +148,14 @@ def deadline_passed(call: PendingCall, cause: str) -> Result:
 
 def link_lost(disconnected_reason: str) -> Result:
     """Return the unknown result for a command that was in flight on a lost link and cannot be resent."""
-    return refusal(Kind.UNKNOWN, f"{disconnected_reason} before the answer came: {MAY_HAVE_HAPPENED}")
+    return refusal(Kind.UNKNOWN, f"{disconnected_reason} before the response arrived: {MAY_HAVE_HAPPENED}")
 
 
 def client_closed(call: PendingCall) -> Result:
     """Return the result for a call that was still pending when the client closed."""
     reason = "the client was closed"
     if call.level is COMMAND and (call.uncertain or call.state is CallState.SENT):
-        return refusal(Kind.UNKNOWN, f"{reason} before the answer came: {MAY_HAVE_HAPPENED}")
+        return refusal(Kind.UNKNOWN, f"{reason} before the response arrived: {MAY_HAVE_HAPPENED}")
     return refusal(Kind.FAILED, f"{reason} first: it has not happened and will not")
 
 
@@ -170,5 +172,5 @@ def no_session(call: PendingCall, result: Result) -> Result:
         return result
     if result.kind in (Kind.BAD_COMMAND, Kind.FAILED, Kind.UNKNOWN):
         return Result(Kind.FAILED, result.body)
-    cause = Refusal(f"no session could be opened: the answer was {result.kind.name}")
+    cause = Refusal(f"no session could be opened: the result was {result.kind.name}")
     return Result(Kind.FAILED, msgspec.msgpack.encode(cause))

@@ -159,7 +159,7 @@ class Reconfiguration:
             silent = [node for node in wanted.quorum.voters if not self._alive(node)]
             reasons = []
             if silent:
-                reasons.append(f"{_format_names(wanted, silent)} did not answer within an election timeout")
+                reasons.append(f"{_format_names(wanted, silent)} did not respond within an election timeout")
             if moved:
                 reasons.append(f"{_format_names(wanted, moved)} would only be found at another address")
             return ChangeRefused(

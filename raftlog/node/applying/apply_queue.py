@@ -499,9 +499,9 @@ class CommandReports:
                 self.session_cleanup_warning = (
                     f"{description} at entry {fault.index}: a session's resources may leak; fix the method"
                 )
-            self._on_event(f"{description}, and nobody waits for an answer", {**fields, **ERROR})
+            self._on_event(f"{description}, and nobody waits for the result", {**fields, **ERROR})
             return
-        responder = "this node answers" if fault.ordinal is None else "every replica answers"
+        responder = "this node returns" if fault.ordinal is None else "every replica returns"
         self._on_event(f"{description}; {responder} machine_fault", {**fields, **ERROR})
         if isinstance(fault.cause, EmittedTooMuch) and fault.ordinal is not None:
             self._oversized.append((fault.index, fault.ordinal, fault.cause))

@@ -67,7 +67,7 @@ class ErrorReplies:
         """Return a redirect to any member, for a node that was removed or has not joined yet."""
         members = (member for member in self._raft.state.membership.members if member.id != self._node)
         address = next((member.client_address for member in members), None)
-        reason = f"this node is no member of the cluster; ask {address or 'one that is'}"
+        reason = f"this node is not a member of the cluster; ask {address or 'one that is'}"
         return NotLeaderReply.of(refusal(Kind.FAILED, reason, leader=address, retry_after=self._retry_after))
 
     def cannot_apply(self) -> Result:
@@ -116,7 +116,10 @@ class ErrorReplies:
         """Return the reply that the disks of `nodes` are too full for commands."""
         names = [self._name(node) for node in nodes]
         disks = f"the disk of {names[0]} is" if len(names) == 1 else f"the disks of {', '.join(names)} are"
-        reason = f"{disks} full: free some space there; reads go on, and writes do as soon as there is space"
+        reason = (
+            f"{disks} full: free some space there; reads continue, and writes resume as soon as there is "
+            "space"
+        )
         return NoSpaceReply.of(self.rejected(reason, retry_after))
 
     def upgrade_pending(
@@ -134,8 +137,8 @@ class ErrorReplies:
             else "every member to run it"
         )
         reason = (
-            f"{subject} speaks version {version} of the machine, the cluster "
-            f"{group_version}: it waits for {missing}"
+            f"{subject} runs version {version} of the state machine, the cluster {group_version}: it waits "
+            f"for {missing}"
         )
         if known is None:
             return OutdatedReply.of(self.rejected(reason, self._retry_after))

@@ -19,7 +19,8 @@ _results = msgspec.msgpack.Decoder(list[Result])
 _encode = msgspec.msgpack.Encoder().encode
 
 LOST = refusal(
-    Kind.UNKNOWN, "the leader this was passed to did not answer; it may have happened: retry in the session"
+    Kind.UNKNOWN,
+    "the leader did not respond to the forwarded command; it may have happened: retry in the session",
 )
 
 MAX_REPLY_BYTES = 11 << 20

@@ -33,7 +33,7 @@ def read_snapshot(directory: Path, manifest: Manifest) -> Iterator[bytes | Share
     for name, part in zip(manifest.own_names, manifest.own, strict=True):
         content = (directory / name).read_bytes()
         if not part.matches(content):
-            raise UnusableFile(f"{name} of {manifest} does not fit its checksum")
+            raise UnusableFile(f"{name} of {manifest} does not match its checksum")
         yield content
 
 

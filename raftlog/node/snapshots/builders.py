@@ -158,11 +158,11 @@ async def _run_unless_overtaken(overtaken: asyncio.Event, work: Coroutine[Any, A
 def _difference(manifest: Manifest, newest: Manifest | None, point: StatePoint) -> str:
     start = "the beginning" if newest is None else str(newest)
     return (
-        f"THE LOG LEADS TO ANOTHER STATE than this node's: replayed from {start}, results up to {point.meta.last} "
-        f"have the digest {manifest.digest:016x}, here it is {point.digest:016x}. The "
-        "machine is not deterministic (it may "
-        "depend on the order of hashes), or memory or disk has changed something. The new snapshot is not used. See "
-        "whether the nodes' digests differ (raftlog status), and test the machine (raftlog.check_machine)"
+        f"THE LOG LEADS TO ANOTHER STATE than this node's: replayed from {start}, results up to "
+        f"{point.meta.last} have the digest {manifest.digest:016x}, here it is {point.digest:016x}. The "
+        "state machine is not deterministic (it may depend on the order of hashes), or memory or disk has "
+        "changed something. The new snapshot is not used. See whether the nodes' digests differ (raftlog "
+        "status), and test the state machine (raftlog.check_machine)"
     )
 
 
@@ -217,7 +217,7 @@ async def snapshot_by_capture(
 def _unrestorable_message(problem: Exception) -> str:
     return (
         f"no snapshot can be taken that could be read back: {problem}. The log stays and grows until the "
-        "machine's class is fixed"
+        "state machine's class is fixed"
     )
 
 

@@ -299,7 +299,7 @@ class SnapshotSchedule:
         except (Exception, SystemExit, LocalFailure) as error:  # noqa: BLE001 - the machine's own code
             if replay is not None:
                 return replay
-            self.problem = f"the machine cannot be captured: {describe_error(error)}"
+            self.problem = f"the state machine cannot be captured: {describe_error(error)}"
             self._report_failure(self.problem, now)
             return None
         self._warn_of_unsaved(applier)

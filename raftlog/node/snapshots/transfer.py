@@ -133,7 +133,7 @@ class SnapshotFetcher:
                 manifest = await self._fetch_manifest(peer)
         except (SnapshotNotFound, PeerUnreachable, TimeoutError, LogDamaged, StorageRefused) as problem:
             if peer == fetch.peer:
-                reason = str(problem) or f"no answer for {TIMEOUT:g} s"
+                reason = str(problem) or f"no response for {TIMEOUT:g} s"
                 self._on_event(f"no snapshot from node {peer:016x}: {reason}", {"group": self._group})
             return None
         if (unfinished := self._unfinished_snapshot(peer)) is not None:

@@ -190,7 +190,7 @@ class MachinePages:
                 )
                 authorize_call(request, machine, method, arguments)
             run = page.call if form.is_query else machine.client.call
-            show_value(page, f"{form.name} answered", await run(method, *arguments))
+            show_value(page, f"{form.name} returned", await run(method, *arguments))
 
         await self._fill(page, machine, call, is_command=not form.is_query)
         return json_response({"blocks": page.blocks})
@@ -262,7 +262,7 @@ class MachinePages:
         except HttpRefused:
             raise
         except Exception as error:  # noqa: BLE001 - user code: a retry would crash one node after another
-            self._log("could not show a machine", machine=machine.name, error=describe_error(error))
+            self._log("could not show a state machine", machine=machine.name, error=describe_error(error))
             page.error(f"The view has failed: {describe_error(error)}")
 
     @staticmethod

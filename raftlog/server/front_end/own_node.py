@@ -175,7 +175,7 @@ class OwnNode:
             or node.is_fenced_or_gone(self._group)
             or (stream := node.events(self._group)) is None
         ):
-            raise CallFailed("events", Refusal("this node has no events of the machine"))
+            raise CallFailed("events", Refusal("this node has no events of the state machine"))
         batch = await stream.read(start)
         if isinstance(batch, EventsGone):
             raise Compacted(start, batch.first)
@@ -300,7 +300,11 @@ class OwnNode:
     def _why_not_running(self, group: int) -> str:
         if self._node() is None:
             return _NO_CLUSTER
-        return f"the machine has no group {group}" if group else "the machine was removed from the cluster"
+        return (
+            f"the state machine has no group {group}"
+            if group
+            else "the state machine was removed from the cluster"
+        )
 
     def _why_forbidden(self, node: Node, method: Method[..., ..., object], body: bytes) -> str | None:
         if (permit := CURRENT_PERMIT.get()) is None:

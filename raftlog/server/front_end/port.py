@@ -27,7 +27,7 @@ _MAX_CHECKS = 50
 _POLL_SECONDS = 0.5
 """The interval for polling the list of state machines. A new connection also triggers a poll."""
 _REPEAT_SECONDS = 60.0
-_NO_MACHINE = "no machine of this node has a front end: `raftlog machine add topics` adds one"
+_NO_MACHINE = "no state machine on this node has a front end: `raftlog machine add topics` adds one"
 
 
 class FrontEnd(Protocol):
@@ -110,9 +110,9 @@ class FrontEndPort:
                 options.machine, OwnNode(self._context, self._node, self._advertised)
             )
         elif not any(map(has_front_end, (options.machine, *options.further_machines.values()))):
-            self._context.log("the front end waits for a machine that has one, such as topics")
+            self._context.log("the front end waits for a state machine that has a front end, such as topics")
         self._count_connections(0)
-        self._context.log("listens for clients of the machine's front end", address=str(address))
+        self._context.log("listens for clients of the state machine's front end", address=str(address))
 
     def start(self) -> None:
         """Start the background work. The server's task group must have been entered."""
@@ -150,7 +150,7 @@ class FrontEndPort:
             if not self._machine:
                 self._context.front_end_warnings.clear()
                 self._context.front_end_gauges.clear()
-            self._context.log("the machine of the front end was removed: its connections end")
+            self._context.log("the state machine of the front end was removed: its connections end")
         self._group = self._served = None
         machine = next(filter(self._may_serve, running_machines(node)), None)
         if machine is None:
@@ -165,7 +165,7 @@ class FrontEndPort:
             self._context.log("cannot start a front end", machine=machine.name, error=describe_error(error))
             return
         self._served.start(self._context.tasks)
-        self._context.log("the front end serves a machine", machine=machine.name)
+        self._context.log("the front end serves a state machine", machine=machine.name)
 
     def _may_serve(self, machine: RunningMachine) -> bool:
         if not has_front_end(machine.kind):
@@ -207,7 +207,7 @@ class FrontEndPort:
             # Until Python 3.12, asyncio reports a connection whose task ends as cancelled.
         except Exception as error:  # noqa: BLE001 - a retried request would crash one node after another
             self._context.log(
-                "the front end could not answer, and ended a connection", error=describe_error(error)
+                "the front end could not respond, and closed a connection", error=describe_error(error)
             )
         finally:
             self._connections.discard(task)
@@ -224,7 +224,7 @@ class FrontEndPort:
         }
         if reason not in self._logged:
             self._logged[reason] = now
-            self._context.log("refused a connection to the front end", reason=reason)
+            self._context.log("rejected a connection to the front end", reason=reason)
 
     async def _wait_until_ready(self) -> None:
         """Wait until the node runs, and then up to five seconds until all its state machines do."""

@@ -29,7 +29,7 @@ def too_large(size: int, limit: int) -> Result:
     """Return the error result for a query whose response does not fit into a message."""
     return refusal(
         Kind.FAILED,
-        f"the answer has {size:,} bytes, over the limit of {limit:,} for one message: ask for less at once",
+        f"the response has {size:,} bytes, over the limit of {limit:,} for one message: ask for less at once",
     )
 
 

@@ -67,17 +67,19 @@ def find_machine(
         return running[0]
     if node.machines.awaited or len(running) < len(listed):
         raise MachineNotReady(
-            "this node does not run all machines, and cannot tell which has "
-            f"{description}: name it, or ask another node"
+            f"this node does not run all state machines, and cannot tell which of them has {description}: "
+            "name it, or ask another node"
         )
     matches = [machine for machine in running if fits(machine.kind)]
     if len(candidates := [machine for machine in matches if not machine.by_name_only]) == 1:
         return candidates[0]
     if matches:
         names = ", ".join(machine.name for machine in matches)
-        raise UnclearMachine(f"it is unclear which machine with {description} is meant: name one of {names}")
+        raise UnclearMachine(
+            f"it is unclear which state machine with {description} is meant: name one of {names}"
+        )
     error = NoSuchMachine if node.knows_all_machines else MachineNotReady
-    raise error(f"no machine has {description}; the cluster has: {', '.join(map(str, listed))}")
+    raise error(f"no state machine has {description}; the cluster has: {', '.join(map(str, listed))}")
 
 
 def find_by_method(node: Node, name: str, method: str) -> RunningMachine:
@@ -106,9 +108,9 @@ def _named(node: Node, running: list[RunningMachine], name: str) -> RunningMachi
         group = node.machines.directory.named(name).group
     except NoSuchMachine as error:
         if node.machines.awaited or not node.serving:
-            raise MachineNotReady(f"this node knows no machine {name!r} yet") from error
+            raise MachineNotReady(f"this node knows no state machine {name!r} yet") from error
         raise
     for machine in running:
         if machine.group == group:
             return machine
-    raise MachineNotReady(f"this node does not run the machine {name}: ask another node")
+    raise MachineNotReady(f"this node does not run the state machine {name}: ask another node")

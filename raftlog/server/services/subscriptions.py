@@ -108,7 +108,7 @@ class EventService:
             return request
         machines = self._node.machines
         if machines.awaited:
-            raise NoSuchMachine("the cluster is just adding machines")
+            raise NoSuchMachine("the cluster is still adding state machines")
         directory = machines.directory
         machine = (
             directory.named(request.machine) if request.machine else directory.emitting(request.emitter_of)
@@ -129,7 +129,8 @@ class EventService:
             return EventsFrame(refusal=rejection.reason, elsewhere=bool(rejection.retry_after))
         if node.events(request.group) is None:
             return EventsFrame(
-                refusal="the machine of this group emits nothing: its class declares no events with emits="
+                refusal="the state machine of this group emits nothing: its class declares no events with "
+                "emits="
             )
         if self.subscribers > self._max_subscribers:
             return EventsFrame(
@@ -195,7 +196,7 @@ class _Subscriber:
     async def _send_events(self) -> EventsFrame:
         """Stream events from the start position on. Return the final frame, which says why the stream ends."""
         if not self._node.serves(self._request.group):
-            return EventsFrame(refusal="its machine was just removed", elsewhere=True)
+            return EventsFrame(refusal="its state machine was just removed", elsewhere=True)
         events = self._node.events(self._request.group)
         assert events is not None, "a machine that emits nothing has no subscribers"
         position = self._request.start

@@ -110,7 +110,7 @@ def _group(node: Node, first: type[Machine] | None, request: pb.CallRequest) -> 
     """Return the group that a request is for. `first` is the class of group 0."""
     if request.machine and request.group:
         raise CallRefused(
-            Code.INVALID_ARGUMENT, "a machine has one group: give its name or its number, not both"
+            Code.INVALID_ARGUMENT, "a state machine has one group: give its name or its number, not both"
         )
     is_for_first = not request.method or (first is not None and has_method(first, request.method))
     if not request.machine and (request.group or is_for_first):
@@ -133,7 +133,8 @@ def _body(machine: type[Machine] | None, request: pb.CallRequest) -> tuple[bool,
         return request.query, request.body
     if machine is None:
         raise CallRefused(
-            Code.INVALID_ARGUMENT, "this node's machine has no named methods: send an encoded body instead"
+            Code.INVALID_ARGUMENT,
+            "this node's state machine has no named methods: send an encoded body instead",
         )
     try:
         method = method_named(machine, request.method)
@@ -162,7 +163,10 @@ async def _query(node: Node, request: pb.CallRequest, body: bytes) -> Result:
     except ValueError as error:
         raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
     if level.bound is None:
-        reason = f"{level} needs a client that remembers its answers: write at-least:INDEX, with the last reply's index"
+        reason = (
+            f"{level} needs a client that remembers its responses: write at-least:INDEX, with the last "
+            "reply's index"
+        )
         raise CallRefused(Code.INVALID_ARGUMENT, reason)
     refused: Result | None = await future_of_callback(partial(node.read, group, level))
     if refused is not None:

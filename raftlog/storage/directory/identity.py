@@ -68,7 +68,7 @@ class DirectoryIdentity(msgspec.Struct, frozen=True):
         """Encode the identity as one sector."""
         body = _LAYOUT.pack(_MAGIC, FORMAT, self.joining, self.node, self.cluster or 0)
         name = self.machine.encode()
-        assert len(name) <= MAX_NAME_BYTES, f"a machine's name of {len(name)} bytes"
+        assert len(name) <= MAX_NAME_BYTES, f"a state machine's name of {len(name)} bytes"
         body += _LENGTH.pack(len(name)) + name
         body += bytes(SECTOR - _CHECKSUM.size - len(body))
         return body + _CHECKSUM.pack(xxhash.xxh3_64_intdigest(body))
@@ -132,12 +132,12 @@ async def load_identity(disk: Disk) -> DirectoryIdentity | None:
     _, version, joining, node, cluster = _LAYOUT.unpack_from(sector)
     if version != FORMAT:
         raise StorageRefused(
-            f"{FILE} has format version {version}, this program reads {FORMAT}: use the one that wrote it"
+            f"{FILE} has format version {version}, this program reads {FORMAT}: use the release that wrote it"
         )
     (length,) = _LENGTH.unpack_from(sector, _LAYOUT.size)
     start = _LAYOUT.size + _LENGTH.size
     if length > MAX_NAME_BYTES:
-        raise LogDamaged(Damage(FILE, _LAYOUT.size, f"a machine's name cannot have {length} bytes"))
+        raise LogDamaged(Damage(FILE, _LAYOUT.size, f"a state machine's name cannot have {length} bytes"))
     machine = sector[start : start + length].decode(errors="replace")
     return DirectoryIdentity(NodeId(node), ClusterId(cluster) if cluster else None, machine, bool(joining))
 
@@ -156,9 +156,10 @@ async def check_machine_name(disk: Disk, identity: DirectoryIdentity, machine: s
         return identity
     if identity.machine:
         raise StorageRefused(
-            f"the log in this directory was applied by the machine {identity.machine!r}, and this node was started "
-            f"with {machine!r}: start it with the first, or name another directory (a class that was only renamed "
-            f"keeps its old name with `name = {identity.machine!r}`)"
+            f"the log in this directory was applied by the state machine {identity.machine!r}, and this "
+            f"node was started with {machine!r}: start it with the original class, or name another "
+            "directory (a class that was only renamed keeps its old name with `name = "
+            f"{identity.machine!r}`)"
         )
     identity = msgspec.structs.replace(identity, machine=machine)
     await _save_if_there_is_space(disk, identity)

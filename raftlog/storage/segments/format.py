@@ -199,7 +199,7 @@ def decode_segment_header(sector: bytes, name: str, size: int) -> SegmentHeader:
     )
     if version != FORMAT:
         raise StorageRefused(
-            f"{name} has format version {version}, this program reads {FORMAT}: use the one that wrote it"
+            f"{name} has format version {version}, this program reads {FORMAT}: use the release that wrote it"
         )
     if segment_name(sequence) != name:
         raise LogDamaged(Damage(name, 0, f"the file holds segment {sequence}, not what its name says"))

@@ -64,7 +64,7 @@ class SharedParts:
             await self._disk.add(temporary, content)
             if not await self._matches(temporary, part):
                 await self._disk.remove(temporary)
-                reason = f"the {len(content)} bytes received do not fit the manifest"
+                reason = f"the {len(content)} bytes received do not match the manifest"
                 raise LogDamaged(Damage(temporary.removesuffix(TEMPORARY), 0, reason))
             await self._publish(temporary)
 

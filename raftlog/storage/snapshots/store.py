@@ -207,7 +207,7 @@ class Snapshots:
         part = manifest.parts[number - 1]
         content = await self._read(manifest, number, lambda name: self._disk.read(name, 0, part.length))
         if not part.matches(content):
-            raise self._damaged(manifest, number, "the part does not fit its checksum")
+            raise self._damaged(manifest, number, "the part does not match its checksum")
         return content
 
     async def check(self, manifest: Manifest, number: int) -> None:
@@ -228,7 +228,7 @@ class Snapshots:
                 raise
             raise self._damaged(manifest, number, f"the file cannot be read: {error}") from None
         if checksum != part.checksum:
-            raise self._damaged(manifest, number, "the file does not fit its checksum")
+            raise self._damaged(manifest, number, "the file does not match its checksum")
 
     async def _read(self, manifest: Manifest, number: int, read: Callable[[str], Awaitable[bytes]]) -> bytes:
         name = manifest.part_name(number)

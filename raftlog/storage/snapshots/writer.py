@@ -205,7 +205,7 @@ class SnapshotReceiver:
             self._received.add(number)
             return
         if not part.matches(content):
-            raise LogDamaged(Damage(name, 0, f"the {len(content)} bytes received do not fit the manifest"))
+            raise LogDamaged(Damage(name, 0, f"the {len(content)} bytes received do not match the manifest"))
         if number not in self._received:
             await write_snapshot_part(self._disk, name, content)
             self._received.add(number)

@@ -296,7 +296,7 @@ async def _bad_entries(disk: Disk, listed: GroupList) -> AsyncIterator[str]:
             for record in row.records:
                 if isinstance(record, EntryRecord) and not record.entry.intact():
                     entry = record.entry
-                    reason = f"group {entry.group}: entry {entry.id} does not fit its own checksum"
+                    reason = f"group {entry.group}: entry {entry.id} does not match its own checksum"
                     if not listed.was_removed(entry.group):
                         yield str(Damage(row.file, record.offset, reason))
 
@@ -315,7 +315,7 @@ def _rows(content: bytes, header: SegmentHeader) -> list[LogRow]:
         )
         used = length_without_zeros(content[at:next_batch])
         if used or next_batch < len(content):
-            reason = "no batch begins here" if batch is None else "the batch does not fit its checksum"
+            reason = "no batch begins here" if batch is None else "the batch does not match its checksum"
             rows.append(
                 UnreadableRow(header.name, at, next_batch - at if next_batch < len(content) else used, reason)
             )

@@ -552,7 +552,7 @@ def _entries_violation(group: GroupId, entries: Sequence[Entry]) -> str | None:
         if entry.term < previous.term or entry.log_time < previous.log_time:
             return f"{entry.id} at {entry.log_time} goes back after {previous.id} at {previous.log_time}"
         if not entry.intact():
-            return f"{entry.id} does not fit its checksum"
+            return f"{entry.id} does not match its checksum"
         previous = entry
     return None
 
@@ -603,7 +603,7 @@ class EntryReader:
         else:
             if (entry.group, entry.index) == (group, index) and entry.intact():
                 return entry
-            reason = "the entry there does not fit its checksum or its place"
+            reason = "the entry there does not match its checksum or its place"
         damage = Damage(name, offset, reason, f"group {group}: entry {index}")
         if damage not in self._damage:
             self._damage.append(damage)

@@ -91,15 +91,15 @@ class GrpcDialer:
             raise_if_cancelled()
             if call.done():
                 raise _link_error(
-                    await call.code(), f"no link to {address}: {simplify_details(await call.details())}"
+                    await call.code(), f"no connection to {address}: {simplify_details(await call.details())}"
                 )
         except TimeoutError:
             await link.abandon()
-            raise LinkBroken(f"no link to {address}: no answer in {self._timeout} s") from None
+            raise LinkBroken(f"no connection to {address}: no response in {self._timeout} s") from None
         except GRPC_FAILURES as error:
             await link.abandon()
             raise _link_error(
-                await call.code(), f"no link to {address}: {await end_reason(error, call)}"
+                await call.code(), f"no connection to {address}: {await end_reason(error, call)}"
             ) from None
         except LinkBroken:
             await link.abandon()
@@ -159,7 +159,7 @@ class DialedLink:
 
     async def send(self, frame: bytes) -> None:
         if self._closed:
-            raise LinkBroken("the link was closed")
+            raise LinkBroken("the connection was closed")
         try:
             async with self._writing:
                 await self._call.write(frame)

@@ -39,7 +39,7 @@ class LocalLink:
         while not self._has_ended and len(self._other_end._frames) >= _WINDOW:
             await self._wait_for_change()
         if self._has_ended:
-            raise LinkBroken("the link was closed")
+            raise LinkBroken("the connection was closed")
         self._other_end._frames.append(frame)
         self._other_end._changed.set()
 

@@ -102,7 +102,7 @@ class RelayedLink:
 
     async def send(self, frame: bytes) -> None:
         if self._closed or self._final_message is not None:
-            raise LinkBroken("the link has ended")
+            raise LinkBroken("the connection has ended")
         try:
             await self._stream.send(MessageKind.FRAME, frame)
         except ConnectionError:

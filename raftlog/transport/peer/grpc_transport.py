@@ -285,7 +285,7 @@ class Sender:
             reason = await end_reason(error, call)
             # While the peer is down the reason varies (refused, timed out, no route). One cause keeps it to one log
             # line.
-            cause = "nobody answers" if connection_lost(error) else reason
+            cause = "no node responds" if connection_lost(error) else reason
             self._report(f"no stream to node {self._peer:016x} at {self._address}: {reason}", cause)
         finally:
             self.queue.close()
@@ -305,7 +305,7 @@ class Sender:
         except TimeoutError:
             timeout = self._limits.handshake_timeout
             raise StreamLost(
-                f"node {self._peer:016x} at {self._address} gave no answer in {timeout} s"
+                f"node {self._peer:016x} at {self._address} did not respond in {timeout} s"
             ) from None
         except BadFrame as bad:
             raise StreamLost(f"the server at {self._address} is not a raftlog node: {bad}") from None

@@ -252,7 +252,10 @@ class Admission:
 
     def _describe_rejection(self, cause: RejectReason, hello: Hello) -> str:
         identity = self._identity
-        summary = f"node {hello.sender:016x} of cluster {hello.cluster:016x} was refused by node {identity.node:016x}"
+        summary = (
+            f"node {hello.sender:016x} of cluster {hello.cluster:016x} was rejected by node "
+            f"{identity.node:016x}"
+        )
         match cause:
             case RejectReason.PROTOCOL:
                 return (
@@ -276,14 +279,15 @@ class Admission:
                 return f"{summary}: its boot {hello.boot:016x} was followed by a later start of the same node"
             case RejectReason.COPY:
                 return (
-                    f"{summary}: another process answers as this node at the address that the cluster has for it, so a "
-                    "copy of its data directory runs here; stop this one and delete its directory"
+                    f"{summary}: another process responds as this node at the address that the cluster has "
+                    "for it, so a copy of its data directory runs here; stop this process and delete its "
+                    "directory"
                 )
 
 
 def check_welcome(hello: Hello, welcome: Welcome) -> StreamRefused | None:
     """Validate a welcome on the dialing side. Return None if the expected node responded in a supported version."""
-    summary = f"node {hello.to:016x} was asked for, and node {welcome.node:016x} answered"
+    summary = f"node {hello.to:016x} was asked for, and node {welcome.node:016x} responded"
     if not hello.speaks.oldest <= welcome.protocol_version <= hello.speaks.latest:
         mismatch = f"{summary} in protocol version {welcome.protocol_version}, not {hello.speaks}"
         return StreamRefused(RejectReason.PROTOCOL, f"{mismatch}; run compatible releases")

@@ -151,7 +151,7 @@ class Connection:
             await self._send(_SIZE.pack(number) + _api_versions(version))
             return
         if api is None or not api.first <= version <= api.last:
-            known = "" if api is None else f"{api.name} is answered in versions {api.first} to {api.last}"
+            known = "" if api is None else f"{api.name} is supported in versions {api.first} to {api.last}"
             raise InvalidRequest(
                 f"{client or 'a client'} sent request {key} in version {version}, which {known or 'is not answered'}"
             )

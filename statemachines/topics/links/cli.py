@@ -1,4 +1,4 @@
-"""The commands that manage links: `raftlog topics follow`, `fill`, `links` and `unlink`."""
+"""The commands that manage connectors: `raftlog topics follow`, `fill`, `links` and `unlink`."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -15,12 +15,16 @@ from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Part
 
 F = TypeVar("F", bound=Callable[..., Any])
-_COLUMNS = ("link", "from", "to", "state", "lag", "delivered", "refused")
-_NOT_RUN = "no node has started the link: links run on the leader of the topics, which needs --front-end"
+_COLUMNS = ("connector", "from", "to", "state", "lag", "delivered", "rejected")
+_NOT_RUN = (
+    "no node has started the connector: connectors run on the leader of the topics, which needs --front-end"
+)
 
 
 def _link_options(function: F) -> F:
-    name = click.option("--name", help="Name of the link.  [default: derived from its source and target]")
+    name = click.option(
+        "--name", help="Name of the connector.  [default: derived from its source and target]"
+    )
     keep = click.option(
         "--keep",
         type=Seconds(0, 10**9, destructive=True),
@@ -61,16 +65,18 @@ def follow(
     """Copy a table of the state machine SOURCE to a topic: first its rows, then every change.
 
     Without --table, copy the events of SOURCE. Each change arrives once and in order, in Debezium's format. The
-    cluster keeps the link running after this command returns, and repeating the command changes nothing.
+    cluster keeps the connector running after this command returns, and repeating the command changes nothing.
 
     A missing topic for a table is created with cleanup.policy=compact; create the topic first for other settings.
-    You cannot delete a topic while a link uses it. See `raftlog docs connectors`.
+    You cannot delete a topic while a connector uses it. See `raftlog docs connectors`.
     """
     if tables and events:
-        raise click.UsageError("a link copies either a table or events: pass --table or --event, not both")
+        raise click.UsageError(
+            "a connector copies either a table or events: pass --table or --event, not both"
+        )
     if len(tables) > 1 and (topic or name):
         raise click.UsageError(
-            "each table gets its own topic and link: --topic and --name need a single --table"
+            "each table gets its own topic and connector: --topic and --name need a single --table"
         )
     source, links = source.lower(), list[Link]()
     option = schemas or msgspec.UNSET
@@ -139,7 +145,7 @@ def fill(
 @click.command("links")
 @click.pass_obj
 def list_links(raftlog: Invocation) -> None:
-    """List the links between topics and other state machines, with their lag and errors.
+    """List the connectors between topics and other state machines, with their lag and errors.
 
     The state is new (no node has started the link), snapshot, running, waiting (for a leader) or failed. The lag
     counts the changes of the source database, the entries of the source's log, or the records of the source topic.
@@ -153,15 +159,18 @@ def list_links(raftlog: Invocation) -> None:
 @click.argument("name")
 @click.pass_obj
 def unlink(raftlog: Invocation, name: str) -> None:
-    """Remove the link NAME. Its topics and table are kept. A new link between them starts from the beginning."""
+    """Remove the connector NAME.
+
+    Its topics and table are kept. A new connector between them starts from the beginning.
+    """
     with raftlog.connect(Topics) as client:
         if not client.call(Topics.remove_link, name):
-            raise raftlog.refuse(f"there is no link {name!r}: `raftlog topics links` lists them")
-    raftlog.answer({"removed": name}, f"removed the link {printable(name)}")
+            raise raftlog.refuse(f"there is no connector {name!r}: `raftlog topics links` lists them")
+    raftlog.answer({"removed": name}, f"removed the connector {printable(name)}")
 
 
 def _add(raftlog: Invocation, links: Sequence[Link], partitions: int) -> None:
-    """Add links and wait for each to start. A new link that fails is removed, along with a topic created for it."""
+    """Add connectors and wait for each to start. A new one that fails is removed, with a topic created for it."""
     with raftlog.connect(Topics) as client:
         states = list[LinkState]()
         for link in links:
@@ -173,7 +182,7 @@ def _add(raftlog: Invocation, links: Sequence[Link], partitions: int) -> None:
                 raise raftlog.refuse(f"{error.reason}{_added(states)}") from error
             state = _wait_for_start(client, link, raftlog.timeout)
             if state is None:
-                raise raftlog.refuse(f"the link {link.name} was removed just now{_added(states)}")
+                raise raftlog.refuse(f"the connector {link.name} was removed just now{_added(states)}")
             if state.link != link:
                 if is_new:
                     _roll_back(client, link, had_topic=had_topic)
@@ -198,9 +207,9 @@ def _roll_back(client: BlockingClient, link: Link, *, had_topic: bool) -> None:
 
 def _added(states: Sequence[LinkState]) -> str:
     return (
-        f"; only these were made: {', '.join(state.link.name for state in states)}"
+        f"; only these were created: {', '.join(state.link.name for state in states)}"
         if states
-        else "; no link was made"
+        else "; no connector was created"
     )
 
 
@@ -230,7 +239,7 @@ def _show(raftlog: Invocation, states: Sequence[LinkState]) -> None:
             for kind in ("error", "warning")
             if description[kind]
         )
-    raftlog.answer(described, "\n".join(lines) if states else "there are no links")
+    raftlog.answer(described, "\n".join(lines) if states else "there are no connectors")
 
 
 def _describe(state: LinkState) -> dict[str, Any]:

@@ -56,8 +56,9 @@ class EventSource(Worker[EventsLink, Cursor]):
                 )
             except Compacted as compacted:
                 raise LinkBlocked(
-                    f"this node has no events from {start} to {compacted.first}: have another one lead the topics "
-                    "(`raftlog transfer`), or remove the link and make it again to go on without them"
+                    f"this node has no events from {start} to {compacted.first}: have another node lead the "
+                    "topics (`raftlog transfer`), or remove the connector and create it again to continue "
+                    "without them"
                 ) from None
             wanted = [event for event in events if event.kind in self._decoders]
             if wanted or (position != cursor.position and self.clock() - stored_at >= _STORE_SECONDS):

@@ -36,14 +36,17 @@ _INITIAL_BACKOFF_SECONDS = 0.25
 """The delay before a failed worker is first restarted."""
 _MAX_BACKOFF_SECONDS = 10.0
 _GAUGES: dict[str, tuple[str, Callable[[LinkStatus], float]]] = {
-    "link_lag": ("Changes, entries or records that a link has yet to deliver.", lambda status: status.lag),
+    "link_lag": (
+        "Changes, entries or records that a connector has yet to deliver.",
+        lambda status: status.lag,
+    ),
     "link_delivered": (
-        "Rows, changes, events or records that a link has delivered.",
+        "Rows, changes, events or records that a connector has delivered.",
         lambda status: status.delivered,
     ),
-    "link_refused": ("Records that a link has rejected or truncated.", lambda status: status.refused),
+    "link_refused": ("Records that a connector has rejected or truncated.", lambda status: status.refused),
     "link_stopped": (
-        "1 while a link is stopped; `raftlog topics links` says why.",
+        "1 while a connector is stopped; `raftlog topics links` says why.",
         lambda status: status.state not in ("snapshot", "running"),
     ),
 }
@@ -117,7 +120,9 @@ class LinkRunner:
         failed = [state for state in states if leads and state.status.state == "failed"]
         self._node.remark(
             "links",
-            "; ".join(f"the link {state.link.name} has stopped: {state.status.error}" for state in failed),
+            "; ".join(
+                f"the connector {state.link.name} has stopped: {state.status.error}" for state in failed
+            ),
         )
         wanted = {state.id: state for state in states if leads}
         if leads != self._leads:
@@ -165,7 +170,7 @@ class LinkRunner:
                 state, reason = _classify_error(error)
                 status = self._statuses[id]
                 if state == "failed" and status.error != reason:
-                    self._node.log("a link cannot go on", link=id, reason=reason)
+                    self._node.log("a connector cannot continue", link=id, reason=reason)
                 self._set_status(id, msgspec.structs.replace(status, state=state, error=reason))
                 is_lasting = state == "failed" and clock() - began < _MAX_BACKOFF_SECONDS
                 backoff = min(2 * backoff, _MAX_BACKOFF_SECONDS) if is_lasting else _INITIAL_BACKOFF_SECONDS
@@ -195,7 +200,9 @@ class LinkRunner:
     def _worker(self, state: LinkState) -> Worker[Any, Any]:
         link, machines, report = state.link, self._node.machines(), partial(self._set_status, state.id)
         if (other_end := machines.get(link.machine)) is None:
-            raise LinkBlocked(f"the leader runs no machine {link.machine!r}, only: {', '.join(machines)}")
+            raise LinkBlocked(
+                f"the leader runs no state machine {link.machine!r}, only: {', '.join(machines)}"
+            )
         if isinstance(link, EventsLink):
             return EventSource(link, state, self._topics, LinkEnd(other_end), report)
         if not _is_database(other_end):
@@ -283,7 +290,7 @@ def _classify_error(error: Exception) -> tuple[str, str]:
     """Return the link state (`waiting` or `failed`) and the message for an exception that ended a worker."""
     match error:
         case TimeoutError():
-            return "waiting", "a machine does not answer"
+            return "waiting", "a state machine does not respond"
         case Deposed():
             return "waiting", "the topics have no leader"
         case CallFailed() | CallUnknown():

@@ -43,12 +43,12 @@ _NO_SCHEMAS = (
     "types: set schemas.enable=true in Kafka Connect"
 )
 _LOST_TOMBSTONES = (
-    "the link was further behind than delete.retention.ms, so the table may keep rows that were deleted meanwhile: "
-    "empty the table and create the link again"
+    "the connector was further behind than delete.retention.ms, so the table may keep rows that were "
+    "deleted meanwhile: empty the table and create the connector again"
 )
 _UNDONE = (
-    "a restore took commands out of the topics, so the table may have rows of removed records and lack later ones: "
-    "empty the table and create the link again"
+    "a restore took commands out of the topics, so the table may have rows of removed records and lack "
+    "later ones: empty the table and create the connector again"
 )
 
 
@@ -161,7 +161,7 @@ class TableSink(Worker[FillLink, Cursor]):
         self._table = await self.other_end.call(Sql.sink_columns, link.table)
         if self._table is None and not link.create:
             raise LinkBlocked(
-                f"{link.machine} has no table {link.table}: make it, or have the link do so (--create)"
+                f"{link.machine} has no table {link.table}: create it, or have the connector do so (--create)"
             )
         self._writer = RowWriter(link.table, self._table, create=link.create, check=self._check)
 
@@ -184,7 +184,8 @@ class TableSink(Worker[FillLink, Cursor]):
         ends = [read.end for read in await self.bounds(self.link.topic)]
         await self.advance(self.cursor_with(unsure=ends))
         warning = (
-            f"{self.link.table} was missing, so the link went back to the first record that the topic has"
+            f"{self.link.table} was missing, so the connector went back to the first record that the topic "
+            "has"
         )
         await self._send(msgspec.structs.replace(self._offsets, next={}, key=[], warning=warning))
         raise LinkMoved(warning)
@@ -369,8 +370,9 @@ class TableSink(Worker[FillLink, Cursor]):
         if is_outdated and not writer.owns_table and writer.has_key(old):
             if not writer.has_key(newest := await self._newest_key() or new):
                 raise LinkBlocked(
-                    f"the primary key of the source changed from ({', '.join(old)}) to ({', '.join(newest)}): "
-                    f"recreate {table} empty with the new key, and the link fills it again"
+                    f"the primary key of the source changed from ({', '.join(old)}) to "
+                    f"({', '.join(newest)}): recreate {table} empty with the new key, and the connector "
+                    "fills it again"
                 )
         elif is_outdated and writer.owns_table and not self._has_exact_copies:
             raise LinkBlocked(

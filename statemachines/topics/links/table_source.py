@@ -283,7 +283,9 @@ class TableSource(Worker[TableLink, Cursor]):
             return
         await self.advance(self.cursor)  # fails for a deposed worker, which only believes to be behind
         source = await self.other_end.call(Sql.restart_source, source.id, source.began)
-        cause = "the link was too far behind" if is_lost else "the topic and the table were too far apart"
+        cause = (
+            "the connector was too far behind" if is_lost else "the topic and the table were too far apart"
+        )
         if self.cursor.is_undone:
             cause = "a restore took commands out of the database"
         await self._begin_snapshot(
@@ -361,7 +363,8 @@ class TableSource(Worker[TableLink, Cursor]):
         warning = cursor.warning
         if self._is_missing:
             warning = (
-                f"{self.link.machine} has no table {self.link.table}: create it again, or remove the link"
+                f"{self.link.machine} has no table {self.link.table}: create it again, or remove the "
+                "connector"
             )
         self.report(LinkStatus(state, lag, cursor.delivered, cursor.shortened, warning=warning))
 

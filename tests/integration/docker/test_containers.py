@@ -123,7 +123,7 @@ def test_a_container_without_its_volume_is_a_non_member_until_it_replaces_the_ol
     subprocess.run(["docker", "volume", "rm", volume], capture_output=True, check=True)
     containers.compose("up", "--detach")
     containers.until("after a volume was lost", "leader", "follower", "waiting")
-    assert "is no member of it; nothing was changed" in containers.init_said()
+    assert "is not a member of that cluster; nothing was changed" in containers.init_said()
     assert containers.raftlog("kv", "put", "greeting", "hello")[0] == 0
     containers.compose(
         "exec", "-T", "n1", "raftlog", "member", "replace", "n3", "n3:7001", "--node", "n1:7001"

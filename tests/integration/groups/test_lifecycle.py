@@ -173,10 +173,14 @@ async def test_what_cannot_be_added_or_removed(world: SimulatedCluster) -> None:
     group = await add_machine(world, "notes", Notes)
     machines = node_of(follower_of(world)).machines
     assert await machines.add("notes", "other:Notes", Notes) == group
-    for name, why in [("notes", "already, of the class Notes"), ("tally", "already"), ("a/b", "no name")]:
+    for name, why in [
+        ("notes", "already, of the class Notes"),
+        ("tally", "already"),
+        ("a/b", "not a valid name"),
+    ]:
         with pytest.raises(MachineNotChanged, match=why):
             await machines.add(name, "m:Purse", Purse)
-    for name, why in [("tally", "first machine"), ("purse", "no machine 'purse'")]:
+    for name, why in [("tally", "first state machine"), ("purse", "no state machine 'purse'")]:
         with pytest.raises(MachineNotChanged, match=why):
             await machines.remove(name)
 

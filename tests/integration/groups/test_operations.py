@@ -161,7 +161,9 @@ async def test_no_acknowledged_write_is_lost_in_a_kill_an_upgrade_a_replacement_
                 if name in nodes.running:
                     await nodes.stop(name)
                 await nodes.start(name, SECOND, *MACHINES)
-                await asyncio.to_thread(nodes.running[name].event, "the changed class does the same")
+                await asyncio.to_thread(
+                    nodes.running[name].event, "the changed class behaves like the previous class"
+                )
                 await goes_on()
             await nodes.until(lambda status: status.groups[1].does.vocabulary == 2)
 

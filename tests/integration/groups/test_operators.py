@@ -54,10 +54,12 @@ async def test_repeated_removal_waits_for_machines_that_have_not_followed(world:
         view = await members.change([Remove(old.id)], all_groups=False)  # the command was interrupted here
         assert await members.lagging(view) == {"notes": pending, "more": pending}
         assert any(
-            f"{pending} (machines notes, more)" in each for each in cluster_warnings(await answers_of(world))
+            f"{pending} (state machines notes, more)" in each
+            for each in cluster_warnings(await answers_of(world))
         )
         with pytest.raises(
-            ChangeUnknown, match=rf"{pending} \(machines notes, more\). That goes on by itself"
+            ChangeUnknown,
+            match=rf"{pending} \(state machines notes, more\). The change continues in the background",
         ):
             await commands.remove(members, [old.name], force=False, timeout=1)
     await commands.remove(members, [old.name], force=False, timeout=30)
@@ -78,7 +80,7 @@ async def test_node_that_cannot_run_a_machine_is_not_added(world: SimulatedClust
     members, new = members_of(world), Member(99, "new", "new:1", "new:2")
     view = await members.view()
     with pytest.raises(
-        CannotJoin, match=r"has the machine more \(tests.integration.groups.machines:Notes\).*no module"
+        CannotJoin, match=r"has the state machine more \(tests.integration.groups.machines:Notes\).*no module"
     ):
         await ask_to_join(
             members, new, machine=view.machine, can=Versions(LEVEL), runtime={}, load_class=load
@@ -113,14 +115,17 @@ async def test_status_names_the_machine_that_is_in_trouble(world: SimulatedClust
     answers = await answers_of(world)
     one, two, three = answers.values()
     one.groups[1].digest += 1
-    assert cluster_problem(answers).endswith("different versions (machine notes)")
+    assert cluster_problem(answers).endswith("different versions (state machine notes)")
     one.groups[1].digest -= 1
     del one.groups[2], two.groups[2]
     assert (
         cluster_problem(answers)
-        == "no leader is followed by a majority of the nodes that answer (machine more)"
+        == "no leader is followed by a majority of the nodes that respond (state machine more)"
     )
-    assert f"{one.name} has yet to start what the cluster lists (machine more)" in cluster_warnings(answers)
+    assert (
+        f"{one.name} has not started all of the cluster's state machines yet (state machine more)"
+        in cluster_warnings(answers)
+    )
     assert machine_values(answers)[2]["absent"] == [one.name, two.name]
     del one.machines[2], two.machines[2]  # it was removed, and the third node has yet to hear of that
     three.groups[0].applied -= 1

@@ -75,7 +75,7 @@ async def test_client_that_is_older_than_a_machine_finds_it_and_keeps_its_sessio
         await add_machine(world, "notes", Notes)
         assert await client.call(Notes.note, "a") == 1
         assert node_of(leader_of(world)).measures().groups[0].sessions == 2
-        with pytest.raises(CallFailed, match="no order between machines"):
+        with pytest.raises(CallFailed, match="no order between state machines"):
             await pipeline.call(Purse.add, "x", 1)
 
 
@@ -93,7 +93,7 @@ async def test_second_machine_of_a_class_gets_only_calls_that_name_it(world: Sim
         with pytest.raises(CallFailed, match="name one of archive"):
             await client.call(Notes.note, "not for the archive")
         with pytest.raises(
-            CallFailed, match=r"no machine 'nots'; it has: tally \(Tally\), archive \(Notes\)"
+            CallFailed, match=r"no state machine 'nots'; it has: tally \(Tally\), archive \(Notes\)"
         ):
             await client.machine("nots").call(Notes.all)
 
@@ -189,7 +189,7 @@ async def test_client_stops_asking_for_a_session_in_a_group_that_has_ended(world
     async with client_of(world, "c") as client:
         assert await client.call(Notes.all) == []
         await remove_machine(world, "notes")
-        with pytest.raises(CallFailed, match="no machine of the class Notes"):
+        with pytest.raises(CallFailed, match="no state machine of the class Notes"):
             await client.call(Notes.note, "a")
         await asyncio.sleep(1.0)
         engines = [engine for engine, _ in client._router._engines.values()]

@@ -112,7 +112,7 @@ async def test_database_is_exported_by_the_name_of_its_machine(tmp_path: Path) -
     export = partial(run, "backup", "export", tmp_path / "b", tmp_path / "db")
     assert "has several databases: name one of sql, archive with --machine" in (await export()).error
     assert "has no SQLite database in counter" in (await export("--machine", "counter")).error
-    assert "has no machine 'x'; it has: counter, sql, archive" in (await export("--machine", "x")).error
+    assert "has no state machine 'x'; it has: counter, sql, archive" in (await export("--machine", "x")).error
     assert (await export("--machine", "archive")).code == 0
     with closing(sqlite3.connect(tmp_path / "db")) as database:
         assert database.execute("select name from sqlite_master where name like 'of%'").fetchall() == [

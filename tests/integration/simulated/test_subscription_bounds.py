@@ -75,7 +75,7 @@ async def test_now_is_that_of_the_machine_that_emits(world):
         async with notes.subscribe(Written, start=NOW) as written:  # by a directory that is out of date
             await notes.call(Notes.note, "anew")
             assert await anext(written) == Written("anew")
-        with pytest.raises(CallFailed, match="no machine that emits Said"):
+        with pytest.raises(CallFailed, match="no state machine that emits Said"):
             await anext(early.subscribe(Said, start=NOW))
 
 

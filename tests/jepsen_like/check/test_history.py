@@ -50,7 +50,7 @@ def test_operations_are_paired_by_process() -> None:
 
 
 def test_a_completion_without_an_invocation_is_malformed() -> None:
-    with pytest.raises(Malformed, match="process 1 is answered") as refused:
+    with pytest.raises(Malformed, match="process 1 has a completion") as refused:
         history((0, "ask", "read", None), (1, "ok", "read", 1)).operations()
     assert refused.value.position == 1
 
@@ -61,7 +61,7 @@ def test_recording_two_open_operations_of_one_process_is_refused() -> None:
     with pytest.raises(AssertionError, match="while"):
         recording.invoke(0, "read", time=2)
     recording.info(0, time=3)
-    with pytest.raises(AssertionError, match="nothing open"):
+    with pytest.raises(AssertionError, match="no open operation"):
         recording.ok(0, 1, time=4)
 
 

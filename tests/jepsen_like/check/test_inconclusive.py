@@ -174,7 +174,7 @@ def test_events_whose_times_go_back_give_a_remark() -> None:
 
 
 def test_a_completion_with_another_operation_or_key_is_malformed() -> None:
-    with pytest.raises(Malformed, match="invoked write and is answered about read"):
+    with pytest.raises(Malformed, match="invoked write but has a completion for read"):
         history((0, "ask", "write", 1), (0, "ok", "read", 5)).operations()
-    with pytest.raises(Malformed, match="read of 'a' and is answered about read of 'b'"):
+    with pytest.raises(Malformed, match="read of 'a' but has a completion for read of 'b'"):
         history((0, "ask", "read", None, "a"), (0, "ok", "read", 5, "b")).operations()

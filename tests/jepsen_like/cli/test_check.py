@@ -205,7 +205,7 @@ _ADD_TEXT = (
         (
             '{"process": 0, "type": "ok", "f": "read"}',
             "register",
-            "line 1: process 0 is answered (ok) without",
+            "line 1: process 0 has a completion (ok) without",
         ),
         ('{"process": 0, "type": "invoke", "f": "pop"}', "register", "knows read, write, not pop"),
         (

@@ -46,7 +46,7 @@ class ArchiveNodes(SimNodes):
             async with asyncio.timeout(timeout):
                 return await self._archiving(address, lambda service: service.read_log(wanted))
         except TimeoutError:
-            raise Unreachable(address, "no answer in time") from None
+            raise Unreachable(address, "no response in time") from None
 
     async def read_class(self, address, group):
         return await self._archiving(address, lambda service: service.read_class(group))

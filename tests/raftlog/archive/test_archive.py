@@ -109,7 +109,7 @@ def test_the_state_between_two_commands_of_one_entry_can_be_read_and_restored(sh
     archive, every = Archive(shop), ids(shop)
     with archive.at(f"before {every[3]}", Shop) as past:
         assert (past.state.stock, past.state.left(), past.call(Shop.left)) == (5, 5, 5)
-        with pytest.raises(CallFailed, match="not changed"):
+        with pytest.raises(CallFailed, match="read-only"):
             past.call(Shop.add, 1)
     for name, moment in (("a", f"before {every[3]}"), ("b", f"after {every[2]}"), ("c", f"after {every[3]}")):
         archive.write_backup(tmp_path / name, moment)
@@ -153,7 +153,7 @@ def test_without_one_command_what_came_after_it_stays(shop, tmp_path) -> None:
 def test_a_class_that_answers_otherwise_than_the_cluster_did_is_found_out(shop) -> None:
     moment = f"before {ids(shop)[12]}"
     with (
-        pytest.raises(ReplayFailed, match="answers otherwise than it did in the cluster"),
+        pytest.raises(ReplayFailed, match="returns different results than it did in the cluster"),
         Archive(shop).at(moment, Generous),
     ):
         pass

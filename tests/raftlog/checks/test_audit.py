@@ -44,14 +44,14 @@ def test_a_violated_invariant_is_reported_with_the_command() -> None:
 def test_answers_that_differ_from_those_of_the_nodes_are_reported() -> None:
     message = audit_message(Counter, [ADD], live={1: 1234})
     assert message.startswith(
-        "determinism: the nodes of the run answered otherwise than the same log does now"
+        "determinism: the nodes of the run returned different results than the same log does now"
     )
 
 
 def test_a_nondeterministic_command_is_not_reported_as_a_snapshot_bug() -> None:
     m.Alternates.calls.clear()
     message = audit_message(m.Alternates, [encode_call(m.Alternates.call)])
-    assert message.startswith("determinism: Alternates.call() (entry 1, command 0) answers 1, but 0"), message
+    assert message.startswith("determinism: Alternates.call() (entry 1, command 0) returns 1, but 0"), message
     assert "on another replica with the same state: Alternates.call (careless.py, line " in message
 
 

@@ -51,14 +51,14 @@ def calls(method: Any, *arguments: object) -> list[bytes]:
 BAD: list[tuple[type[Machine], Sequence[bytes], str]] = [
     (m.Gossip, [encode_call(m.Gossip.tell, NAMES)], "events differ in another process with another hash"),
     (m.HashOrderedSnapshot, calls(m.HashOrderedSnapshot.add, *NAMES), "leaves another state"),
-    (m.Forgetful, calls(m.Forgetful.add, *NAMES), r"\(command 1\) answers 2, but 1 on a replica restored"),
-    (m.Silent, calls(m.Silent.add, *NAMES), "after entry 1 differs after .*: Silent.count answers 1, but then 0"),
+    (m.Forgetful, calls(m.Forgetful.add, *NAMES), r"\(command 1\) returns 2, but 1 on a replica restored"),
+    (m.Silent, calls(m.Silent.add, *NAMES), "after entry 1 differs after .*: Silent.count returns 1, but then 0"),
     (
         m.Hasty,
         [encode_call(m.Hasty.take)] * 3,
         r"Hasty.take\(\) \(command 2\) changed the state and then raised Refused\(\), in .*careless.py:\d+\)",
     ),
-    (m.Liar, [encode_call(m.Liar.read)], "Liar.read.* does not promise: Expected `int`, got `str`"),
+    (m.Liar, [encode_call(m.Liar.read)], "Liar.read.* does not match its annotation: Expected `int`, got `str`"),
     (m.Meddler, [encode_call(m.Meddler.nothing)], "Meddler.read is a query and changed the state"),
     (
         m.Buggy,
@@ -68,13 +68,13 @@ BAD: list[tuple[type[Machine], Sequence[bytes], str]] = [
     (
         m.HashOrder,
         calls(m.HashOrder.add, *NAMES),
-        r"HashOrder.add\(.*\) answers \[.*\] here and \[.*\] in another process with another .* the order of a set",
+        r"HashOrder.add\(.*\) returns \[.*\] here and \[.*\] in another process with another .* the order of a set",
     ),
-    (m.Shared, calls(m.Shared.add, "a", "a"), "same log: Shared.add .* uses Shared.totals: it is no part of the"),
+    (m.Shared, calls(m.Shared.add, "a", "a"), "same log: Shared.add .* uses Shared.totals: it is not part of the"),
     (
         m.Global,
         [*calls(m.Global.join, "a"), *calls(m.Global.is_member, "a", "a", "a")],
-        r"is_member\(.* answers True here and False .* uses .*careless.MEMBERS: it is no part of the instance",
+        r"is_member\(.* returns True here and False .* uses .*careless.MEMBERS: it is not part of the instance",
     ),
     (m.Local, [encode_call(m.Local.hour)], r"fromtimestamp\(\) without a zone: .*fromtimestamp\(seconds, UTC\)"),
     (

@@ -42,9 +42,9 @@ def test_timers_are_listed_and_resumed_of_one_machine_or_of_all(node: str) -> No
 @pytest.mark.parametrize(
     "command, error",
     [
-        ("sql .tables", "it is unclear which machine of the class Sql is meant: name one of old, new"),
-        ("kv count --machine old", "the machine old runs Sql, not KeyValue; nothing was done"),
-        ("kv count --machine nope", "the cluster has no machine 'nope'; it has: counter (Counter), kv"),
+        ("sql .tables", "it is unclear which state machine of the class Sql is meant: name one of old, new"),
+        ("kv count --machine old", "the state machine old runs Sql, not KeyValue; nothing was done"),
+        ("kv count --machine nope", "the cluster has no state machine 'nope'; it has: counter (Counter), kv"),
     ],
 )
 def test_a_command_for_no_machine_or_for_several_is_refused(node: str, command: str, error: str) -> None:

@@ -41,7 +41,7 @@ def test_node_joins_once_it_has_the_module_of_every_machine(tmp_path: Path) -> N
         at = ("--node", first, "--timeout", "200")
         document("machine", "add", "shop:Shop", *at)
         refused = raftlog("member", "add", added, *at)
-        assert "has the machine shop (shop:Shop), which this node cannot run" in refused.error
+        assert "has the state machine shop (shop:Shop), which this node cannot run" in refused.error
         assert len(document("member", "list", *at)["members"]) == 1
         (lacks / "shop.py").write_text(SHOP)
         assert document("member", "add", added, *at)["lagging"] == {}
@@ -73,7 +73,7 @@ def test_commands_cover_all_machines_or_the_named_one(tmp_path: Path) -> None:
         assert [len(each["same"]) for each in document("compare", *at)["machines"]] == [2, 2]
         for words in (("snapshot", first), ("compare", *at), ("transfer", *at)):
             assert (
-                "no machine 'lock'; it has: kv (KeyValue), locks"
+                "no state machine 'lock'; it has: kv (KeyValue), locks"
                 in raftlog(*words, "--machine", "lock").error
             )
 

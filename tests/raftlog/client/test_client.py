@@ -219,7 +219,7 @@ async def test_a_deadline_while_a_node_has_the_command_leaves_it_unknown(
         return True
 
     cluster.node.intercept = hold
-    with pytest.raises(Unknown, match=r"a has not answered.*may have happened, or may yet"):
+    with pytest.raises(Unknown, match=r"a has not responded.*may have happened, or may yet"):
         await client.options(deadline=0.5).call(Register.add, "x")
     cluster.node.intercept = lambda commands, done: False
     assert await client.call(Register.add, "y") == 1
@@ -245,7 +245,9 @@ async def test_a_passed_deadline_names_the_last_refusal_of_a_call_under_way(
         return bool(commands[0].machine)
 
     cluster.node.intercept = intercept
-    with pytest.raises(Unknown, match=r"a has not answered; it had refused before: the disk is full"):
+    with pytest.raises(
+        Unknown, match=r"a has not responded; an earlier attempt was rejected: the disk is full"
+    ):
         await client.options(deadline=1.0).call(Register.add, "x")
     assert tries == 2
 

@@ -267,6 +267,6 @@ def test_a_result_that_would_arrive_changed_is_reported() -> None:
 
     for method in (Shop.find, Shop.double):
         with pytest.raises(
-            CheckFailed, match=f"Shop.{method.name}.* answers with an object that changes when it is"
+            CheckFailed, match=f"Shop.{method.name}.* returns an object that changes when it is"
         ):
             check_machine(Shop, [encode_call(method)], hash_seeds=())

@@ -153,7 +153,7 @@ def test_methods_that_would_be_confused_or_could_not_run_are_refused() -> None:
     refuse(r"'one' names both Shop\.one and Shop\.two", one=command(one), two=command(aliases=["one"])(two))
     refuse(r"Shop\.two has the same name or alias twice: two, two", two=command(aliases=["two"])(two))
     refuse("another name than its own", one=command(two))
-    refuse(r"Shop\.check is part of every machine", check=command(check))
+    refuse(r"Shop\.check is part of every state machine", check=command(check))
     refuse(r"Shop\.two: field 'tags' of error Vague is a set", two=command(errors=[Vague])(two))
     refuse("is not a subclass of MachineError", two=command(errors=[ValueError])(two))
     refuse("Shop overrides capture only", capture=two)
@@ -331,7 +331,8 @@ def test_methods_are_inherited_and_overridden() -> None:
 def test_a_method_is_called_on_a_machine_and_named_on_the_class():
     assert Double().add(2) == 4
     with pytest.raises(
-        TypeError, match=r"Base.add is called without a machine: write `client.call\(Base.add, ...\)`"
+        TypeError,
+        match=r"Base.add is called without a state machine instance: write `client.call\(Base.add, ...\)`",
     ):
         Base.add(3)
     with pytest.raises(TypeError, match=r"write `client.call\(Base.read\)`"):

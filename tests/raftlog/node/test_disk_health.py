@@ -63,7 +63,7 @@ async def test_leader_with_a_full_disk_transfers_leadership(world: SimulatedClus
     full.disk.capacity = 0
     refused = await fill_disk(full)
     assert f"the disk of {full.name} is full: free some space there" in refusal_reason(refused)
-    assert not await refusal_of_read(full), "reads go on"
+    assert not await refusal_of_read(full), "reads continue"
     assert any("its disk is full" in each for each in node_of(full).impairments)
     await until(lambda: current_leader(world) not in (None, full))
     other = leader_of(world)

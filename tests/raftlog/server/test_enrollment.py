@@ -69,7 +69,7 @@ async def test_a_wiped_node_waits_and_reports_the_reason(tmp_path: Path) -> None
         async with Server(options(tmp_path, HOSTS[1], port, initial)) as wiped:
 
             async def refused() -> bool:
-                return any("is no member of it" in each for each in wiped.status().impairments)
+                return any("is not a member of that cluster" in each for each in wiped.status().impairments)
 
             await until(refused, timeout=60, what="its reason")
             assert wiped.waiting
@@ -90,7 +90,7 @@ def test_no_cluster_is_formed_with_fewer_or_more_nodes_than_expected() -> None:
         plan_initial_cluster(
             two | {"[::1]:1": waiting(2)}, 3
         )  # the second address of one host is no third node
-    with pytest.raises(CannotInitialise, match="is to have 1"):
+    with pytest.raises(CannotInitialise, match="must have 1"):
         plan_initial_cluster(two, 1)
     with pytest.raises(ValueError, match="2 addresses cannot be those of 3 nodes"):
         InitialCluster(("a:1", "b:1"), 3)

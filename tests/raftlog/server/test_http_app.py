@@ -29,7 +29,7 @@ def test_probes_status_metrics_and_calls(tmp_path):
     config = tmp_path / "node.toml"
     config.write_text('http = "127.0.0.1:0"')
     with running_node(tmp_path / "n1", "--config", str(config)) as server:
-        url = server.event("answers HTTP requests")["url"]
+        url = server.event("serves HTTP requests")["url"]
         assert fetch(f"{url}/livez")[0] == 200
         status, reason = fetch(f"{url}/readyz")
         assert status == 503
@@ -66,7 +66,7 @@ def test_probes_status_metrics_and_calls(tmp_path):
 def test_event_streams_end_properly_when_the_node_stops(tmp_path):
     with running_node(tmp_path / "n1", "--http", "127.0.0.1:0") as server:
         initialise_cluster(server)
-        url = server.event("answers HTTP requests")["url"]
+        url = server.event("serves HTTP requests")["url"]
         assert fetch(f"{url}/call/put", ["a", "MQ=="])[0] == 200
         with urlopen(f"{url}/events", timeout=60) as events:
             assert events.readline()

@@ -111,7 +111,7 @@ def test_every_bundled_machine_is_documented_and_loads() -> None:
         ("spec_good:Gooood", "has no 'Gooood'; it has: Good, Half, Lost, Needy, Raising, Wrong"),
         ("spec_good:number", "is not a state machine"),
         ("spec_good:Outer", "is not a state machine"),
-        ("spec_good:Needy", "cannot be made without arguments, and its __init__ wants size"),
+        ("spec_good:Needy", "cannot be created without arguments, and its __init__ requires size"),
         ("spec_good:Lost", "Lost.stock is set but not annotated in the class body"),
         ("spec_good:Lost", "write `stock: dict[str, int]` there"),
         ("spec_good:Wrong", "Wrong.stock ((1,)) is of type tuple and comes back as list"),

@@ -25,7 +25,7 @@ def test_without_a_terminal_sighup_is_ignored_and_sigint_stops_cleanly(tmp_path:
     with running_node(tmp_path / "n1", "--name", "left") as server:
         initialise_cluster(server)
         server.process.send_signal(signal.SIGHUP)
-        server.event("heard SIGHUP")
+        server.event("ignored SIGHUP")
         server.process.send_signal(signal.SIGINT)
         assert server.end() == 0
         assert server.event("stopping")["name"] == "left"
@@ -93,7 +93,7 @@ def test_a_failed_sync_ends_the_process_with_one_error_sentence(tmp_path: Path) 
         (tmp_path / "n1" / "break").touch()
         refused = raftlog("init", address)
         assert refused.code == 3
-        assert refused.error.startswith(f"{address} refused: 0000000000000001.seg.new: ")
+        assert refused.error.startswith(f"{address} rejected the request: 0000000000000001.seg.new: ")
         assert "the sync failed (EIO)" in refused.error
         (tmp_path / "n1" / "break").unlink()
         initialise_cluster(server)

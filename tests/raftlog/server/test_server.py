@@ -101,7 +101,7 @@ async def test_a_log_written_for_another_machine_is_refused(tmp_path: Path) -> N
         assert server.waiting
     async with member(tmp_path):
         pass
-    with pytest.raises(StorageRefused, match=r"by the machine 'Counter'.*started with 'KeyValue'"):
+    with pytest.raises(StorageRefused, match=r"by the state machine 'Counter'.*started with 'KeyValue'"):
         async with Server(options(tmp_path, KeyValue)):
             pass
     disk = LocalDisk(tmp_path)  # the first releases did not write the machine's name

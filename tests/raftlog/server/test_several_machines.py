@@ -29,10 +29,10 @@ CALLS = [
     ("", "note", ["a"], 1, 200),  # `drafts` gets only calls that name it
     ("Drafts", "all", [], [], 200),
     ("notes", "all", [], ["a"], 200),
-    ("", "put", ["a", 1], "which machine with the method put is meant: name one of shop, kv", 400),
-    ("", "nope", [], "no machine has the method nope; the cluster has: counter (Counter), notes", 404),
+    ("", "put", ["a", 1], "which state machine with the method put is meant: name one of shop, kv", 400),
+    ("", "nope", [], "no state machine has the method nope; the cluster has: counter (Counter), notes", 404),
     ("kv", "note", ["a"], "KeyValue has no method", 404),
-    ("nope", "add", [1], "the cluster has no machine 'nope'", 404),
+    ("nope", "add", [1], "the cluster has no state machine 'nope'", 404),
 ]
 
 
@@ -134,7 +134,7 @@ async def test_the_front_end_follows_its_machine(tmp_path):
         logged = []
         server._context.on_event = lambda text, _: logged.append(text)
         assert [await exchange(port, "a\n\n") for _ in range(3)] == [""] * 3
-        assert logged.count("refused a connection to the front end") == 1
+        assert logged.count("rejected a connection to the front end") == 1
         await add_machine(server, "lines", Lines)
         assert await exchange(port, "b c\n\n") == "b c"
         waiting = asyncio.create_task(exchange(port, "d\n"))

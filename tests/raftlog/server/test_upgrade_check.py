@@ -78,7 +78,7 @@ async def test_a_class_that_rewrites_the_past_does_not_start_and_going_back_work
     changed = shop(REWRITES["a renamed field"])
     text = await refusal(data, changed)
     assert "Shop.sell({'name': 'tea', 'price': 250}) (entry " in text
-    assert "answered 250, and now answers 0. Item.price seems to be Item.cents" in text
+    assert "returned 250, and now returns 0. Item.price seems to be Item.cents" in text
     assert "Changed since: changed_shop.py:21, changed_shop.py:43. " in text
     assert await refusal(data, changed) == text, "a second try is no approval"
     assert await sell(data, shop()) == 500
@@ -119,7 +119,7 @@ async def test_other_changes_start(shop: Edit, tmp_path: Path) -> None:
     log = {"on_event": lambda text, fields: events.append(text)}
     async with Server(options(data, shop(ALLOWED["a removed attribute"]).Shop), **log):
         pass
-    assert "the changed class does the same" in events
+    assert "the changed class behaves like the previous class" in events
     events.clear()
     async with Server(options(data, shop(ALLOWED["a removed attribute"]).Shop), **log):
         pass
@@ -137,7 +137,7 @@ async def test_an_imported_constant_is_a_part_of_the_class(shop: Edit, tmp_path:
     fees.write_text("TAX = 20")
     del sys.modules["shop_fees"]
     text = await refusal(data, shop(with_fee))
-    assert "answered 251, and now answers 270" in text
+    assert "returned 251, and now returns 270" in text
     assert "Changed since: shop_fees.py:1. " in text
 
 
@@ -160,8 +160,8 @@ async def test_what_a_node_missed_is_compared_once_it_has_it(shop: Edit, tmp_pat
                 asyncio.timeout(60),
             ):
                 await asyncio.Event().wait()
-        assert ended.group_contains(CannotServe, match="answered 250, and now answers 0. Item.price seems")
-        assert "answered 250, and now answers 0" in await refusal(tmp_path / "c", changed), (
+        assert ended.group_contains(CannotServe, match="returned 250, and now returns 0. Item.price seems")
+        assert "returned 250, and now returns 0" in await refusal(tmp_path / "c", changed), (
             "it has not run here"
         )
 
@@ -189,7 +189,11 @@ async def test_a_migration_that_has_run_is_no_difference(
     SourceStore(data, new.Shop).forget()
     async with Server(options(data, new.Shop), on_event=lambda text, fields: events.append((text, fields))):
         pass
-    compared = [fields["commands"] for text, fields in events if text == "the changed class does the same"]
+    compared = [
+        fields["commands"]
+        for text, fields in events
+        if text == "the changed class behaves like the previous class"
+    ]
     assert compared[:1] == ([] if with_snapshot else [1]), (
         "the old class cannot restore a snapshot of the new"
     )
@@ -289,7 +293,7 @@ async def test_each_further_machine_is_compared_with_its_own_log(shop: Edit, tmp
     await serve_two_shops(data, old)
     changed = shop(REWRITES["a reordered enum"])
     for flags in ({}, {"shop": changed.Shop}):
-        with pytest.raises(CannotServe, match=r"^the machine shop: .*bills\[1\] was OPEN") as refused:
+        with pytest.raises(CannotServe, match=r"^the state machine shop: .*bills\[1\] was OPEN") as refused:
             async with member(data, further_machines=flags):
                 pass
     assert f"its sources are in {data / 'code-2'}" in str(refused.value)
@@ -324,7 +328,7 @@ async def test_further_class_that_is_too_old_or_comes_late_does_not_run(
     )
     await serve_two_shops(data, shop(Change(second)))
     shop()
-    with pytest.raises(CannotServe, match="because of the machine idle: the group speaks version 2"):
+    with pytest.raises(CannotServe, match="because of the state machine idle: the group runs version 2"):
         async with member(data):
             pass
 

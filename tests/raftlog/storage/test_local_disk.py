@@ -67,11 +67,11 @@ async def test_w7_a_failed_sync_ends_the_file(tmp_path: Path, monkeypatch: pytes
         await disk.write_and_sync("f", 0, [b"x"])
     monkeypatch.undo()
     for again in (disk.sync("f"), disk.write("f", 0, [b"x"]), disk.write_and_sync("f", 0, [b"x"])):
-        with pytest.raises(DiskError, match="f: refused, an earlier sync failed"):
+        with pytest.raises(DiskError, match="f: rejected, because an earlier sync failed"):
             await again
     await disk.write_and_sync("g", 0, [b"x"])
     await disk.rename("f", "h")
-    with pytest.raises(DiskError, match="h: refused"):
+    with pytest.raises(DiskError, match="h: rejected"):
         await disk.sync("h")
     await disk.close()
     assert len(synced) == 1, "the sync was tried again"

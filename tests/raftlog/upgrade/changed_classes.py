@@ -121,7 +121,7 @@ class Change(NamedTuple):
 
 REWRITES = {
     "a renamed field": Change(
-        {"price": "cents"}, "answered 250, and now answers 0. Item.price seems to be Item.cents"
+        {"price": "cents"}, "returned 250, and now returns 0. Item.price seems to be Item.cents"
     ),
     "a reordered enum": Change(
         {"    OPEN =": "    DRAFT = auto()\n    OPEN ="}, "State was renumbered: 1 was OPEN and is DRAFT"
@@ -132,7 +132,7 @@ REWRITES = {
     ),
     "another unit in a query": Change(
         {"float:\n        return self.income": "float:\n        return self.income / 100"},
-        "Shop.total() answered 250, and now answers 2.5",
+        "Shop.total() returned 250, and now returns 2.5",
     ),
     "a renamed attribute": Change({"income": "turnover"}, "Shop.income seems to be Shop.turnover now"),
     "another initial value": Change(
@@ -154,7 +154,7 @@ REWRITES = {
         + SHOP.replace("@dataclass\nclass Item:", "class Item(NamedTuple):"),
     ),
     "an error less": Change(
-        {"raise Overdrawn(cents)": "return"}, "answered the error Overdrawn, and now answers None"
+        {"raise Overdrawn(cents)": "return"}, "returned the error Overdrawn, and now returns None"
     ),
     "a renamed command": Change({"def sell": "def buy"}, "@command(aliases=['sell'])"),
     "another type without a migration": Change(
@@ -173,7 +173,7 @@ REWRITES = {
     ),
     "another condition": Change(
         {"number: int,": "number: Annotated[int, Meta(ge=2)],"},
-        "a refusal (Shop.bill(number, state): Expected `int` >= 2",
+        "a rejection (Shop.bill(number, state): Expected `int` >= 2",
     ),
     "fields of an event in another order": Change(
         {"    number: int\n    of: int": "    of: int\n    number: int"},

@@ -115,7 +115,7 @@ class Lenient(Machine):
 @pytest.mark.medium
 def test_a_failure_that_is_mended_counts_only_if_it_was_recorded() -> None:
     check_upgrade(Strict, Lenient)
-    with pytest.raises(CheckFailed, match=r"answered a fault \(KeyError: 'tea'\), and now answers -1"):
+    with pytest.raises(CheckFailed, match=r"returned a fault \(KeyError: 'tea'\), and now returns -1"):
         check_upgrade(Strict, Lenient, [encode_call(Strict.take, "tea")])
 
 
@@ -138,7 +138,7 @@ class WiderFeed(Topics):
 @pytest.mark.medium
 def test_a_command_is_blamed_for_state_that_only_queries_show() -> None:
     with pytest.raises(
-        CheckFailed, match=r"partitions answered 1, and now .* `@command\(revision=2\)` above open"
+        CheckFailed, match=r"partitions returned 1, and now .* `@command\(revision=2\)` above open"
     ):
         check_upgrade(Feed, WiderFeed, [encode_call(Feed.open, "ann")])
 

@@ -51,7 +51,7 @@ def test_each_of_several_databases_is_reached(raft_cluster: Any) -> None:
         changes = client.machine("archive").follow(lambda each: Changes(each, "t", name="audit"))
         assert next(changes).after == {"name": "archived"}
     assert usual.execute("select * from t").fetchall() == [("usual",)]
-    with pytest.raises(dbapi.OperationalError, match="no machine 'nope'"):
+    with pytest.raises(dbapi.OperationalError, match="no state machine 'nope'"):
         dbapi.connect(raft_cluster.addresses, machine="nope").execute("select * from t")
     with pytest.raises(ValueError, match="only kv, sql, archive"):
         raft_cluster.leader("nope")

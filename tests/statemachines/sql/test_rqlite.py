@@ -19,7 +19,7 @@ def url(tmp_path_factory):
     directory = tmp_path_factory.mktemp("rqlite") / "n1"
     with running_node(directory, "--http", "127.0.0.1:0", "--machine", "statemachines.sql:Sql") as server:
         initialise_cluster(server)
-        yield server.event("answers HTTP requests")["url"]
+        yield server.event("serves HTTP requests")["url"]
 
 
 @pytest.mark.medium

@@ -75,12 +75,12 @@ class SimNodes:
             raise
         if not answering.done() or host.node is None:
             answering.cancel()
-            raise Unreachable(address, "no answer in time")
+            raise Unreachable(address, "no response in time")
         try:
             return answering.result()
         except (CallRefused, NoSuchGroup) as refused:
             kind = Absent if getattr(refused, "code", None) is Code.NOT_FOUND else Refused
-            raise kind(f"{address} refused: {refused}") from None
+            raise kind(f"{address} rejected the request: {refused}") from None
 
     def _status(self, address: str) -> StatusReply | Unreachable:
         host = self.host(address)

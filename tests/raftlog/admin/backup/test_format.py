@@ -70,7 +70,7 @@ def test_every_flipped_bit_is_detected_with_its_place(sample: Path) -> None:
         spoilt = content[:at] + bytes([content[at] ^ 1 << at % 8]) + content[at + 1 :]
         if at < 12:
             with pytest.raises(
-                BackupRefused, match="is no backup of raftlog" if at < 8 else "has format version"
+                BackupRefused, match="is not a raftlog backup" if at < 8 else "has format version"
             ):
                 read(spoilt)
             continue
@@ -120,7 +120,7 @@ def test_parts_cannot_change_places_and_none_can_be_missing(sample: Path) -> Non
         (content.replace(second, b""), "part 2 of group 0.* is missing: part 3 of group 0 is in its place"),
         (content.replace(third, second), "part 3 of group 0.* is missing: part 2 of group 0 is in its place"),
         (content[: found[-1][3]], "the end, at byte .* is cut off"),
-        (content + b"\0", "the end, at byte .* is followed by more"),
+        (content + b"\0", "the end, at byte .* is followed by extra data"),
     ):
         sample.write_bytes(spoilt)
         with pytest.raises(BackupDamaged, match=expected):
@@ -133,16 +133,16 @@ def test_whole_blocks_of_another_backup_do_not_fit(sample: Path, tmp_path: Path)
     content, other = sample.read_bytes(), (tmp_path / "other").read_bytes()
     end, foreign = list(blocks(content))[-1], list(blocks(other))[-1]
     sample.write_bytes(content[: end[3]] + other[foreign[3] :])
-    with pytest.raises(BackupDamaged, match="does not fit the checksum of the whole"):
+    with pytest.raises(BackupDamaged, match="does not match the checksum of the whole file"):
         check_backup(sample)
 
 
 @pytest.mark.parametrize(
     "content, expected",
     [
-        (b"", "is no backup of raftlog"),
-        (b"#!/bin/sh\n", "is no backup of raftlog"),
-        (b"RAFTLSNP" + bytes(600), "is no backup of raftlog"),
+        (b"", "is not a raftlog backup"),
+        (b"#!/bin/sh\n", "is not a raftlog backup"),
+        (b"RAFTLSNP" + bytes(600), "is not a raftlog backup"),
         (
             b"RAFTLBAK" + struct.pack("<II", 2, 0),
             "has format version 2, this program reads 1: use the release",

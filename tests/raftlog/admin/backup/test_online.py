@@ -69,7 +69,7 @@ async def test_a_backup_is_taken_over_slow_connections(
     async def on_piece(host: Host, request: PieceWanted) -> None:
         await asyncio.sleep(request.length / 1_000)
         if request.length > 5_000:
-            raise Unreachable(host.name, "no answer in time")
+            raise Unreachable(host.name, "no response in time")
 
     nodes.on_piece = on_piece
     await add(world, 1, size=50_000)
@@ -227,10 +227,10 @@ async def test_without_a_source_there_is_no_file(
     for host in world.hosts[1:]:
         await host.crash()
     await asyncio.sleep(10)
-    with pytest.raises(CannotBackUp, match=r"h1:2 refused: no leader is known"):
+    with pytest.raises(CannotBackUp, match=r"h1:2 rejected the request: no leader is known"):
         await back_up_to(nodes, tmp_path / "b")
     with pytest.raises(
-        CannotBackUp, match="there is no cluster to take a backup of: no node answers at h2:2"
+        CannotBackUp, match="there is no cluster to take a backup of: no node responds at h2:2"
     ):
         await back_up_to(nodes, tmp_path / "b", asked=1)
     assert names_in(tmp_path) == []

@@ -173,7 +173,9 @@ async def test_machine_that_nodes_cannot_run_is_never_left_out(
         assert names_in(tmp_path / host.name) == ["tally", "notes"]
         await host.stop()
         await host.start()
-    with pytest.raises(CannotBackUp, match=r"the machine notes \(group 1\) .* no member runs it"):
+    with pytest.raises(
+        CannotBackUp, match=r"the state machine notes \(group 1\) .* no member runs this state machine"
+    ):
         await back_up_to(SimNodes(world), tmp_path / "b", BackupOptions(stall_timeout=5))
 
 

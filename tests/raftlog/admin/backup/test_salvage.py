@@ -195,7 +195,7 @@ def test_no_backup_is_made_while_a_member_of_the_cluster_answers(
     address = asyncio.run(story())
     printed = " ".join(capsys.readouterr().err.split())
     assert "the old cluster is not gone" in printed
-    assert f"at {address} answered: stop every node of it for good" in printed
+    assert f"at {address} responded: stop every node of it for good" in printed
     assert not saved.exists()
     host, port = address.split(":")
     with socket.create_server((host, int(port))):  # as a node with TLS, whose answers nobody here understands
@@ -205,5 +205,5 @@ def test_no_backup_is_made_while_a_member_of_the_cluster_answers(
     assert cli(salvaging) == 0
     printed = " ".join(capsys.readouterr().err.split())
     assert "Every old node must be stopped for good" in printed
-    assert f"at {address} off for good? no node answers at {address}" in printed
+    assert f"at {address} off for good? no node responds at {address}" in printed
     assert saved.exists()

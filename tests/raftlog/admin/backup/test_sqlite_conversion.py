@@ -89,7 +89,7 @@ def test_a_refused_import_or_export_leaves_no_file(file: Path, tmp_path: Path) -
         import_file(file, Shelf, tmp_path / "b")
     with pytest.raises(CannotWrite, match="exists"):
         export_database(counter, taken)
-    with pytest.raises(BackupRefused, match="of the machine Counter, which keeps no SQLite database"):
+    with pytest.raises(BackupRefused, match="of the state machine Counter, which keeps no SQLite database"):
         export_database(counter, tmp_path / "b")
     assert {path.name for path in tmp_path.iterdir()} <= {
         "books.db",

@@ -27,7 +27,7 @@ def view(can: Can | None, *, sqlite: str = "") -> MembersView:
 def test_an_earlier_release_is_refused_before_it_is_added() -> None:
     with pytest.raises(CannotJoin, match="feature level 2, and this release can do 1"):
         _check_compatible(view(Can(level=2, vocabulary=1)), "M", Versions(), HERE)
-    with pytest.raises(CannotJoin, match="speaks version 3 of its machine"):
+    with pytest.raises(CannotJoin, match="runs version 3 of its state machine"):
         _check_compatible(view(Can(level=1, vocabulary=3)), "M", Versions(2, 2), HERE)
 
 

@@ -145,7 +145,7 @@ async def test_a_machine_that_is_forgotten_is_archived_no_more(world: SimulatedC
     ["", "7", "7d/", "1d/7d", "30s", "7d/0s", "999d/1s", "7d/1d/1h", "0d", "-7d", "7d/-1d", "inf", "6M"],
 )
 def test_what_is_no_rule_is_refused(text) -> None:
-    with pytest.raises(ValueError, match="is no rule"):
+    with pytest.raises(ValueError, match="is not a retention rule"):
         KeepRule.parse(text)
 
 

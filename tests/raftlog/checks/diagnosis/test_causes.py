@@ -38,7 +38,7 @@ HERE: list[tuple[type[Machine], list[bytes], str]] = [
     (
         b.Orders,
         [encode_call(b.Orders.order)],
-        r"Orders.order \(global_state_machines.py, line \d+\) uses .*Numbering: it is no part",
+        r"Orders.order \(global_state_machines.py, line \d+\) uses .*Numbering: it is not part",
     ),
     (
         b.Lists,
@@ -150,7 +150,7 @@ THERE: list[tuple[type[Machine], list[bytes], str]] = [
         [encode_call(m.Tickets.buy, 60)],
         (
             r"depends on LIMIT, .* \(environment_machines.py, line \d+, uses os.environ\)\. With 0"
-            r" instead of 100 it answers False"
+            r" instead of 100 it returns False"
         ),
     ),
     (
@@ -203,7 +203,7 @@ def test_another_process_has_other_directories(
     monkeypatch.chdir(tmp_path)
     with pytest.raises(
         CheckFailed,
-        match=rf"answers 3 here and 0 .* another {which} directory: .*Tariffs.price \(global_state_machines.py",
+        match=rf"returns 3 here and 0 .* another {which} directory: .*Tariffs.price \(global_state_machines.py",
     ):
         check_machine(b.Tariffs, [encode_call(b.Tariffs.price, which == "home")], hash_seeds=(1,))
 

@@ -37,7 +37,7 @@ def test_forget_reports_what_it_removes_and_a_dry_run_predicts_that(place) -> No
     before, words = sizes(place), ("archive", "forget", place, "--until", f"{DAY} 11:13:31 PM")
     said = succeed(*words, "--dry-run")
     assert (
-        "would forget all machines from the beginning to Tuesday 14 November 2023 23:13:31 CET (UTC+01:00)"
+        "would forget all state machines from the beginning to Tuesday 14 November 2023 23:13:31 CET (UTC+01:00)"
         in said
     )
     predicted = json.loads(succeed(*words, "--dry-run", "--json"))["removed"]

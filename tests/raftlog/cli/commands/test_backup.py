@@ -36,8 +36,8 @@ def test_a_damaged_backup_and_another_file_are_refused(backup: Path) -> None:
     for spoilt, code, reason in (
         (content[:-100], DAMAGED, "of group 7, at byte"),
         (content[:-1], DAMAGED, "the end, at byte"),
-        (content[:900] + bytes([content[900] ^ 8]) + content[901:], DAMAGED, "does not fit its checksum"),
-        (b"PK\x03\x04" + content, FAILED, "is no backup of raftlog"),
+        (content[:900] + bytes([content[900] ^ 8]) + content[901:], DAMAGED, "does not match its checksum"),
+        (b"PK\x03\x04" + content, FAILED, "is not a raftlog backup"),
         (content[:8] + b"\x09" + content[9:], FAILED, "has format version 9"),
     ):
         backup.write_bytes(spoilt)
@@ -97,7 +97,7 @@ def test_a_cluster_is_restored_once(backup: Path, tmp_path: Path) -> None:
         ("B", USAGE, "specify one target: --data-dir for one node, or --dir for a cluster"),
         ("B --data-dir D --dir D", USAGE, "specify one target"),
         ("B --data-dir D --nodes 3", USAGE, "--nodes and --machine go with --dir"),
-        ("B --dir D", FAILED, "is of the machine 'Counter', not 'KeyValue': name it with --machine"),
+        ("B --dir D", FAILED, "is of the state machine 'Counter', not 'KeyValue': name it with --machine"),
         ("B --dir D --machine absent:X", USAGE, "there is no module 'absent'"),
         (
             "B --dir F --machine statemachines.counter:Counter",
@@ -106,7 +106,7 @@ def test_a_cluster_is_restored_once(backup: Path, tmp_path: Path) -> None:
         ),
         ("B --dir D --nodes 0", USAGE, "0 is not in the range"),
         ("D --data-dir D", FAILED, "cannot be read: No such file or directory"),
-        ("F/poem.txt --data-dir D", FAILED, "is no backup of raftlog"),
+        ("F/poem.txt --data-dir D", FAILED, "is not a raftlog backup"),
         ("F/cut --data-dir D", DAMAGED, "is cut off: the file ends after"),
         ("B --data-dir F", FAILED, "is not empty"),
     ],

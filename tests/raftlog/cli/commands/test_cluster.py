@@ -202,12 +202,12 @@ def test_the_cluster_command_waits_on_for_slow_nodes(
         async def until_serving(self) -> None:
             self.tries += 1
             if self.tries < 3:
-                raise ClusterFailed("n3 did not come to serve within 60 s")
+                raise ClusterFailed("n3 did not start serving within 60 s")
 
     slow = Slow()
     asyncio.run(until_serving(slow))
     assert slow.tries == 3
-    assert "n3 did not come to serve within 60 s; still waiting" in capsys.readouterr().err
+    assert "n3 did not start serving within 60 s; still waiting" in capsys.readouterr().err
 
 
 def test_foreign_and_copied_node_directories_are_refused() -> None:

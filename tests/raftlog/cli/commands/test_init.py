@@ -174,7 +174,7 @@ def test_init_waits_for_late_nodes_and_reports_each_reason_once() -> None:
     assert made.waiting == ("h1:1", "h2:1")
     assert operator.written == [("h1:1", NEW), ("h2:1", NEW)]
     assert len(remarks) == 1
-    assert remarks[0].startswith("no node answers at h1:1: refused.")
+    assert remarks[0].startswith("no node responds at h1:1: refused.")
 
 
 def test_init_continues_with_the_record_after_losing_a_node() -> None:
@@ -186,12 +186,12 @@ def test_init_continues_with_the_record_after_losing_a_node() -> None:
 
 
 def test_init_retries_only_errors_that_may_pass() -> None:
-    with pytest.raises(NotReady, match="no node answers at h1:1"):
+    with pytest.raises(NotReady, match="no node responds at h1:1"):
         run_initialise(FakeOperator(SILENT), 60)
     with pytest.raises(NotReady):
         run_initialise(once := FakeOperator(SILENT), 0)
     stranger = FakeOperator(nodes(initialised(1), waiting(9)))
-    with pytest.raises(CannotInitialise, match="is no member of it"):
+    with pytest.raises(CannotInitialise, match="is not a member of that cluster"):
         run_initialise(stranger, 60)
     assert (once.asked, stranger.asked) == (1, 1)
 

@@ -80,7 +80,7 @@ def test_nodes_are_added_promoted_made_leader_demoted_replaced_and_removed(
                 assert members["n4"]["part"] == "voter"
             for slip, expected in (
                 (("replace", "n1", address), "n4 is a voter already and cannot take the place of n1"),
-                (("update", "n1", "--address", address), "answers at"),
+                (("update", "n1", "--address", address), "responds at"),
             ):
                 refused = raftlog("member", *slip, "--node", founder)
                 assert (refused.code, expected in refused.error) == (Exit.FAILED, True), refused

@@ -10,5 +10,5 @@ def test_a_dead_member_is_marked_although_it_is_not_behind() -> None:
     peers = [{"id": 2, "match": 9}, {"id": 3, "match": 9, "silent": True}]
     group = GroupStatus(role="leader", last=9, voters=[1, 2, 3], members=members, peers=peers)
     view = MembersView.of("host:1", StatusReply(node_id=1, cluster_id=7, groups=[group]))
-    assert list(_as_table(view).columns[-1].cells) == ["leads", "", "does not answer the leader"]
+    assert list(_as_table(view).columns[-1].cells) == ["leads", "", "does not respond to the leader"]
     assert [each["silent"] for each in _members_json(view)["members"]] == [False, False, True]

@@ -28,7 +28,7 @@ def test_retention_flags_are_shown_by_status_and_a_snapshot_is_taken(tmp_path: P
         assert raftlog("kv", "put", "a", "1", "--node", address).code == 0
         taken = raftlog("snapshot", address, "--json")
         partly = raftlog("snapshot", address, "127.0.0.1:1")
-        assert (partly.code, "no node answers at 127.0.0.1:1" in partly.error) == (1, True)
+        assert (partly.code, "no node responds at 127.0.0.1:1" in partly.error) == (1, True)
         (row,) = json.loads(raftlog("status", address, "--json").out)["nodes"]
     assert row["retention"] == {
         "entries": 5,

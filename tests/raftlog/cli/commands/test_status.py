@@ -34,7 +34,7 @@ def test_problems_of_nodes_stand_below_the_table() -> None:
     assert len(lines) == 1 + 3 + 2
     assert lines[-2] == "n1: its disk is full"
     assert lines[-1].startswith(
-        "no node answers at c:1: Connection refused. If it was started, its log says why it ended"
+        "no node responds at c:1: Connection refused. If it was started, its log says why it ended"
     )
 
 
@@ -58,9 +58,9 @@ def test_dead_members_are_named_with_how_many_more_may_fail(
         reply = StatusReply(node_id=id, name=f"n{id}", groups=[group])
         answers[f"host:{id}"] = Unreachable(f"host:{id}", reason) if id in down else reply
     stranger, *named, tolerance = render_table(answers)[1 + len(answers) :]
-    assert stranger.startswith("no node answers at typo:1")
+    assert stranger.startswith("no node responds at typo:1")
     for id, line in zip(down, named, strict=True):
-        assert line.startswith(f"n{id} does not answer at host:{id}: {shown}")
+        assert line.startswith(f"n{id} does not respond at host:{id}: {shown}")
     assert tolerance.startswith(last)
 
 
@@ -68,10 +68,10 @@ def test_a_node_of_a_directory_is_shown_with_the_error_that_ended_it(tmp_path: P
     ports = reserve_ports(2)
     entries = tuple(NodeEntry(f"n{n}", f"127.0.0.1:{port}") for n, port in enumerate(ports, 1))
     ClusterFile(FORMAT, entries).write(tmp_path)
-    (tmp_path / "n1.log").write_text("event=started\nraftlog: Shop.sell(5) answered 5, and now answers 0\n")
+    (tmp_path / "n1.log").write_text("event=started\nraftlog: Shop.sell(5) returned 5, and now returns 0\n")
     (tmp_path / "n2.log").write_text("raftlog: its disk was full\nevent=stopping\n")
     result = raftlog("status", "--dir", tmp_path)
-    assert "n1 ended: Shop.sell(5) answered 5, and now answers 0" in result.out
+    assert "n1 ended: Shop.sell(5) returned 5, and now returns 0" in result.out
     assert "n2 ended" not in result.out
 
 
@@ -83,10 +83,10 @@ def test_status_names_the_nodes_that_a_higher_feature_level_waits_for() -> None:
 
     level = "feature level 1 is in force: it rises when "
     assert render_table({"a:1": node("n1", 2), "b:1": node("n2", 1), "c:1": node("n3", 1)})[-1] == (
-        f"{level}n2, n3 can do more (`raftlog docs upgrading`)"
+        f"{level}n2, n3 can run a higher one (`raftlog docs upgrading`)"
     )
     assert render_table({"a:1": node("n1", 2), "b:1": node("n2", 2)})[-1].startswith(
-        f"{level}every member has said"
+        f"{level}every member has reported support"
     )
     assert render_table({"a:1": node("n1", 1, 2), "b:1": node("n2", 1)})[-1].startswith(
         "version of KeyValue 1 is in force"
@@ -103,7 +103,7 @@ def test_different_machines_and_digests_are_unhealthy() -> None:
     assert cluster_problem({"a:1": replica(1), "b:1": replica(2)}) is None
     assert cluster_problem({"a:1": replica(1), "b:1": replica(2, applied=8, digest=4)}) is None
     machines = cluster_problem({"a:1": replica(1), "b:1": replica(2, "Counter")})
-    assert "different machines, Counter and KeyValue" in machines
+    assert "different state machines, Counter and KeyValue" in machines
     states = cluster_problem({"a:1": replica(1), "b:1": replica(2, digest=6)})
     assert "applied the log up to 9 differ" in states
 
@@ -151,8 +151,8 @@ def test_during_an_upgrade_the_release_of_each_node_is_named() -> None:
 
 
 def test_a_missing_role_is_not_reported_as_unreachable() -> None:
-    assert cluster_problem({"a:1": Forbidden("a:1 refused: this needs the role read")}) == (
-        "a:1 refused: this needs the role read"
+    assert cluster_problem({"a:1": Forbidden("a:1 rejected the request: this needs the role read")}) == (
+        "a:1 rejected the request: this needs the role read"
     )
 
 
@@ -160,10 +160,11 @@ def test_a_voter_out_of_contact_with_its_leader_is_named() -> None:
     leader, follower = replica(1), replica(2)
     leader.name, leader.groups[0].role, follower.name = "n1", "leader", "n2"
     leader.groups[0].peers.add(id=2)
-    assert not any("does not hear" in line for line in render_table({"a:1": leader, "b:1": follower}))
+    assert not any("gets no messages from" in line for line in render_table({"a:1": leader, "b:1": follower}))
     leader.groups[0].peers[0].silent = True
     assert any(
-        "the leader n1 does not hear n2" in line for line in render_table({"a:1": leader, "b:1": follower})
+        "the leader n1 gets no messages from n2" in line
+        for line in render_table({"a:1": leader, "b:1": follower})
     )
 
 

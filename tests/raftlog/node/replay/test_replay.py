@@ -287,7 +287,7 @@ async def test_no_snapshot_is_built_from_a_damaged_one(tmp_path: Path) -> None:
         await log.build_snapshot()
         flip(tmp_path, b"name 7", "*.part")
         await log.write(add_calls(0, 1))
-        with pytest.raises(SnapshotNotTaken, match="does not fit its checksum"):
+        with pytest.raises(SnapshotNotTaken, match="does not match its checksum"):
             await log.build_snapshot()
 
 

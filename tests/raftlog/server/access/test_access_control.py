@@ -325,7 +325,7 @@ async def test_the_console_goes_by_the_same_roles(tmp_path):
                 "/console/view?machine=sql", json={"parameters": {"sql": "create table t (a)"}}
             )
         ).text()
-        assert ('"action"' in view, "takes the role write" in view) == (False, True)
+        assert ('"action"' in view, "needs the write role" in view) == (False, True)
 
 
 @pytest.mark.medium

@@ -146,7 +146,7 @@ async def test_a_directory_is_refused_for_another_machine_than_its_first() -> No
         == DirectoryIdentity(identity.node, CLUSTER, "Counter")
     )
     before = disk.platter.contents()
-    with pytest.raises(StorageRefused, match=r"by the machine 'Counter'.*started with 'Queue'"):
+    with pytest.raises(StorageRefused, match=r"by the state machine 'Counter'.*started with 'Queue'"):
         await check_machine_name(disk, kept, "Queue")
     assert disk.platter.contents() == before
 

@@ -253,7 +253,7 @@ async def test_init_is_refused_if_a_restored_part_is_missing() -> None:
     [
         (lambda c: b"X" + c[1:], LogDamaged, "expected magic"),
         (lambda c: c[:40], LogDamaged, "is cut off"),
-        (lambda c: c[:40] + bytes([c[40] ^ 1]) + c[41:], LogDamaged, "does not fit its checksum"),
+        (lambda c: c[:40] + bytes([c[40] ^ 1]) + c[41:], LogDamaged, "does not match its checksum"),
     ],
 )
 async def test_a_damaged_restored_file_is_refused(spoil, error, message) -> None:  # type: ignore[no-untyped-def]

@@ -93,7 +93,7 @@ async def test_a_receiver_fetches_only_missing_parts_and_checks_them():
     wanted = await write_snapshot(source, 9, files_in_memory(2, 3))
     receiver = target.receive(wanted)
     assert receiver.missing == [1, 2, 4]
-    with pytest.raises(LogDamaged, match="do not fit"):
+    with pytest.raises(LogDamaged, match="do not match"):
         await receiver.store_part(4, content(9))
     await target.keep_newest(G0, 1)
     for number in receiver.missing:

@@ -116,9 +116,9 @@ async def test_a_received_part_that_does_not_fit_the_manifest_is_refused() -> No
     disk = SimDisk(Random(1))
     receiver = (await open_snapshots(disk)).receive(manifest)
     for number, content, words in (
-        (1, parts[1], "do not fit"),
-        (1, parts[0][:-1], "do not fit"),
-        (1, b"", "do not fit"),
+        (1, parts[1], "do not match"),
+        (1, parts[0][:-1], "do not match"),
+        (1, b"", "do not match"),
         (0, parts[-1], "no such part"),
         (-1, parts[-1], "no such part"),
         (4, parts[0], "no such part"),
@@ -413,7 +413,7 @@ async def test_a_flipped_bit_in_a_part_is_found_when_it_is_read() -> None:
             found = await open_snapshots(disk_with(changed(files, name, byte, flipped)))
             assert found.newest(G0) == manifest
             for _ in range(2):
-                with pytest.raises(SnapshotDamaged, match="does not fit its checksum") as caught:
+                with pytest.raises(SnapshotDamaged, match="does not match its checksum") as caught:
                     await found.verify(manifest)
                 assert caught.value.damage.file == name
             assert len(found.damage) == 1, "one place is one damage"

@@ -134,7 +134,7 @@ async def test_an_entry_that_was_corrupt_before_it_was_written_is_reported() -> 
     await wal._writer.write_batch(body, "append", keeps_room=True, groups=1)
     _, report = await inspect_files(storage.disk.platter.contents())
     assert len(report.problems) == 1
-    assert "entry 2@1 does not fit its own checksum" in report.problems[0]
+    assert "entry 2@1 does not match its own checksum" in report.problems[0]
     assert [group.group for group in report.groups] == [G0, GroupId(1)]
 
 

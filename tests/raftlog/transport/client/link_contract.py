@@ -190,7 +190,7 @@ async def a_slow_reader_holds_up_its_sender_only(world: LinkEnvironment) -> None
 
 @scenario
 async def dialing_an_address_without_a_node_raises(world: LinkEnvironment) -> None:
-    with pytest.raises(LinkBroken, match="no link to"):
+    with pytest.raises(LinkBroken, match="no connection to"):
         await within_timeout(world.dialer().dial(world.unused_address()))
 
 

@@ -195,7 +195,7 @@ async def test_a_hung_node_answers_when_it_goes_on() -> None:
         world.network.resume("node")
         assert await within_timeout(link.receive()) == b"re: 1"
         world.network.hang("node")
-        with pytest.raises(LinkBroken, match="did not answer in"):
+        with pytest.raises(LinkBroken, match="did not respond in"):
             await world.dialer().dial("node:1")
         world.network.resume("node")
 

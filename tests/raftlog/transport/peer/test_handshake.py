@@ -44,9 +44,9 @@ def test_a_peer_is_welcomed_by_name() -> None:
         (
             with_(cluster=ClusterId(0xC2)),
             RejectReason.CLUSTER,
-            "node 00000000000000a2 of cluster 00000000000000c2 was refused by node 00000000000000a1, which belongs",
+            "node 00000000000000a2 of cluster 00000000000000c2 was rejected by node 00000000000000a1, which belongs",
         ),
-        (with_(cluster=NO_CLUSTER), RejectReason.CLUSTER, "of cluster 0000000000000000 was refused"),
+        (with_(cluster=NO_CLUSTER), RejectReason.CLUSTER, "of cluster 0000000000000000 was rejected"),
         (with_(to=NodeId(0xA3)), RejectReason.NODE, "asked for node 00000000000000a3, which is not here"),
         (with_(sender=NodeId(0xA4)), RejectReason.NON_MEMBER, "membership does not name it"),
         (with_(sender=ME.node), RejectReason.NON_MEMBER, "membership does not name it"),
@@ -166,9 +166,9 @@ def test_a_later_release_speaks_as_its_caller_can() -> None:
     [
         (
             Welcome(PROTOCOL_VERSION, NodeId(0xA9), Boot(1)),
-            "node 00000000000000a1 was asked for, and node 00000000000000a9 answered",
+            "node 00000000000000a1 was asked for, and node 00000000000000a9 responded",
         ),
-        (Welcome(2, ME.node, Boot(1)), "answered in protocol version 2"),
+        (Welcome(2, ME.node, Boot(1)), "responded in protocol version 2"),
     ],
 )
 def test_the_dialer_checks_the_node_that_answers(welcome: Welcome, words: str) -> None:

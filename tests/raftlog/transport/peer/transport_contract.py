@@ -215,11 +215,13 @@ async def another_cluster_is_refused_by_name(world: TransportEnvironment) -> Non
     one.connect_to(two)
     two.connect_to(one)
     await one.events.until_reported(
-        f"node {N1:016x} of cluster {CLUSTER:016x} was refused by node {N2:016x}", "[urgent]"
+        f"node {N1:016x} of cluster {CLUSTER:016x} was rejected by node {N2:016x}", "[urgent]"
     )
-    await two.events.until_reported(f"node {N1:016x} of cluster {CLUSTER:016x} was refused by node {N2:016x}")
+    await two.events.until_reported(
+        f"node {N1:016x} of cluster {CLUSTER:016x} was rejected by node {N2:016x}"
+    )
     await one.events.until_reported(
-        f"node {N2:016x} of cluster {OTHER_CLUSTER:016x} was refused by node {N1:016x}"
+        f"node {N2:016x} of cluster {OTHER_CLUSTER:016x} was rejected by node {N1:016x}"
     )
     assert not one.transport.send(N2, Lane.URGENT, b"?")
     assert one.inbox.frames == two.inbox.frames == []
@@ -231,7 +233,7 @@ async def a_non_member_is_refused_until_the_membership_names_it(world: Transport
     one.connect_to(two)
     two.connect_to()
     await one.events.until_reported(
-        f"node {N1:016x}", f"refused by node {N2:016x}, whose membership does not name it"
+        f"node {N1:016x}", f"rejected by node {N2:016x}, whose membership does not name it"
     )
     two.connect_to(one)
     await one.until_connected_to(two)
@@ -258,7 +260,7 @@ async def a_hello_to_a_non_member_has_no_address(world: TransportEnvironment) ->
     one, two = await world.start(identity_of(N1)), await world.start(identity_of(N2, boot=2))
     one.connect_to()
     two.transport.connect({N1: one.address}, non_members=[N1])
-    await two.events.until_reported(f"refused by node {N1:016x}, whose membership does not name it")
+    await two.events.until_reported(f"rejected by node {N1:016x}, whose membership does not name it")
     assert one.inbox.non_members == []
 
 
@@ -267,9 +269,11 @@ async def a_removed_node_is_hung_up_on_and_refused(world: TransportEnvironment) 
     one, two = await connected_pair(world)
     two.connect_to()
     await one.events.until_reported(
-        f"refused by node {N2:016x}, whose membership does not name it", "[urgent]"
+        f"rejected by node {N2:016x}, whose membership does not name it", "[urgent]"
     )
-    await one.events.until_reported(f"refused by node {N2:016x}, whose membership does not name it", "[bulk]")
+    await one.events.until_reported(
+        f"rejected by node {N2:016x}, whose membership does not name it", "[bulk]"
+    )
     assert not one.transport.send(N2, Lane.URGENT, b"?")
     assert not two.transport.send(N1, Lane.URGENT, b"?")
     assert two.inbox.frames == []
@@ -282,7 +286,7 @@ async def a_waiting_node_refuses_streams_until_it_joins(world: TransportEnvironm
         await world.start(identity_of(N2, cluster=NO_CLUSTER, boot=2)),
     )
     one.connect_to(two)
-    await one.events.until_reported(f"refused by node {N2:016x}, which waits to be initialised")
+    await one.events.until_reported(f"rejected by node {N2:016x}, which waits to be initialised")
     two.transport.join(CLUSTER)
     two.connect_to(one)
     await one.until_connected_to(two)

@@ -59,7 +59,7 @@ def test_a_backup_that_fails_says_whether_the_file_is_there(point: str, tmp_path
     write(tmp_path / "b", GROUPS[:1])
     with pytest.raises(CannotWrite) as refused:
         write(tmp_path / "b", GROUPS, replace=True, failpoints=Failpoints((Rule(point, Fail()),)))
-    there = "is there and whole, but a power failure may undo that" in str(refused.value)
+    there = "is complete, but may not survive a power failure" in str(refused.value)
     assert there == (point in ("backup.before_names_sync", "backup.after_names_sync"))
     assert len(check_backup(tmp_path / "b").groups) == (2 if there else 1)
     assert [file.name for file in tmp_path.iterdir()] == ["b"]

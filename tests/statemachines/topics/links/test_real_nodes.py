@@ -79,13 +79,13 @@ def test_a_link_that_cannot_begin_leaves_nothing_behind(raft_cluster, tmp_path):
     assert (link["name"], link["topic"], link["error"]) == ("sql.t", "sql.t", "")
     for words, reason in [
         ("follow sql --table nothing", "no table nothing"),
-        ("follow nobody --table t", "no machine 'nobody'"),
+        ("follow nobody --table t", "no state machine 'nobody'"),
         ("follow sql", "emits no events"),
         ("follow locks --table t", "has no tables"),
         ("follow locks --event Sold", "emits no Sold"),
         ("fill sql --table v --topic sql.t", "--create"),
         (f"fill sql --table u --topic sql.t --schema {tmp_path / 'bad.json'}", "invalid JSON Schema"),
-        ("unlink nothing", "no link 'nothing'"),
+        ("unlink nothing", "no connector 'nothing'"),
         ("--dir somewhere links", "after the command"),
     ]:
         assert reason in error(words)
