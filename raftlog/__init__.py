@@ -6,7 +6,7 @@ The public API, by task:
 - Write a state machine: `Machine`, `SqlMachine`, `command`, `query`, `Context`, `MachineError` (`raftlog docs
   state-machines`).
 - Give a state machine its own files, times or versions: `KeepsFiles`, `SharesFiles`, `ComparedInParts`,
-  `KeepsTimes`, `FollowsVersion`.
+  `KeepsTimes`, `FollowsVersion`, `ReadsLogClock`, `LogClock`, `BindsToSessions`.
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
 - Start a cluster on this host: `LocalCluster`.
 - Read a cluster's history: `Archive`, `Past`, `ArchiveError` (`raftlog docs point-in-time-recovery`).
@@ -42,11 +42,14 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.event import NOW, EmittedTooMuch, Event, Now, Position, parse_start
 from raftlog.machine.method import Method, command, query
 from raftlog.machine.protocols import (
+    BindsToSessions,
     ComparedInParts,
     ExplainsCommands,
     FollowsVersion,
     KeepsFiles,
     KeepsTimes,
+    LogClock,
+    ReadsLogClock,
     SharesFiles,
 )
 from raftlog.machine.result import Kind, Result
@@ -150,6 +153,7 @@ __all__ = [
     "Archive",
     "ArchiveError",
     "BadCommand",
+    "BindsToSessions",
     "BlockingCalls",
     "BlockingClient",
     "CallError",
@@ -177,6 +181,7 @@ __all__ = [
     "Level",
     "LocalCluster",
     "LocalFailure",
+    "LogClock",
     "Machine",
     "MachineError",
     "MachineFault",
@@ -194,6 +199,7 @@ __all__ = [
     "Past",
     "Portable",
     "Position",
+    "ReadsLogClock",
     "Result",
     "Seconds",
     "SessionExpired",

@@ -17,7 +17,7 @@ from raftlog.checks.detectors.divergence import RecordedLine, recording
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.protocols import KeepsTimes
+from raftlog.machine.protocols import BindsToSessions, KeepsTimes, LogClock, ReadsLogClock
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import encode_result
 from raftlog.machine.state_machine import Context, StateMachine
@@ -83,6 +83,15 @@ class MachineWrapper(StateMachine):
 
     def session_ended(self, session: int, context: Context) -> bool | None:
         return self.inner.session_ended(session, context)
+
+    def release_session_bindings(self, session: int, context: Context) -> bool:
+        return isinstance(self.inner, BindsToSessions) and self.inner.release_session_bindings(
+            session, context
+        )
+
+    def attach_log_clock(self, clock: LogClock) -> None:
+        if isinstance(self.inner, ReadsLogClock):
+            self.inner.attach_log_clock(clock)
 
     def begin_history(self, context: Context) -> None:
         self.inner.begin_history(context)

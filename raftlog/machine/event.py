@@ -240,6 +240,11 @@ class EventBuffer:
         self.size += size
         rows.append(Emitted(index, ordinal, n, kind, key, body))
 
+    def room_for(self, ordinal: int) -> int:
+        """Return the bytes that the command with this ordinal may still emit."""
+        used = self._command_size if ordinal == self._ordinal and self.rows else 0
+        return min(MAX_BYTES_PER_COMMAND - used, MAX_BYTES_PER_ENTRY - self.size)
+
     def remove_events(self, ordinal: int) -> None:
         """Remove the events of the command with this ordinal, which must be the last command that ran."""
         while self.rows and self.rows[-1].ordinal == ordinal:

@@ -17,8 +17,10 @@ from raftlog.machine.errors import MachineError, error_decoder, union_of
 from raftlog.machine.invalid_defaults import ForbiddenDefaults, lenient_decoder
 from raftlog.machine.object_fields import ObjectChecker
 from raftlog.machine.serialization import (
+    OBJECT_TYPES,
     MachineRefused,
     as_tuple,
+    contains,
     encode_result,
     encode_sorted,
     encode_whole,
@@ -291,7 +293,8 @@ class Call:
         """Decodes a call that uses the method's current name."""
         # Arguments: objects need a check for data loss, and forbidden defaults must be omitted.
         self.skips_unknown = any(skips_unknown(hints[name]) for name in self.names)
-        self._objects = ArgumentEncoder(self.shapes[0]) if self.skips_unknown else None
+        has_objects = any(contains(hints[name], OBJECT_TYPES) for name in self.names)
+        self._objects = ArgumentEncoder(self.shapes[0]) if has_objects else None
         self._encode: Callable[[Any], bytes] = (
             msgspec.msgpack.encode if self._objects is None else self._objects.encode
         )

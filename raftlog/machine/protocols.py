@@ -9,10 +9,13 @@ process, with `raftlog.Worker` and `raftlog.ParentProcess`.
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, Literal, Protocol, TypeAlias, runtime_checkable
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeAlias, runtime_checkable
 
 from raftlog.core.ids import Micros
 from raftlog.machine.saving.shared_file import SharedFile
+
+if TYPE_CHECKING:
+    from raftlog.machine.state_machine import Context
 
 
 @runtime_checkable
@@ -100,4 +103,32 @@ class KeepsTimes(Protocol):
 
     def shift_times(self, gap: Micros) -> None:
         """Add `gap`, the jump of log time between two leaders, to all stored times. Clocks may differ by years."""
+        ...
+
+
+class LogClock:
+    """The time of the last applied entry, in microseconds. The fields mean the same as those of `Context`."""
+
+    __slots__ = ("log_time", "monotonic")
+
+    def __init__(self) -> None:
+        self.log_time = 0
+        self.monotonic = 0
+
+
+@runtime_checkable
+class ReadsLogClock(Protocol):
+    """A state machine whose queries need the time, for example to report how long a lease has left."""
+
+    def attach_log_clock(self, clock: LogClock) -> None:
+        """Keep `clock`, which the node advances with each entry. It is no part of the state; commands use `Context`."""
+        ...
+
+
+@runtime_checkable
+class BindsToSessions(Protocol):
+    """A base class that must learn of ended sessions, whatever its subclasses do in their `session_ended`."""
+
+    def release_session_bindings(self, session: int, context: "Context") -> bool:
+        """Release what was bound to a session, and return whether there was anything. Runs before `session_ended`."""
         ...

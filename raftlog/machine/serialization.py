@@ -67,7 +67,12 @@ def why_unsupported(annotation: Any) -> str | None:
 
 def skips_unknown(annotation: Any) -> bool:
     """Return whether decoding this type skips unknown fields of objects. Such fields may be nested to any depth."""
-    return contains(annotation, OBJECT_TYPES)
+    objects = (node for node in walk_type(shapes.type_info(annotation)) if isinstance(node, OBJECT_TYPES))
+    # A strict struct that is encoded as a map may still skip fields, while the decoder looks for its tag.
+    return not all(
+        isinstance(node, shapes.StructType) and node.array_like and node.forbid_unknown_fields
+        for node in objects
+    )
 
 
 def contains(annotation: Any, kinds: type | tuple[type, ...]) -> bool:

@@ -13,7 +13,7 @@ from typing import Any, ClassVar, TypeAlias
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 from raftlog.core.versions import HAS_TIMERS, KEEPS_TIME, LEVEL, SEEDS_BY_TIME
-from raftlog.machine.event import Event, EventBuffer, check_events
+from raftlog.machine.event import MAX_BYTES_PER_COMMAND, Event, EventBuffer, check_events
 from raftlog.machine.protocols import Detail
 from raftlog.machine.result import Result
 from raftlog.machine.saving.attributes import ClassState
@@ -183,6 +183,16 @@ class Context:
             self.emitted.append(event)
         else:
             self._outlet.add_event(event, key, self.index, self.ordinal, self.level)
+
+    @property
+    def event_room(self) -> int:
+        """The bytes that this command may still emit. An event counts as its encoding, its key and 32 bytes."""
+        return MAX_BYTES_PER_COMMAND if self._outlet is None else self._outlet.room_for(self.ordinal)
+
+    @property
+    def entry_event_bytes(self) -> int:
+        """The bytes that the commands of this log entry have emitted so far; equal on all replicas."""
+        return 0 if self._outlet is None else self._outlet.size
 
     def call_after(
         self,

@@ -326,7 +326,8 @@ class Applier:
                 runner.timers.left_out = self._clock_offset
         context.left_out = self._clock_offset
         context.index = entry.index
-        context.log_time = entry.log_time
+        context.log_time = runner.log_clock.log_time = entry.log_time
+        runner.log_clock.monotonic = entry.log_time - self._clock_offset
         if entry.kind is not EntryKind.COMMANDS:
             commands = ()
         elif commands is None:
@@ -645,6 +646,8 @@ class Applier:
         self.applied = rebuilt.at
         self.log_time = rebuilt.log_time
         self._clock_offset = rebuilt.clock_offset
+        self._runner.log_clock.log_time = rebuilt.log_time
+        self._runner.log_clock.monotonic = rebuilt.log_time - rebuilt.clock_offset
         self.digest = rebuilt.digest
         self._entry = None
         self.may_have_diverged = False

@@ -21,7 +21,7 @@ from raftlog.machine.applying.faults import (
 )
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.groups import Groups
-from raftlog.machine.protocols import ExplainsCommands, SharesFiles
+from raftlog.machine.protocols import BindsToSessions, ExplainsCommands, LogClock, ReadsLogClock, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.sessions import Session, Sessions
 from raftlog.machine.state_machine import (
@@ -104,6 +104,7 @@ class CommandRunner:
         self._slow_after = slow_after
         self._on_slow = on_slow
         self._on_fault = on_fault
+        self.log_clock = LogClock()
         self.groups = Groups()
         """The state machine that holds the group list; empty except in group 0."""
         self.max_durations = MaxDurations()
@@ -133,6 +134,9 @@ class CommandRunner:
         """Switch to another instance of the user's state machine, keeping the sessions and timers."""
         self.machine = machine
         self.shared = machine if isinstance(machine, SharesFiles) else None
+        self._binder = machine if isinstance(machine, BindsToSessions) else None
+        if isinstance(machine, ReadsLogClock):
+            machine.attach_log_clock(self.log_clock)
         self.event_buffer = EventBuffer(machine.name, machine.emits)
         self.context = Context(
             group=self._group, outlet=self.event_buffer, level=level, bind=self.sessions.bind
@@ -299,7 +303,9 @@ class CommandRunner:
         """Call the state machine's `session_ended`. An exception is only logged, and earlier changes remain."""
         context = self.context
         try:
-            if self._call(self.machine.session_ended, session, context) is False:
+            binder = self._binder
+            released = binder is not None and self._call(binder.release_session_bindings, session, context)
+            if self._call(self.machine.session_ended, session, context) is False and not released:
                 self.sessions.forget_lost(session)
         except BaseException as error:
             if stops_applying(error, self.context.level):
