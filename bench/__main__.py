@@ -16,7 +16,7 @@ from bench.processes import ChildFailed
 from bench.profiling import profile_tables
 from bench.report import Report, tables
 from bench.systems import DEFAULT_SYSTEMS, PROFILED_SYSTEMS, SYSTEMS, YARDSTICK
-from bench.workload import READS, STANDARD, Span, Workload
+from bench.workload import READS, STANDARD, TRANSACTIONS, Span, Workload
 
 T = TypeVar("T")
 
@@ -128,7 +128,7 @@ def main(
     choice = Selection(
         systems=_select_by_name(only or standard, {name: name for name in SYSTEMS}, "--only"),
         workloads=_select_by_name(
-            load, {workload.name: workload for workload in (*STANDARD, *READS)}, "--load"
+            load, {workload.name: workload for workload in (*STANDARD, *READS, *TRANSACTIONS)}, "--load"
         ),
         rounds=rounds or (2 if quick else 5),
         span=Span(warm=0.5, seconds=seconds or (1.0 if quick else 3.0)),

@@ -92,6 +92,20 @@ func run(client *clientv3.Client, load workload, warm, counted time.Duration) me
 			}
 		}
 	}
+	if load.Type == "transactions" {
+		second := make(map[string]string, len(keys))
+		for number, key := range keys {
+			write(key)
+			second[key] = keys[(number+len(keys)/2)%len(keys)]
+		}
+		call = func(key string) {
+			exists := clientv3.Compare(clientv3.ModRevision(key), ">", 0)
+			puts := []clientv3.Op{clientv3.OpPut(key, string(value)), clientv3.OpPut(second[key], string(value))}
+			if result, err := client.Txn(context.Background()).If(exists).Then(puts...).Commit(); err != nil || !result.Succeeded {
+				log.Fatalf("a transaction on %s failed: %v", key, err)
+			}
+		}
+	}
 	var state int32
 	var turn int64 = -1
 	latencies := make([][]float64, load.Tasks)

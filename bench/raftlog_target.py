@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from raftlog import Client, Level
 from raftlog.client.outcome import Ok
-from statemachines.kv import KeyValue
+from statemachines.kv import IfVersion, KeyValue, Put
 
 
 class RaftlogTarget:
@@ -25,6 +25,12 @@ class RaftlogTarget:
 
     async def get(self, key: str) -> None:
         assert await self._call(KeyValue.get, key) is not None, f"{key} is not there"
+
+    async def transact(self, first: str, second: str, value: bytes) -> None:
+        result = await self._call(
+            KeyValue.txn, (IfVersion(first, ">", 0),), (Put(first, value), Put(second, value))
+        )
+        assert result.succeeded, f"{first} is not there"
 
     async def put_many(self, pairs: Sequence[tuple[str, bytes]]) -> None:
         outcomes = await self._client.call_many(KeyValue.put, pairs)

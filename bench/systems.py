@@ -12,7 +12,7 @@ from bench.embedded import EmbeddedFollowers
 from bench.load import Plan
 from bench.process_group import ProcessGroup
 from bench.processes import python
-from bench.workload import Bulk, Callers, Readers, Workload
+from bench.workload import Bulk, Callers, Readers, Transactions, Workload
 from bench.yardstick import YardstickNodes
 
 
@@ -43,8 +43,10 @@ class System:
 YARDSTICK = "yardstick"
 SYSTEMS = {
     YARDSTICK: System(YardstickNodes, loads=(Callers, Bulk)),
-    "raftlog": System(RaftlogNodes),
-    "etcd": System(etcd.EtcdNodes, _etcd_load, loads=(Callers, Readers), missing=etcd.missing_packages),
+    "raftlog": System(RaftlogNodes, loads=(Callers, Bulk, Readers, Transactions)),
+    "etcd": System(
+        etcd.EtcdNodes, _etcd_load, loads=(Callers, Readers, Transactions), missing=etcd.missing_packages
+    ),
     "pysyncobj": System(
         syncobj.SyncObjFollowers, load_role="leader", loads=(Callers,), missing=syncobj.missing_packages
     ),

@@ -43,6 +43,15 @@ class ReadTarget(Target, Protocol):
         ...
 
 
+@runtime_checkable
+class TransactionTarget(Target, Protocol):
+    """A `Target` that also supports transactions."""
+
+    async def transact(self, first: str, second: str, value: bytes) -> None:
+        """Write two keys in one transaction, on the condition that `first` exists."""
+        ...
+
+
 class Callers(msgspec.Struct, frozen=True, tag="callers"):
     """A workload of concurrent tasks that each await one write at a time."""
 
@@ -83,12 +92,28 @@ class Readers(msgspec.Struct, frozen=True, tag="readers"):
         return "sequential reads" if self.tasks == 1 else f"{self.tasks} readers"
 
 
-Workload = Callers | Bulk | Readers
+class Transactions(msgspec.Struct, frozen=True, tag="transactions"):
+    """A workload of concurrent tasks that each await one transaction of one compare and two puts at a time."""
+
+    tasks: int
+    size: int = len(VALUE)
+    keys: int = 1000
+    """Number of keys, which are written beforehand, so that every compare succeeds."""
+
+    @property
+    def name(self) -> str:
+        """The label in the results table."""
+        return f"{self.tasks} transactions"
+
+
+Workload = Callers | Bulk | Readers | Transactions
 
 STANDARD: tuple[Workload, ...] = (Callers(1), Callers(64), Callers(512), Bulk(4, 512))
 """The default write workloads."""
 READS: tuple[Workload, ...] = (Readers(1), Readers(64))
 """The read workloads, for systems with linearizable reads."""
+TRANSACTIONS: tuple[Workload, ...] = (Transactions(64),)
+"""The workloads for systems with transactions."""
 
 
 class Span(msgspec.Struct, frozen=True):
@@ -120,7 +145,7 @@ async def run(workload: Workload, target: Target, span: Span, window: "Window | 
     """
     window = window or Window()
     call, per_call = _call(workload, target)
-    if isinstance(workload, Readers):
+    if isinstance(workload, Readers | Transactions):
         await target.put_many([(key, value_of(workload.size)) for key in keys_of(workload.keys)])
     async with asyncio.TaskGroup() as callers:
         for _ in range(workload.tasks):
@@ -210,6 +235,10 @@ def _call(workload: Workload, target: Target) -> tuple[Callable[[], Awaitable[No
             assert isinstance(target, ReadTarget), f"{target} cannot read"
             names = cycle(keys_of(number))
             return lambda: target.get(next(names)), 1
+        case Transactions(size=size, keys=number):
+            assert isinstance(target, TransactionTarget), f"{target} has no transactions"
+            names, value = cycle(keys_of(number)), value_of(size)
+            return lambda: target.transact(next(names), next(names), value), 1
 
 
 def _single(target: Target, keys: Sequence[str], value: bytes) -> Callable[[], Awaitable[None]]:

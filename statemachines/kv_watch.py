@@ -5,10 +5,12 @@
 
 from bisect import bisect_left
 from collections import deque
+from collections.abc import AsyncIterator
+from itertools import groupby
 from typing import Self
 
-from raftlog import Client, Now, Position
-from statemachines.kv import Changed, KeyValue, Page
+from raftlog import Client, Level, Now, Position, Subscription
+from statemachines.kv import BulkDeleted, Changed, Item, KeyValue, Page
 
 PAGE_KEYS = 1_000
 """The max number of keys in one page of the initial scan."""
@@ -66,6 +68,9 @@ class Watch:
     def __init__(self, client: Client, prefix: str = "", *, start: Position | Now | None = None) -> None:
         self._client = client
         self._prefix = prefix
+        self._start = start
+        self._in_batches: Subscription[Changed | BulkDeleted] | None = None
+        self._after_batch: Position | None = None
         self._initial = InitialScan()
         self._ready: deque[Changed] = deque()
         self._has_position = not isinstance(start, Now)
@@ -78,6 +83,8 @@ class Watch:
         The position is None until the initial values have been yielded or, when starting from `NOW`, until the
         first change.
         """
+        if self._in_batches is not None:
+            return self._after_batch
         changes = self._changes if self._has_position else None
         return changes.position if changes is not None and self._initial.passed(changes.position) else None
 
@@ -104,7 +111,99 @@ class Watch:
             if not self._initial.shows(change.key, self._changes.at):
                 return change
 
+    async def batches(self) -> AsyncIterator[tuple[Changed | BulkDeleted, ...]]:
+        """Yield the changes of one command at a time, such as a transaction. Use this instead of iterating the watch.
+
+        Without `start`, the first batch has the current values, all of one instant; that batch may be empty. A large
+        deletion appears at once as `BulkDeleted`, and key by key in later batches.
+
+        Example:
+            async for changes in Watch(client, "user/").batches():
+                print([change.key for change in changes if isinstance(change, Changed)])
+        """
+        start, items = self._after_batch or self._start, None
+        if start is None:
+            items, changes = await load_prefix(self._client, self._prefix)
+        else:
+            changes = _subscribe(self._client, self._prefix, start)
+        self._in_batches = changes
+        async with changes:
+            self._after_batch = changes.position
+            if items is not None:
+                yield tuple(Changed(key, item.value, item.version) for key, item in sorted(items.items()))
+            while True:
+                try:
+                    batch = await changes.batch()
+                except StopAsyncIteration:
+                    return
+                # A frame may end in the middle of an entry, but never in the middle of a command.
+                placed = zip(batch.places, batch.events, strict=True)
+                for (index, ordinal), group in groupby(placed, lambda pair: (pair[0].index, pair[0].ordinal)):
+                    self._after_batch = Position(index, ordinal + 1).in_history(batch.position.history)
+                    yield tuple(event for _, event in group)
+                self._after_batch = batch.position
+
     async def close(self) -> None:
         """End the subscription."""
+        if self._in_batches is not None:
+            await self._in_batches.close()
         if self._changes is not None:
             await self._changes.close()
+
+
+async def load_prefix(
+    client: Client, prefix: str
+) -> tuple[dict[str, Item], Subscription[Changed | BulkDeleted]]:
+    """Return the keys under a prefix as of one instant during this call, and a subscription from that instant on.
+
+    The pages are read at different instants. Replaying the changes from the first page's position to the last page's
+    brings them all to the same instant. The caller must close the subscription.
+
+    Raises:
+        CallError, Compacted, SubscriptionRefused: as for calls and subscriptions.
+    """
+    linearizable = client.at(Level.LINEARIZABLE)
+    while True:
+        items: dict[str, Item] = {}
+        positions: list[Position] = []
+        after = None
+        while not positions or after is not None:
+            page, position = await linearizable.call_with_position(
+                KeyValue.scan, prefix, after=after, limit=PAGE_KEYS
+            )
+            items.update((item.key, item) for item in page.items)
+            positions.append(position)
+            after = page.after
+        if any(position.history != positions[0].history for position in positions):
+            continue  # the cluster was restored meanwhile
+        changes = _subscribe(client, prefix, positions[0])
+        try:
+            if await _replay(changes, items, max(positions)):
+                return items, changes
+        except BaseException:
+            await changes.close()
+            raise
+        await changes.close()
+
+
+def _subscribe(client: Client, prefix: str, start: Position | Now) -> Subscription[Changed | BulkDeleted]:
+    kinds: tuple[type[Changed | BulkDeleted], ...] = Changed, BulkDeleted
+    return client.subscribe(*kinds, start=start, prefix=prefix)
+
+
+async def _replay(
+    changes: Subscription[Changed | BulkDeleted], items: dict[str, Item], end: Position
+) -> bool:
+    """Apply changes to `items` until `end` is passed. Return False if a large lease ended, whose keys are unknown."""
+    while changes.position < end:
+        for event in (await changes.batch()).events:
+            if isinstance(event, BulkDeleted):
+                if not event.whole:
+                    return False
+                for key in [key for key in items if key.startswith(event.prefix)]:
+                    del items[key]
+            elif event.value is None:
+                items.pop(event.key, None)
+            else:
+                items[event.key] = Item(event.key, event.value, event.version)
+    return True

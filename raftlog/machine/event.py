@@ -33,6 +33,9 @@ class Event(msgspec.Struct, array_like=True):
 
     The class name is the wire id. A later version may append fields with defaults; older subscribers ignore them.
 
+    A class whose events concern every key that starts with the event's key sets `key_is_prefix: ClassVar[bool] = True`.
+    Subscribers to a longer prefix then receive those events too.
+
     Example:
         class Sold(Event):
             item: str

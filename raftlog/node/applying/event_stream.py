@@ -41,11 +41,18 @@ class EventFilter(msgspec.Struct, frozen=True):
     """The required prefix of an event's key."""
     kinds: tuple[str, ...] = ()
     """The class names of the wanted events; empty for all classes."""
+    prefix_kinds: tuple[str, ...] = ()
+    """The class names of the events whose key is itself a prefix. Those also match if `prefix` starts with the key."""
 
     def select(self, rows: Sequence[Emitted]) -> Sequence[Emitted]:
         """Return the events that match the filter."""
         if self.prefix:
-            rows = [row for row in rows if row.key.startswith(self.prefix)]
+            prefix, wide = self.prefix, self.prefix_kinds
+            rows = [
+                row
+                for row in rows
+                if row.key.startswith(prefix) or (row.kind in wide and prefix.startswith(row.key))
+            ]
         return [row for row in rows if row.kind in self.kinds] if self.kinds else rows
 
 
@@ -105,6 +112,8 @@ class EventStream:
         """The waiting readers by key prefix, so that an event costs nothing for readers of other prefixes."""
         self._lengths: dict[int, int] = {}
         """The number of prefixes in `_readers` of each length."""
+        self._prefix_kinds: set[str] = set()
+        """The `EventFilter.prefix_kinds` of all readers so far."""
         self.disk_error = ""
         """The disk error that currently prevents writing; empty if there is none."""
 
@@ -217,6 +226,7 @@ class EventStream:
             self._readers[wanted.prefix] = {}
             self._lengths[len(wanted.prefix)] = self._lengths.get(len(wanted.prefix), 0) + 1
         self._readers[wanted.prefix][reader] = wanted
+        self._prefix_kinds.update(wanted.prefix_kinds)
         has_withheld_events = at < self._end  # these were never checked against the filter
         try:
             next_position = await reader
@@ -247,7 +257,10 @@ class EventStream:
         for row in rows:
             if not self._readers:
                 return
-            for prefix in dict.fromkeys(row.key[:length] for length in self._lengths):
+            prefixes = dict.fromkeys(row.key[:length] for length in self._lengths)
+            if row.kind in self._prefix_kinds:
+                prefixes |= dict.fromkeys(prefix for prefix in self._readers if prefix.startswith(row.key))
+            for prefix in prefixes:
                 for reader, wanted in list(self._readers.get(prefix, {}).items()):
                     if not wanted.kinds or row.kind in wanted.kinds:
                         self._remove_reader(reader, prefix)

@@ -154,7 +154,9 @@ class _Subscriber:
     ) -> None:
         self._node = node
         self._request = request
-        self._filter = EventFilter(request.prefix, tuple(decode_kinds(request.kinds)))
+        emits = () if refusal else node.replica(request.group).applier.class_versions.emits
+        prefix_kinds = tuple(kind.__name__ for kind in emits if getattr(kind, "key_is_prefix", None) is True)
+        self._filter = EventFilter(request.prefix, tuple(decode_kinds(request.kinds)), prefix_kinds)
         self._keepalive_seconds = (
             KEEPALIVE_SECONDS if request.silence_ms >= 2_000 * KEEPALIVE_SECONDS else POSITION_SECONDS
         )

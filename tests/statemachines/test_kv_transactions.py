@@ -1,0 +1,357 @@
+"""Transactions, folders, leases and bulk deletion against a plain dict, their limits, and released subclasses."""
+
+import operator
+from collections.abc import Iterable, Iterator
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+
+from raftlog import Context, Machine, MachineError, check_machine, command, decode_result, encode_call
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.sessions import Sessions
+from raftlog.machine.state_machine import SESSIONS
+from raftlog.machine.timer_table import command_to_fire
+from statemachines import kv
+from statemachines.counter import Counter
+from statemachines.kv import Delete, DeletePrefix, Get, IfValue, IfVersion, Increment, KeyValue, Put, Scan
+from statemachines.lists import Lists
+from statemachines.lock import Locks
+from statemachines.queue import Queue
+from tests.support.logs import Log, numbered, open_session, sessionless
+
+
+class SmallSlices(KeyValue):
+    _reclaimed_per_command = 2
+
+
+class Replica:
+    """An applier with a session, and the view of a subscriber that knows only `Changed`."""
+
+    def __init__(self, machine: type[KeyValue] = SmallSlices) -> None:
+        self.log, self.applier = Log(), Applier(machine)
+        self.session, self.sequence = open_session(self.log, self.applier), 0
+        self.subscriber: dict[str, bytes] = {}
+        self.changes: list[kv.Changed] = []
+
+    def apply(self, *commands: Any, step: int = 10) -> list[Any]:
+        results = self.applier.apply(self.log.entry(*commands, step=step))
+        for row in self.applier.emitted:
+            if row.kind == "Changed":
+                change = msgspec.msgpack.decode(row.body, type=kv.Changed)
+                assert not self.changes or change.version > self.changes[-1].version
+                self.changes.append(change)
+                if change.value is None:
+                    del self.subscriber[change.key]
+                else:
+                    self.subscriber[change.key] = change.value
+        return results
+
+    def call(self, method: Any, *args: Any, **kwargs: Any) -> Any:
+        body = encode_call(method, *args, **kwargs)
+        if method.call.is_query:
+            return decode_result(method, self.applier.query(body))
+        self.sequence += 1
+        return decode_result(method, *self.apply(numbered(self.session, self.sequence, body)))
+
+    def fire_timers(self, step: int = 10) -> bool:
+        due = self.applier.timers.due_by(self.applier.log_time + step, 256)
+        assert all(result.kind == 0 for result in self.apply(*map(command_to_fire, due), step=step))
+        return bool(due)
+
+    def end_session(self) -> None:
+        self.apply(sessionless(encode_call(Sessions.close, self.session), machine=SESSIONS))
+        self.session, self.sequence = open_session(self.log, self.applier), 0
+
+    def state(self) -> list[bytes]:
+        return list(self.applier.machine.write(self.applier.machine.capture()))
+
+    def restart(self) -> None:
+        before = self.state()
+        self.applier.restore(list(self.applier.write(self.applier.capture())))
+        assert self.state() == before
+
+
+Model = dict[str, tuple[bytes, object]]
+"""The value of each key, and what the key ends with: None, "ttl", "session" or a lease."""
+COMPARE = {"==": operator.eq, "!=": operator.ne, "<": operator.lt, ">": operator.gt}
+
+
+def random_key(random: Random, longest: int = 3) -> str:
+    return "".join(random.choices("ab/\U0010ffff", (4, 3, 3, 1), k=random.randint(0, longest)))
+
+
+def random_put(random: Random, leases: list[int]) -> Put:
+    ends: list[Any] = [{}, {}, {"ttl": 1000}, {"session": True}, *({"lease": lease} for lease in leases)]
+    return Put(random_key(random), random.choice((b"1", b"-7", b"22", b"x")), **random.choice(ends))
+
+
+def random_operation(random: Random, leases: list[int]) -> kv.Operation:
+    key, prefix = random_key(random), random_key(random, 2)
+    scan = Scan(prefix, random.choice((None, key)), random.randint(1, 5))
+    options = [
+        random_put(random, leases),
+        Delete(key),
+        DeletePrefix(prefix),
+        Increment(key, 3),
+        Get(key),
+        scan,
+    ]
+    return random.choices(options, (6, 1, 1, 2, 1, 2))[0]  # type: ignore[return-value]
+
+
+def run_on_model(model: Model, operation: kv.Operation) -> object:
+    match operation:
+        case Put(key, value, ttl, lease, session):
+            model[key] = value, "ttl" if ttl else "session" if session else lease
+            return None
+        case Delete(key):
+            return int(model.pop(key, None) is not None)
+        case DeletePrefix(prefix):
+            return len([model.pop(key) for key in list(model) if key.startswith(prefix)])
+        case Increment(key, by):
+            value, end = model.get(key, (b"0", None))
+            model[key] = b"%d" % (int(value) + by), end
+            return int(value) + by
+        case Get(key):
+            return model.get(key, (None,))[0]
+        case Scan(prefix, after, limit):
+            keys = sorted(key for key in model if key.startswith(prefix) and (after is None or key > after))
+            return [(key, model[key][0]) for key in keys[:limit]]
+
+
+def without_versions(result: kv.OperationResult) -> object:
+    if isinstance(result, kv.Scanned):
+        return [(item.key, item.value) for item in result.items]
+    return getattr(result, "count", getattr(result, "value", None))
+
+
+def transact(replica: Replica, model: Model, random: Random, leases: list[int]) -> Model:
+    key, op = random_key(random, 1), random.choice(list(COMPARE))
+    then, otherwise = ([random_operation(random, leases) for _ in range(random.randrange(7))] for _ in "ab")
+    holds = COMPARE[op](model[key][0], b"1") if key in model else op == "!="
+    arguments = [IfValue(key, op, b"1")], then, otherwise  # type: ignore[arg-type]
+    changed, before = dict(model), replica.state()
+    try:
+        expected = [run_on_model(changed, operation) for operation in (then if holds else otherwise)]
+    except ValueError:
+        with pytest.raises(kv.NotANumber):
+            replica.call(KeyValue.txn, *arguments)
+        assert replica.state() == before
+        return model
+    result = replica.call(KeyValue.txn, *arguments)
+    assert (result.succeeded, [*map(without_versions, result.results)]) == (holds, expected)
+    return changed
+
+
+def check_listing(replica: Replica, model: Model, random: Random) -> None:
+    prefix, separator, reverse = random_key(random, 1), random.choice(("", "/", "a/")), random.random() < 0.5
+    rests = [key[len(prefix) :] for key in model if key.startswith(prefix)]
+    expected = {prefix + ("".join(rest.partition(separator)[:2]) if separator else rest) for rest in rests}
+    names: list[str] = []
+    after = None
+    while True:
+        page = replica.call(
+            KeyValue.list_keys, prefix, separator=separator, after=after, limit=2, reverse=reverse
+        )
+        names += sorted([*page.folders, *(entry.key for entry in page.entries)], reverse=reverse)
+        if (after := page.after) is None:
+            break
+    assert names == sorted(expected, reverse=reverse)
+    assert replica.call(KeyValue.count, prefix) == len(rests)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_the_store_equals_a_dict_with_restarts_between_any_two_commands(seed: int) -> None:
+    random, replica, model, leases = Random(seed), Replica(), Model(), list[int]()
+    for _ in range(200):
+        ended: object = "nothing"
+        match random.randrange(14):
+            case 0 if len(leases) < 3:
+                leases.append(replica.call(KeyValue.grant_lease, 10**9))
+            case 1 if leases:
+                ended = leases.pop(random.randrange(len(leases)))
+                keys = tuple(sorted(key for key in model if model[key][1] == ended))
+                assert replica.call(KeyValue.lease_info, ended).keys == keys
+                assert replica.call(KeyValue.revoke_lease, ended) == len(keys)
+            case 2:
+                replica.end_session()
+                ended = "session"
+            case 3:
+                replica.fire_timers(1_000_000)
+                ended = "ttl"
+            case 4 | 5:
+                replica.fire_timers()
+            case 6 | 7:
+                puts = [random_put(random, leases) for _ in range(8)]
+                replica.call(KeyValue.put_many, puts)
+                for put in puts:
+                    run_on_model(model, put)
+            case 8:
+                replica.call(KeyValue.put, key := random_key(random), b"5")
+                model[key] = b"5", None
+            case 9:
+                replica.call(KeyValue.put_with_ttl, key := random_key(random), b"6", 1000)
+                model[key] = b"6", "ttl"
+            case _:
+                model = transact(replica, model, random, leases)
+        model = {key: held for key, held in model.items() if held[1] != ended}
+        if seed % 2 or random.random() < 0.1:
+            replica.restart()
+        assert model == {
+            entry.key: (entry.value, entry.lease or ("session" if entry.session else entry.ttl and "ttl"))
+            for entry in replica.call(KeyValue.list_keys).entries
+        }
+        check_listing(replica, model, random)
+    while replica.fire_timers():
+        pass
+    assert replica.subscriber == {key: value for key, (value, _) in model.items()}
+    assert [key for key in model if replica.call(KeyValue.get, key) is None] == []
+
+
+def test_a_lease_ends_unless_renewed_and_reports_its_remaining_time() -> None:
+    replica = Replica()
+    lease = replica.call(KeyValue.grant_lease, 1000)
+    replica.call(KeyValue.put_many, [Put(key, b"", lease=lease) for key in "abcde"])
+    replica.fire_timers(600_000)
+    replica.restart()
+    assert replica.call(KeyValue.get_entry, "a").ttl == replica.call(KeyValue.lease_info, lease).ttl == 400
+    assert replica.call(KeyValue.renew_lease, lease) == 1000
+    replica.fire_timers(600_000)
+    assert replica.call(KeyValue.count) == 5
+    replica.fire_timers(600_000)
+    assert (replica.call(KeyValue.count), replica.call(KeyValue.lease_info, lease)) == (0, None)
+    with pytest.raises(kv.NoSuchLease):
+        replica.call(KeyValue.renew_lease, lease)
+
+
+def test_a_key_that_is_written_before_it_is_reclaimed_is_first_reported_as_deleted() -> None:
+    replica = Replica()
+    replica.call(KeyValue.put_many, [Put(key, b"old") for key in "abc"])
+    replica.call(KeyValue.delete_prefix, "")
+    replica.call(KeyValue.put, "c", b"new")
+    while replica.fire_timers():
+        pass
+    assert [change.value for change in replica.changes if change.key == "c"] == [b"old", None, b"new"]
+
+
+@pytest.mark.parametrize(
+    ("operations", "error"),
+    [
+        ([Put("k" * 1025, b"")], kv.KeyTooLong),
+        ([Put("k", b"", lease=99)], kv.NoSuchLease),
+        ([Put("k", b"", session=True)], kv.NoSession),
+        ([Put("k", b"", ttl=1, session=True)], kv.ConflictingExpiry),
+        ([Put("k", b"1_0"), Increment("k")], kv.NotANumber),
+        ([Increment("k", 2**63 - 1), Increment("k")], kv.Overflow),
+        ([Put("k", bytes(900_000)), *[Get("k")] * 10], kv.TooLarge),
+        ([Put("k", bytes(900_000)), *[Scan()] * 10], kv.TooLarge),
+        ([Put("k", bytes(900_000))] * 5, kv.TooLarge),
+    ],
+)
+def test_an_error_changes_nothing(operations: list[kv.Operation], error: type[MachineError]) -> None:
+    store, context = KeyValue(), Context()
+    with pytest.raises(error):
+        store.txn(context, then=[Put("first", b""), *operations])
+    assert (store.store_version(), context.emitted) == (0, [])
+
+
+def test_deletions_of_long_keys_stay_within_the_limits_for_events() -> None:
+    replica = Replica(KeyValue)
+    for folder in range(20):
+        replica.call(KeyValue.put_many, [Put(f"{folder:02}/{n:01000}", b"") for n in range(900)])
+    deletions = [DeletePrefix(f"{folder:02}/") for folder in range(20)]
+    result = replica.call(KeyValue.txn, then=[*deletions, Put("last", bytes(900_000))])
+    assert result.results[:20] == (kv.Deleted(900),) * 20
+    while replica.fire_timers():
+        pass
+    assert list(replica.subscriber) == ["last"]
+
+
+def test_new_commands_wait_for_the_feature_level() -> None:
+    with pytest.raises(kv.Unsupported, match="upgrade"):
+        KeyValue().increment(Context(level=6), "k")
+
+
+def test_a_snapshot_without_new_features_has_the_released_layout() -> None:
+    store = KeyValue()
+    store.put_with_ttl(Context(), "k", b"v", 1)
+    assert [*map(msgspec.msgpack.decode, store.write(store.capture()))] == [
+        1,
+        [["k", b"v", 1]],
+        {"k": [1000, 1000]},
+    ]
+
+
+@pytest.mark.medium
+def test_replicas_agree() -> None:
+    puts = encode_call(KeyValue.put_many, [Put(key, b"1", ttl=5) for key in "abcde"])
+    txn = encode_call(KeyValue.txn, [IfVersion("a", ">", 0)], [DeletePrefix(""), Increment("b"), Scan()])
+    check_machine(SmallSlices, [puts, txn, encode_call(KeyValue.grant_lease, 5), puts])
+
+
+class Visits(Machine):
+    visits: int = 0
+    ended: int = 0
+
+    @command
+    def increment(self) -> int:
+        self.visits += 1
+        return self.visits
+
+    def session_ended(self, session: int, context: Context) -> bool | None:
+        self.ended += 1
+        return super().session_ended(session, context)
+
+
+@pytest.mark.parametrize("bases", [(KeyValue, Visits, Lists), (Visits, KeyValue, Locks, Queue, Counter)])
+def test_another_base_keeps_its_names_and_its_hook(bases: tuple[type, ...]) -> None:
+    replica = Replica(type("Child", (type("Both", bases, {}),), {}))
+    assert replica.call(Visits.increment) == 1
+    replica.call(KeyValue.put_many, [Put("k", b"", session=True)])
+    replica.end_session()
+    assert (replica.call(KeyValue.count), vars(replica.applier.machine)["ended"]) == (0, 1)
+
+
+class Released(SmallSlices):
+    """A subclass that uses the private members, has an alias with a new name, and wraps the snapshot."""
+
+    version = 2
+
+    @command(aliases=["increment"])
+    def size(self) -> int:
+        return len(self._items) + len(self._keys) + ("a" in self._items)
+
+    def capture(self) -> object:
+        return super().capture()
+
+    def write(self, view: Any) -> Iterator[bytes]:
+        yield from super().write(view)
+        yield b"trailer"
+
+    def restore(self, chunks: Iterable[bytes], version: int) -> None:
+        super().restore(list(chunks)[:-1], version)
+
+
+def test_a_subclass_never_sees_deleted_keys() -> None:
+    replica = Replica(Released)
+    replica.call(KeyValue.put_many, [Put(key, b"") for key in "abcde"])
+    replica.call(KeyValue.delete_prefix, "")
+    replica.restart()
+    assert replica.call(Released.size) == 0
+
+
+def test_an_overridden_put_is_not_bypassed_without_consent() -> None:
+    class Validating(KeyValue):
+        @command
+        def put(self, context: Context, key: str, value: bytes) -> int:
+            return super().put(context, key, value.strip())
+
+    class Consenting(Validating):
+        allow_bypass = True
+
+    with pytest.raises(kv.Unsupported, match="own put"):
+        Validating().put_many(Context(), [Put("k", b" ")])
+    assert Validating().delete_prefix(Context(), "") == 0
+    assert Consenting().increment(Context(), "k") == 1
