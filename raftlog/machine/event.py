@@ -33,6 +33,9 @@ class Event(msgspec.Struct, array_like=True):
 
     The class name is the wire id. A later version may append fields with defaults; older subscribers ignore them.
 
+    A class whose events concern every key that starts with the event's key sets `key_is_prefix: ClassVar[bool] = True`.
+    Subscribers to a longer prefix then receive those events too.
+
     Example:
         class Sold(Event):
             item: str
@@ -239,6 +242,11 @@ class EventBuffer:
         self._command_size += size
         self.size += size
         rows.append(Emitted(index, ordinal, n, kind, key, body))
+
+    def room_for(self, ordinal: int) -> int:
+        """Return the bytes that the command with this ordinal may still emit."""
+        used = self._command_size if ordinal == self._ordinal and self.rows else 0
+        return min(MAX_BYTES_PER_COMMAND - used, MAX_BYTES_PER_ENTRY - self.size)
 
     def remove_events(self, ordinal: int) -> None:
         """Remove the events of the command with this ordinal, which must be the last command that ran."""
