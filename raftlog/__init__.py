@@ -16,7 +16,8 @@ The public API, by task:
 - Parse durations and sizes like the command line does: `parse_duration`, `parse_size`, the flag type `Seconds`.
 - Define exceptions that can be pickled: `Portable`.
 - Run a state machine's background work in another process: `Worker`, `ParentProcess`.
-- Write a protocol front end: `OwnNode` (`raftlog docs topics`), or `FrontEndNode` for HTTP (`raftlog docs rqlite`).
+- Write a protocol front end: `OwnNode` (`raftlog docs topics`), or for HTTP `FrontEndNode`, `FrontEndRoute` and
+  `HttpRefused` (`raftlog docs rqlite`).
 - Add a page to the console: `ConsolePage` (`raftlog docs console`).
 - Add a subcommand to the command line: `Invocation` (`raftlog docs cli`).
 """
@@ -86,7 +87,8 @@ if TYPE_CHECKING:
     from raftlog.machine.applying.faults import LocalFailure
     from raftlog.server.console.page import ConsolePage
     from raftlog.server.front_end import OwnNode
-    from raftlog.server.http.front_end import FrontEndNode
+    from raftlog.server.http.front_end import FrontEndNode, FrontEndRoute
+    from raftlog.server.http.routing import HttpRefused
     from raftlog.sqlite.database import Database
     from raftlog.sqlite.errors import NeedsThread, NotReplicable
     from raftlog.sqlite.machine import SqlMachine
@@ -110,6 +112,8 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "ConsolePage": "raftlog.server.console.page",
             "Database": "raftlog.sqlite.database",
             "FrontEndNode": "raftlog.server.http.front_end",
+            "FrontEndRoute": "raftlog.server.http.front_end",
+            "HttpRefused": "raftlog.server.http.routing",
             "Invocation": "raftlog.cli.invocation",
             "Level": "raftlog.client",
             "LocalCluster": "raftlog.admin.local_cluster",
@@ -168,7 +172,9 @@ __all__ = [
     "ExplainsCommands",
     "FollowsVersion",
     "FrontEndNode",
+    "FrontEndRoute",
     "HistoryChanged",
+    "HttpRefused",
     "IncompleteCheckWarning",
     "Invocation",
     "KeepsFiles",

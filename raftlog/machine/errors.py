@@ -176,9 +176,7 @@ def error_decoder(errors: Sequence[type[MachineError]], where: str) -> Callable[
 
     def read(body: bytes) -> MachineError:
         name = split_call(body)[0]
-        matches = (
-            candidate for candidate in (*errors, *_subclasses_of(errors)) if candidate.__name__ == name
-        )
+        matches = (candidate for candidate in (*errors, *subclasses_of(errors)) if candidate.__name__ == name)
         if (error := next(matches, None)) is None:
             raise ValueError(f"{where} declares no error {name!r}")
         return (encodings.get(error) or _ErrorEncoding(error)).read(body)
@@ -186,12 +184,12 @@ def error_decoder(errors: Sequence[type[MachineError]], where: str) -> Callable[
     return read
 
 
-def _subclasses_of(errors: Sequence[type[MachineError]]) -> Iterator[type[MachineError]]:
+def subclasses_of(errors: Sequence[type[MachineError]]) -> Iterator[type[MachineError]]:
     """Yield all direct and indirect subclasses of these errors, the most recently defined first."""
     for error in errors:
         for subclass in reversed(error.__subclasses__()):
             yield subclass
-            yield from _subclasses_of([subclass])
+            yield from subclasses_of([subclass])
 
 
 class _ErrorEncoding:
@@ -199,7 +197,7 @@ class _ErrorEncoding:
 
     def __init__(self, error: type[MachineError]) -> None:
         self._error = error
-        fields = _sent_fields(error)
+        fields = sent_fields(error)
         problems = ((name, why_unsupported(kind)) for name, kind, _ in fields)
         self.why_unsupported = next(
             (f"field '{name}' of error {error.__name__} {why}" for name, why in problems if why), None
@@ -232,7 +230,7 @@ class _ErrorEncoding:
         return error
 
 
-def _sent_fields(error: type[MachineError]) -> list[tuple[str, Any, Any]]:
+def sent_fields(error: type[MachineError]) -> list[tuple[str, Any, Any]]:
     """Return the name, type and default of each value that is sent for an error class."""
     hints = get_type_hints(error)
     if error._parameters is not None:

@@ -107,7 +107,7 @@ class Machine(StateMachine):
     """
 
     http_front_end: ClassVar[str] = ""
-    """`module:function` with routes for the HTTP port (`raftlog.server.http.front_end`), inherited by subclasses."""
+    """The `module:name` of routes for the HTTP port (`raftlog.server.http.front_end`). Inherited."""
     tcp_front_end: ClassVar[str] = ""
     """The `module:Class` that serves a custom protocol on another port (`raftlog.server.front_end`). Inherited."""
     console_view: ClassVar[str] = ""

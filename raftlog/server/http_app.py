@@ -26,7 +26,7 @@ from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.port import GrpcPort
 from raftlog.server.http.access_guard import HttpGuard
-from raftlog.server.http.calls import call_routes
+from raftlog.server.http.calls import call_routes, v1_call_routes
 from raftlog.server.http.events import event_routes
 from raftlog.server.http.front_end import FrontEndRoutes
 from raftlog.server.http.metrics import ServerMetrics, metrics_route
@@ -58,6 +58,7 @@ class HttpApp:
         self._events_client: Client
         """The in-process client for event subscriptions."""
         self._machines = HttpMachines(lambda: server.node, lambda: self._client)
+        self._streams = HttpMachines(lambda: server.node, lambda: self._events_client)
         self._poller = poller
 
     @asynccontextmanager
@@ -80,6 +81,10 @@ class HttpApp:
             past = await stack.enter_async_context(aclosing(PastReader(self._poller)))
             machines = MachinePages(self._machines, past, context.log)
             classes = (options.machine, *options.further_machines.values())
+            v1 = (*event_routes(self._streams, v1=True), *v1_call_routes(self._machines))
+            front_ends = FrontEndRoutes(
+                classes, self._machines, cluster.nodes, context.log, streams=self._streams, built_in=v1
+            )
             port = HttpPort(
                 self._listen,
                 [*self._routes(), *cluster.routes(), *machines.routes()],
@@ -87,7 +92,7 @@ class HttpApp:
                 fail=context.fail,
                 tls=None if tls is None else tls.http_context,
                 connections=context.connections,
-                find_route=FrontEndRoutes(classes, self._machines, cluster.nodes, context.log).find,
+                find_route=front_ends.find,
                 bound=bound,
             )
             try:
@@ -104,7 +109,7 @@ class HttpApp:
         yield from probe_routes(self._server.status)
         yield status_route(self._server.status)
         yield metrics_route(self._measure)
-        yield from event_routes(HttpMachines(lambda: self._server.node, lambda: self._events_client))
+        yield from event_routes(self._streams)
         yield from call_routes(self._machines)
         yield from openapi_routes(self._context.options.machine, self._machines)
 

@@ -37,7 +37,7 @@ from raftlog.server.console.page import (
     sentence,
 )
 from raftlog.server.console.past_queries import PastReader, PastUnavailable
-from raftlog.server.http.calls import authorize_call
+from raftlog.server.http.call_runner import authorize_call
 from raftlog.server.http.openapi import openapi
 from raftlog.server.http.routing import (
     CALLER_ROLE,

@@ -3,7 +3,9 @@
 - `port`: the aiohttp server, with connection limits and JSON errors.
 - `routing`: route definitions, and the lookup of a request's state machine.
 - `access_guard`: checks of role, origin and host name.
+- `call_runner`: runs a request's call, with its authorization, deadline, level and idempotency key.
 - `calls`, `events`, `metrics`, `openapi`: the built-in routes.
+- `openapi_v1`: the description of `/v1` and of the routes of front ends.
 - `front_end`: routes that state machines define themselves.
 
 The folder `monitoring` has a dashboard and alert rules for the metrics.

@@ -1,4 +1,4 @@
-"""The route `POST /call/METHOD`, which calls a state machine's method with JSON arguments."""
+"""The routes that call a state machine's method: `POST /v1/METHOD`, and the older `POST /call/METHOD`."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -9,35 +9,73 @@ from raftlog.machine.calls import (
     CallError,
     CallFailed,
     CallUnknown,
+    IdempotencyKeyReused,
     decode_arguments,
     fields_of,
-    is_query,
     plain_value,
 )
 from raftlog.machine.errors import MachineError
+from raftlog.machine.json_calls import read_arguments, result_form
+from raftlog.machine.json_form import BadJson
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
-from raftlog.server.access import AccessRole, Scope
+from raftlog.server.access import AccessRole
+from raftlog.server.http.call_runner import (
+    CALL_PARAMETERS,
+    IDEMPOTENCY_KEY,
+    INDEX_HEADER,
+    authorize_call,
+    call_options,
+    declared_error,
+    form_response,
+    role_for,
+    run_call,
+)
 from raftlog.server.http.routing import (
     PERMIT,
     HttpMachines,
     HttpRefused,
     Route,
     TargetMachine,
+    check_query,
+    convert,
     json_response,
     raise_if_denied,
     with_named_variant,
 )
 from raftlog.server.services.routing import has_method, methods_of
-from raftlog.transport.client.consistency import Level
-from raftlog.util.units import parse_duration
 
-MAX_DEADLINE = 60.0
-"""The max `timeout` of a call, in seconds."""
+
+def v1_call_routes(machines: HttpMachines) -> Sequence[Route]:
+    """Return the routes `POST /v1/METHOD`, which take arguments by name and respond with `{"result": ...}`.
+
+    Values are in the form of `raftlog.machine.json_form`, and errors are typed.
+    """
+
+    async def handle(request: web.Request) -> web.Response:
+        name, content = request.match_info["name"], await request.read()
+        machine = machines.find(request, lambda kind: has_method(kind, name), f"the method {name}")
+        raise_if_denied(request[PERMIT].why_denied_within(AccessRole.READ, machine.name))
+        method = _method(machine.kind, name)
+        raise_if_denied(request[PERMIT].why_denied_within(role_for(method), machine.name))
+        check_query(request, CALL_PARAMETERS)
+        try:
+            arguments = await convert(len(content), lambda: read_arguments(method, content))
+        except BadJson as error:
+            raise HttpRefused(400, f"{method.call.where}: {error}", fields={"path": error.path}) from None
+        try:
+            value = await run_call(request, machine, method, arguments)
+        except MachineError as error:
+            raise declared_error(error, machine) from None
+        return await form_response(machine, result_form(method), value, wrap="result")
+
+    return with_named_variant(
+        Route("POST", r"/v1/{name:[\s\S]*}", AccessRole.READ, handle, takes_limited_roles=True)
+    )
 
 
 def call_routes(machines: HttpMachines) -> Sequence[Route]:
-    """Return the routes that call the methods of all state machines.
+    """Return the routes `POST /call/METHOD`, in whose JSON bytes are base64 and some objects are arrays.
 
     The response status gives the outcome:
 
@@ -48,8 +86,8 @@ def call_routes(machines: HttpMachines) -> Sequence[Route]:
     - 504: the outcome is unknown.
 
     The node sends each request through its own client session, so a request is applied at most once. A request that
-    the caller repeats is a new command. For the same reason, the level `own-writes` covers only calls made through
-    this node. The header `Raftlog-Index` is an index in the log of the state machine that was called.
+    the caller repeats is a new command, unless it has an `Idempotency-Key`. The level `own-writes` covers only
+    calls made through this node. The header `Raftlog-Index` is an index in the log of the state machine that was called.
     """
 
     async def handle(request: web.Request) -> web.Response:
@@ -73,10 +111,10 @@ def _method(kind: type[StateMachine], name: str) -> Method[..., ..., Any]:
 async def _call(
     request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], content: bytes
 ) -> web.Response:
-    raise_if_denied(request[PERMIT].why_denied_within(_role_for(method), machine.name))
+    raise_if_denied(request[PERMIT].why_denied_within(role_for(method), machine.name))
     try:
         arguments = decode_arguments(method, content)
-        options = machine.client.options(deadline=_deadline(request), level=_level(request))
+        options = call_options(request, machine)
     except ValueError as error:
         return _error_response(400, "failed", str(error))
     authorize_call(request, machine, method, arguments)
@@ -84,42 +122,21 @@ async def _call(
         value = await options.call(method, *arguments)
     except MachineError as error:
         return _error_response(409, "error", type(error).__name__, fields=fields_of(error))
+    except IdempotencyKeyReused as error:
+        return _error_response(422, "failed", str(error))
     except CallFailed as error:
-        return _error_response(503, "failed", str(error))
+        response = _error_response(503, "failed", str(error))
+        if IDEMPOTENCY_KEY in request.headers:
+            response.headers["Retry-After"] = "1"
+        return response
     except CallUnknown as error:
         return _error_response(504, "unknown", str(error))
     except CallError as error:
         return _error_response(500, "fault", str(error))
     response = json_response(plain_value(method, value))
-    response.headers["Raftlog-Index"] = str(machine.client.reflected)
+    response.headers[INDEX_HEADER] = str(machine.client.reflected)
     return response
-
-
-def authorize_call(
-    request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], arguments: Sequence[object]
-) -> None:
-    """Raise `HttpRefused` unless the caller has the role for the state machine or for the parts it touches."""
-    permit, role = request[PERMIT], _role_for(method)
-    if permit.why_denied(role, Scope(machine.name)) is not None:
-        raise_if_denied(
-            permit.why_call_denied(role, machine.name, machine.kind, method.call.encode(*arguments))
-        )
-
-
-def _role_for(method: Method[..., ..., Any]) -> AccessRole:
-    return AccessRole.READ if is_query(method) else AccessRole.WRITE
 
 
 def _error_response(status: int, outcome: str, error: str, **more: object) -> web.Response:
     return json_response({"outcome": outcome, "error": error, **more}, status)
-
-
-def _deadline(request: web.Request) -> float:
-    seconds = parse_duration(request.query.get("timeout", "10"))
-    if not 0 < seconds <= MAX_DEADLINE:
-        raise ValueError(f"timeout is {seconds:g}: give seconds, up to {MAX_DEADLINE:g}")
-    return seconds
-
-
-def _level(request: web.Request) -> Level:
-    return Level.parse(request.query.get("level", "linearizable"))

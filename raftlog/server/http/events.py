@@ -1,29 +1,35 @@
-"""The route `GET /events`, which streams a state machine's events as server-sent events."""
+"""The routes `GET /v1/events` and `GET /events`, which stream a state machine's events as server-sent events."""
 
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing, suppress
+from functools import partial
 
 import msgspec
 from aiohttp import web
 
-from raftlog.client import Compacted, Subscription, SubscriptionRefused
+from raftlog.client import Compacted, SubscriptionRefused
+from raftlog.client.subscription import Batch
 from raftlog.core.versions import BEGINS_HISTORY
 from raftlog.machine.calls import CallFailed
 from raftlog.machine.event import BEGINNING, Event, Now, Position, parse_start
-from raftlog.server.access import AccessRole, Scope
+from raftlog.machine.json_form import class_form
+from raftlog.server.access import AccessRole
 from raftlog.server.http.routing import (
     PERMIT,
+    TYPED_ERRORS,
     HttpMachines,
     HttpRefused,
     Route,
+    TargetMachine,
+    check_query,
+    convert,
     raise_if_denied,
     with_named_variant,
 )
+from raftlog.util.text import describe_error
 
-_GONE = b"event: gone\n"
 
-
-def event_routes(machines: HttpMachines) -> Sequence[Route]:
+def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]:
     """Return the routes that stream a state machine's events, each exactly once and in log order.
 
     An event's id is the position after that event. A client that sends the last id as `Last-Event-ID`, as a
@@ -31,6 +37,8 @@ def event_routes(machines: HttpMachines) -> Sequence[Route]:
 
     Query parameters: `from` (a position, or `now`, which includes the events of every command called after the
     response begins), `prefix` (of keys), and `kind` (repeatable).
+
+    With `v1` the route is `/v1/events`, whose events are in the form of `raftlog.machine.json_form`.
     """
 
     async def stream(request: web.Request) -> web.StreamResponse:
@@ -42,67 +50,97 @@ def event_routes(machines: HttpMachines) -> Sequence[Route]:
             ),
             f"the events {', '.join(names)}" if names else "events",
         )
+        if v1:
+            check_query(request, ("from", "prefix"), repeatable=("kind",))
+        prefix = request.query.get("prefix", "")
+        return await stream_events(request, machine, prefix, chunks(request, machine, prefix))
 
-        def check_role() -> None:
-            raise_if_denied(request[PERMIT].why_denied(AccessRole.READ, Scope(machine.name)))
-
-        check_role()
-        calls, event_classes = (
-            machine.client,
-            _kinds(request, {kind.__name__: kind for kind in machine.kind.emits}),
-        )
-        start = _start(request)
+    async def chunks(
+        request: web.Request, machine: TargetMachine, prefix: str
+    ) -> AsyncGenerator[bytes, None]:
+        event_classes = _kinds(request, {kind.__name__: kind for kind in machine.kind.emits})
         # A browser that reconnects may reach a node of an earlier release, which rejects an id with a history.
         format_position = str if machines.level >= BEGINS_HISTORY else _without_history
-        events = calls.subscribe(*event_classes, start=start, prefix=request.query.get("prefix", ""))
-        async with AsyncExitStack() as stack:
-            # Read the first batch before sending headers, so that a failure can still set the HTTP status.
+        async with machine.client.subscribe(*event_classes, start=_start(request), prefix=prefix) as events:
             try:
-                text = await _next_chunk(await stack.enter_async_context(events), format_position)
-            except CallFailed as failed:
-                raise HttpRefused(503, str(failed)) from None
-            except SubscriptionRefused as refused:
-                raise HttpRefused(400, str(refused)) from None
-            response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
-            await response.prepare(request)
-            # On a later error just end the stream: the client reconnects, and then gets the reason.
-            with suppress(SubscriptionRefused, HttpRefused):
-                while text:
-                    check_role()
-                    await response.write(text)
-                    text = b"" if text.startswith(_GONE) else await _next_chunk(events, format_position)
-        return response
+                while True:
+                    batch = await events.batch()
+                    size = len(msgspec.msgpack.encode(batch.events)) if v1 else 0
+                    yield await convert(
+                        size, partial(_format, batch, format_position, _form if v1 else _fields)
+                    )
+            except StopAsyncIteration:
+                return
+            except Compacted as gone:
+                first = {"first": format_position(gone.first)}
+                data = HttpRefused(410, str(gone), type="events_gone", fields=first).body
+                yield b"event: gone\ndata: %b\n\n" % msgspec.json.encode(
+                    data if v1 else {**first, "error": str(gone)}
+                )
+            except (
+                TypeError,
+                ValueError,
+                AttributeError,
+            ) as error:  # a reconnecting client would stop every node
+                raise HttpRefused(
+                    500, f"an event does not match its class: {describe_error(error)}"
+                ) from None
 
-    return with_named_variant(Route("GET", "/events", AccessRole.READ, stream, takes_limited_roles=True))
+    path = "/v1/events" if v1 else "/events"
+    return with_named_variant(Route("GET", path, AccessRole.READ, stream, takes_limited_roles=True))
 
 
-async def _next_chunk(events: Subscription[Event], format_position: Callable[[Position], str]) -> bytes:
-    """Wait for the next batch and format it as server-sent events; b"" at the end.
+async def stream_events(
+    request: web.Request, machine: TargetMachine, prefix: str, chunks: AsyncGenerator[bytes, None]
+) -> web.StreamResponse:
+    """Respond with chunks of server-sent events, as long as the caller may read the events with this key prefix.
 
     Raises:
-        SubscriptionRefused: no node will serve the subscription.
+        HttpRefused: the caller lacks the role, or the first chunk is not available.
     """
-    try:
-        batch = await events.batch()
-    except StopAsyncIteration:
-        return b""
-    except Compacted as gone:
-        return (
-            _GONE
-            + b"data: "
-            + msgspec.json.encode({"first": format_position(gone.first), "error": str(gone)})
-            + b"\n\n"
-        )
+
+    def check_role() -> None:
+        raise_if_denied(request[PERMIT].why_events_denied(machine.name, prefix))
+
+    async with aclosing(chunks):
+        check_role()
+        # Read the first chunk before sending headers, so that a failure can still set the HTTP status.
+        try:
+            text = await anext(chunks, b"")
+        except CallFailed as failed:
+            raise HttpRefused(503, str(failed)) from None
+        except SubscriptionRefused as refused:
+            raise HttpRefused(400, str(refused)) from None
+        response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+        if TYPED_ERRORS in request:
+            response.headers["X-Accel-Buffering"] = "no"  # else nginx holds events back
+        await response.prepare(request)
+        # On a later error just end the stream: the client reconnects, and then gets the reason.
+        with suppress(SubscriptionRefused, HttpRefused, CallFailed):
+            while text:
+                check_role()
+                await response.write(text)
+                text = await anext(chunks, b"")
+    return response
+
+
+def _format(
+    batch: Batch[Event], format_position: Callable[[Position], str], data: Callable[[Event], object]
+) -> bytes:
     rows = [
         b"event: %b\nid: %b\ndata: %b\n\n"
         % (
             type(event).__name__.encode(),
             format_position(_after(position)).encode(),
-            msgspec.json.encode(_fields(event)),
+            msgspec.json.encode(data(event)),
         )
         for event, position in zip(batch.events, batch.places, strict=True)
     ]
     return b"".join((*rows, b"id: %b\n\n" % format_position(batch.position).encode()))
+
+
+def _form(event: Event) -> object:
+    return class_form(type(event)).write(event)
 
 
 def _after(position: Position) -> Position:

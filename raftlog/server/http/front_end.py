@@ -1,54 +1,178 @@
-"""HTTP front ends: routes that a state machine defines, typically to serve the clients of another system's API."""
+"""HTTP front ends: routes that a state machine defines, typically to serve the clients of another system's API.
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from functools import partial
+`Machine.http_front_end` names one of two things:
+
+- A function that returns `(method, path, role, handler)` tuples. The routes need the role for the whole state machine.
+  A subclass that names its own front end replaces them.
+- A sequence of `FrontEndRoute`s, which behave like the routes `/v1/METHOD`. A subclass that names its own front end
+  keeps them, unless the name is empty.
+"""
+
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cache, partial
 from pkgutil import resolve_name
-from typing import Any
+from typing import Any, ParamSpec, TypeVar
 
+import msgspec
 from aiohttp import web
 
 from raftlog.client import Client
+from raftlog.machine.errors import MachineError
+from raftlog.machine.json_form import class_form
+from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.access import AccessRole, Scope
+from raftlog.server.http.call_runner import (
+    CALL_PARAMETERS,
+    INDEX_HEADER,
+    declared_error,
+    form_response,
+    run_call,
+)
+from raftlog.server.http.events import stream_events
 from raftlog.server.http.port import with_head_and_options
 from raftlog.server.http.routing import (
     PERMIT,
+    TYPED_ERRORS,
     HttpMachines,
     HttpRefused,
     Route,
+    TargetMachine,
+    check_query,
+    convert,
     raise_if_denied,
     with_named_variant,
 )
+from raftlog.server.services.routing import methods_of
 from raftlog.util.text import describe_error
 
+P = ParamSpec("P")
+R = TypeVar("R")
 Members = Callable[[], Awaitable[Sequence[Mapping[str, Any]]]]
 
 
 @dataclass(frozen=True, slots=True)
 class FrontEndNode:
-    """The view of the local node that an HTTP front end's handler receives."""
+    """The view of the local node that an HTTP front end's handler receives.
+
+    Example:
+        async def increment(node: FrontEndNode, request: web.Request) -> web.Response:
+            return web.Response(text=str(await node.call(Counter.add, 1)))
+    """
 
     client: Client
-    """A client that calls the state machine through this node."""
+    """A client that calls the state machine through this node. It does not check the caller's roles."""
     members: Members
     """Returns every member's status, at most a second old, in the format of `raftlog status --json`.
 
     Role, term and indexes are those of the state machine's group.
     """
+    _served: tuple[web.Request, TargetMachine] | None = field(default=None, repr=False)
+
+    async def call(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run a call as `/v1/METHOD` does: with the caller's roles, `timeout`, `level` and `Idempotency-Key`.
+
+        The key stands for one command, so run only one command per request. If the state machine's class overrides
+        the method, the override runs.
+
+        Raises:
+            MachineError: the state machine raised this declared error. Unless you catch it, the response is a 409.
+            HttpRefused: the call has no result for any other reason.
+        """
+        request, machine = self._request_and_machine
+        own, names = methods_of(machine.kind).get(method.name), method.call.names
+        if own is None or own.call.names[: len(names)] != names or own.call.required > len(names):
+            raise HttpRefused(
+                501, f"this route needs {method.call.where}, which {machine.kind.name} has replaced"
+            )
+        arguments = msgspec.structs.astuple(method.call.shapes[0](*args, **kwargs))
+        result: R = await run_call(request, machine, own, arguments)
+        return result
+
+    async def json(self, value: object) -> web.Response:
+        """Return a response with a struct or dataclass in the JSON form of `/v1/METHOD`."""
+        return await form_response(self._request_and_machine[1], class_form(type(value)), value)
+
+    async def stream(
+        self, prefix: str, events: AsyncGenerator[tuple[str, object, str], None]
+    ) -> web.StreamResponse:
+        """Respond with server-sent events, as long as the caller may read the events with this key prefix.
+
+        `events` yields each event's name, its data as a struct or dataclass, and its id. An item without a name only
+        sets the id. Yield an item every few seconds, as only a write notices that the client has left.
+        """
+
+        def encode(name: str, value: object, position: str) -> bytes:
+            data = msgspec.json.encode(class_form(type(value)).write(value))
+            return (
+                b"event: %b\ndata: %b\n" % (name.encode(), data) if name else b""
+            ) + b"id: %b\n\n" % position.encode()
+
+        async def chunks() -> AsyncGenerator[bytes, None]:
+            try:
+                async for event in events:
+                    yield await convert(len(msgspec.msgpack.encode(event)), partial(encode, *event))
+            finally:
+                await events.aclose()
+
+        return await stream_events(*self._request_and_machine, prefix, chunks())
+
+    @property
+    def _request_and_machine(self) -> tuple[web.Request, TargetMachine]:
+        assert self._served is not None, "only a node that serves a request can act for its caller"
+        return self._served
 
 
 FrontEnd = Callable[[type[Machine]], Iterable[tuple[str, str, str, "FrontEndHandler"]]]
-"""The type of the function that `Machine.http_front_end` names. It yields (method, path, role, handler) tuples."""
+"""The type of a function that `Machine.http_front_end` names. It yields (method, path, role, handler) tuples."""
 FrontEndHandler = Callable[[FrontEndNode, web.Request], Awaitable[web.StreamResponse]]
 """A stateless handler that answers an HTTP request by calling the state machine."""
-_Handlers = Mapping[tuple[str, str], tuple[AccessRole, FrontEndHandler]]
+
+
+@dataclass(frozen=True, slots=True)
+class FrontEndRoute:
+    """A route of a front end that has typed errors, and appears in `/openapi.json`.
+
+    A role for a part of the state machine is enough to reach the handler, which must therefore use the state machine
+    only through `FrontEndNode.call` and `FrontEndNode.stream`. Unknown URL parameters are rejected.
+
+    Example:
+        ROUTES = [FrontEndRoute("POST", "/increment", "write", increment, name="increment")]
+    """
+
+    method: str
+    path: str
+    """The path in aiohttp's syntax."""
+    role: str
+    """`read` or `write`."""
+    handler: FrontEndHandler
+    """The handler, whose docstring describes the route."""
+    name: str
+    """The `operationId`."""
+    parameters: Sequence[Mapping[str, Any]] = ()
+    """OpenAPI parameter objects, except for those that every call takes."""
+    body: Mapping[str, Any] | None = None
+    """An OpenAPI request body object."""
+    responses: Mapping[int, Mapping[str, Any]] = field(default_factory=dict)
+    """OpenAPI response objects, except for the usual errors. A class may stand for the schema of its JSON form."""
+    calls: Sequence[Method[..., ..., Any]] = ()
+    """The methods whose declared errors the handler may pass on."""
+    streams: bool = False
+    """Whether the response is a stream, which ends when the node stops."""
+
+
+_Handlers = Mapping[tuple[str, str], tuple[AccessRole, FrontEndHandler] | FrontEndRoute]
 """The required role and the handler for each (method, path)."""
 
 
 class FrontEndRoutes:
-    """Resolves requests to the HTTP front ends of state machines, which can be added and removed at any time."""
+    """Resolves requests to the HTTP front ends of state machines, which can be added and removed at any time.
+
+    The routes of functions come first, then `FrontEndRoute`s, then the built-in routes `/v1/...`. So a front end keeps
+    a path that a later release has also taken.
+    """
 
     def __init__(
         self,
@@ -56,15 +180,25 @@ class FrontEndRoutes:
         machines: HttpMachines,
         members: Members,
         log: Callable[..., None],
+        *,
+        streams: HttpMachines | None = None,
+        built_in: Iterable[Route] = (),
     ) -> None:
-        """Load the front ends of `configured`, the classes in the server's options. Load errors propagate."""
+        """Load the front ends of `configured`, the classes in the server's options. Load errors propagate.
+
+        `streams` has the client for routes that stream, and `built_in` are the routes with the lowest precedence.
+        """
         self._configured = configured
         self._machines = machines
+        self._streams = streams or machines
         self._members = members
         self._log = log
         self._handlers = {kind: _load(kind) for kind in configured}
-        self._routers: dict[type[StateMachine], web.UrlDispatcher] = {}
+        self._routers: dict[type[StateMachine], tuple[web.UrlDispatcher, web.UrlDispatcher]] = {}
+        """For each class, the routers without and with typed errors."""
         self._routes: dict[web.AbstractRoute, Route] = {}
+        self._built_in = web.UrlDispatcher()
+        self._add(self._built_in, built_in)
 
     async def find(self, request: web.Request) -> Route | None:
         """Return the route for a request and fill in its `match_info`, or None if no front end has the path.
@@ -72,67 +206,118 @@ class FrontEndRoutes:
         Raises:
             web.HTTPMethodNotAllowed: a front end has the path, but not for this method.
         """
-        wrong_method = None
-        for kind in dict.fromkeys((*(machine.kind for machine in self._machines.running), *self._configured)):
-            match = await self._router(kind).resolve(request)
-            if match.http_exception is None:
-                request.match_info.update(match)
-                return self._routes[match.route]
-            if isinstance(match.http_exception, web.HTTPMethodNotAllowed):
+        kinds = dict.fromkeys((*(machine.kind for machine in self._machines.running), *self._configured))
+        plain, typed = zip(*map(self._routers_of, kinds), strict=True)
+        for routers in (plain, (*typed, self._built_in)):
+            wrong_method = None
+            for router in routers:
+                match = await router.resolve(request)
+                if isinstance(match.http_exception, web.HTTPNotFound):
+                    continue
+                if routers is not plain:
+                    request[TYPED_ERRORS] = True
+                if match.http_exception is None:
+                    request.match_info.update(match)
+                    return self._routes[match.route]
                 wrong_method = match.http_exception
-        if wrong_method is not None:
-            raise wrong_method
+            if wrong_method is not None:
+                raise wrong_method
         return None
 
-    def _router(self, kind: type[StateMachine]) -> web.UrlDispatcher:
+    def _routers_of(self, kind: type[StateMachine]) -> tuple[web.UrlDispatcher, web.UrlDispatcher]:
         if kind not in self._routers:
-            router = self._routers[kind] = web.UrlDispatcher()
+            routers = self._routers[kind] = web.UrlDispatcher(), web.UrlDispatcher()
             try:
                 if kind not in self._handlers:
                     self._handlers[kind] = _load(kind)
-                routes = (
-                    Route(*key, role, partial(self._answer, key), takes_limited_roles=True)
-                    for key, (role, _) in self._handlers[kind].items()
-                )
-                for route in with_head_and_options(
-                    variant for unnamed in routes for variant in with_named_variant(unnamed)
-                ):
-                    self._routes[router.add_route(route.method, route.path, route.handler)] = route
+                for is_typed, router in enumerate(routers):
+                    routes = (
+                        Route(*key, _role(entry), partial(self._answer, key), takes_limited_roles=True)
+                        for key, entry in self._handlers[kind].items()
+                        if isinstance(entry, FrontEndRoute) == is_typed
+                    )
+                    self._add(router, (variant for route in routes for variant in with_named_variant(route)))
             except Exception as error:  # noqa: BLE001 - user code must not crash every node
                 self._log("cannot load an HTTP front end", machine=kind.name, error=describe_error(error))
         return self._routers[kind]
 
+    def _add(self, router: web.UrlDispatcher, routes: Iterable[Route]) -> None:
+        for route in with_head_and_options(routes):
+            self._routes[router.add_route(route.method, route.path, route.handler)] = route
+
     async def _answer(self, key: tuple[str, str], request: web.Request) -> web.StreamResponse:
         def fits(kind: type[StateMachine]) -> bool:
-            self._router(kind)
+            self._routers_of(kind)
             return key in self._handlers.get(kind, ())
 
         machine = self._machines.find(request, fits, f"the route {key[1]}")
         if not fits(machine.kind):
             raise HttpRefused(404, f"the machine {machine.name} has nothing at {key[1]}")
-        role, handler = self._handlers[machine.kind][key]
-        raise_if_denied(request[PERMIT].why_denied(role, Scope(machine.name)))
+        entry = self._handlers[machine.kind][key]
+        if isinstance(entry, FrontEndRoute):
+            raise_if_denied(request[PERMIT].why_denied_within(_role(entry), machine.name))
+            names = [parameter["name"] for parameter in entry.parameters if parameter["in"] == "query"]
+            check_query(request, names if entry.streams else [*names, *CALL_PARAMETERS])
+            handler = entry.handler
+            if entry.streams:
+                machine = self._streams.find(request, fits, f"the route {key[1]}")
+        else:
+            role, handler = entry
+            raise_if_denied(request[PERMIT].why_denied(role, Scope(machine.name)))
+        node = FrontEndNode(machine.client, partial(self._members_of, machine.name), (request, machine))
         try:
-            return await handler(
-                FrontEndNode(machine.client, partial(self._members_of, machine.name)), request
-            )
-        except (web.HTTPException, ConnectionError):
+            response = await handler(node, request)
+        except (web.HTTPException, HttpRefused, ConnectionError):
             raise
         except Exception as error:  # a retried request would crash one node after another
+            if isinstance(error, MachineError) and isinstance(entry, FrontEndRoute):
+                raise declared_error(error, machine) from None
             self._log("could not answer an HTTP request", path=request.path, error=describe_error(error))
-            raise HttpRefused(500, "this request could not be answered; the node's log says why") from error
+            reason = "this request could not be answered; the node's log says why"
+            raise HttpRefused(500, reason, applied="unknown") from error
+        if isinstance(entry, FrontEndRoute) and not response.prepared and not entry.streams:
+            response.headers.setdefault(INDEX_HEADER, str(machine.client.reflected))
+        return response
 
     async def _members_of(self, name: str) -> Sequence[Mapping[str, Any]]:
         return [_in_group(member, name) for member in await self._members()]
 
 
+def typed_routes(kind: type[StateMachine]) -> list[FrontEndRoute]:
+    """Return the `FrontEndRoute`s of a state machine class; none if its front end cannot be loaded."""
+    try:
+        return [entry for entry in _load(kind).values() if isinstance(entry, FrontEndRoute)]
+    except Exception:  # noqa: BLE001 - user code, whose error `FrontEndRoutes` logs
+        return []
+
+
+@cache
 def _load(kind: type[StateMachine]) -> _Handlers:
-    if not issubclass(kind, Machine) or not kind.http_front_end:
+    if not issubclass(kind, Machine):
         return {}
-    front_end: FrontEnd = resolve_name(kind.http_front_end)
-    return {
-        (method, path): (AccessRole[role.upper()], handler) for method, path, role, handler in front_end(kind)
-    }
+    handlers: dict[tuple[str, str], tuple[AccessRole, FrontEndHandler] | FrontEndRoute] = {}
+    has_function = False
+    for name in (vars(base)["http_front_end"] for base in kind.__mro__ if "http_front_end" in vars(base)):
+        if not name:
+            break
+        try:
+            front_end: FrontEnd | Sequence[FrontEndRoute] = resolve_name(name)
+        except (ImportError, AttributeError, ValueError):
+            if has_function:  # the front end of a base class, which a subclass has replaced
+                continue
+            raise
+        if not callable(front_end):
+            for route in front_end:
+                handlers.setdefault((route.method, route.path), route)
+        elif not has_function:
+            has_function = True
+            for method, path, role, handler in front_end(kind):
+                handlers[method, path] = AccessRole[role.upper()], handler
+    return handlers
+
+
+def _role(entry: tuple[AccessRole, FrontEndHandler] | FrontEndRoute) -> AccessRole:
+    return AccessRole[entry.role.upper()] if isinstance(entry, FrontEndRoute) else entry[0]
 
 
 def _in_group(member: Mapping[str, Any], name: str) -> Mapping[str, Any]:

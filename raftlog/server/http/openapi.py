@@ -5,7 +5,7 @@ A node serves the document at `/openapi.json`, and the console builds its forms 
 
 import inspect
 from collections.abc import Sequence
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any
 
 import msgspec
@@ -14,11 +14,13 @@ from aiohttp import web
 from raftlog import __version__
 from raftlog.machine.calls import named_arguments
 from raftlog.machine.errors import MachineError
+from raftlog.machine.json_form import Components
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.server.access import AccessRole
-from raftlog.server.http.calls import MAX_DEADLINE
+from raftlog.server.http.call_runner import MAX_DEADLINE
+from raftlog.server.http.openapi_v1 import typed_paths
 from raftlog.server.http.routing import (
     PERMIT,
     PREFIX,
@@ -46,6 +48,7 @@ _STATUSES = {
     "401": "The call had no effect: present a token or a certificate.",
     "403": "The call had no effect: the caller lacks the role.",
     "409": "The state machine rejected the call with a declared error; nothing was changed.",
+    "422": "The call had no effect: its Idempotency-Key was used for a different command.",
     "500": "The call ran, and the state machine failed while running it.",
     "503": "The call certainly had no effect, and is safe to retry.",
     "504": "The call may have been applied, or may still be: read the state before you retry.",
@@ -55,7 +58,7 @@ _STATUSES = {
 def openapi_routes(first: type[StateMachine], machines: HttpMachines) -> Sequence[Route]:
     """Return the routes of `/openapi.json`, which describes the named state machine or all that the caller may read.
 
-    Calls of `first`, the class of group 0, appear under `/call`; those of the others under `/machines/NAME/call`.
+    Calls of `first`, the class of group 0, appear under `/v1` and `/call`; the others' under `/machines/NAME`.
     """
 
     async def show(request: web.Request) -> web.Response:
@@ -63,43 +66,49 @@ def openapi_routes(first: type[StateMachine], machines: HttpMachines) -> Sequenc
         if machine_named_in(request):
             machine = machines.find(request, lambda _: True, "")
             raise_if_denied(permit.why_denied_within(AccessRole.READ, machine.name))
-            return json_response(_merged_document([(machine.kind, machine.name)]))
+            return json_response(merged_document(((machine.kind, machine.name),)))
         if not (running := machines.running):
-            return json_response(_merged_document([(first, "")]))
+            return json_response(merged_document(((first, ""),)))
         allowed = (
             machine for machine in running if permit.why_denied_within(AccessRole.READ, machine.name) is None
         )
         return json_response(
-            _merged_document([(machine.kind, machine.name if machine.group else "") for machine in allowed])
+            merged_document(
+                tuple((machine.kind, machine.name if machine.group else "") for machine in allowed)
+            )
         )
 
     return with_named_variant(Route("GET", "/openapi.json", AccessRole.READ, show, takes_limited_roles=True))
 
 
-def _merged_document(machines: Sequence[tuple[type[StateMachine], str]]) -> dict[str, Any]:
+@lru_cache(maxsize=16)
+def merged_document(machines: tuple[tuple[type[StateMachine], str], ...]) -> dict[str, Any]:
     """Merge the OpenAPI documents of several state machines, given as (class, name in paths).
 
     Raises:
         HttpRefused: no class has named methods, or a type cannot be described.
     """
+    typed = [(kind, name) for kind, name in machines if issubclass(kind, Machine)]
+    components = Components()
     try:
-        documents = [_cached(kind, name) for kind, name in machines if issubclass(kind, Machine)]
+        documents = [_cached(kind, name) for kind, name in typed]
+        for document in documents:
+            components.schemas |= document["components"]["schemas"]
+        paths = [typed_paths(kind, name, components) for kind, name in typed]
     except (TypeError, ValueError) as error:  # a retried request would crash one node after another
         raise HttpRefused(500, f"a machine's types cannot be described: {describe_error(error)}") from error
     if not documents:
         raise HttpRefused(404, "there is no machine with named methods to describe")
-    schemas = {
-        name: schema for document in documents for name, schema in document["components"]["schemas"].items()
-    }
+    paths += [document["paths"] for document in documents]
     return {
         **documents[0],
-        "paths": {path: item for document in documents for path, item in document["paths"].items()},
-        "components": {**documents[0]["components"], "schemas": schemas},
+        "paths": {path: item for some in paths for path, item in some.items()},
+        "components": {**documents[0]["components"], "schemas": components.schemas},
     }
 
 
 def openapi(machine: type[Machine], name: str = "") -> dict[str, Any]:
-    """Return the OpenAPI document of a state machine class as a JSON value.
+    """Return the OpenAPI document of the routes `/call/METHOD` of a state machine class, as a JSON value.
 
     A `name` is added as a prefix to paths, operation ids and schema names.
     """

@@ -7,6 +7,7 @@ limit.
 
 import asyncio
 import json
+import re
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -26,6 +27,7 @@ from raftlog.server.http.routing import (
     CALLER_ROLE,
     PERMIT,
     STILL_ALLOWED,
+    TYPED_ERRORS,
     Handler,
     HttpRefused,
     Route,
@@ -37,6 +39,7 @@ _FOR_HEAD: web.RequestKey[bool] = web.RequestKey("for HEAD")
 _REQUEST_SECONDS = 1.0
 _MAX_WAITING = 16
 _LIVENESS_PROBE = b"GET /livez"
+_HAS_TYPED_ERRORS = re.compile(rb"[A-Z]+ (/machines/[^/ ]+)?/(v1|kv)\b")
 MAX_BODY_BYTES = 2 << 20
 """Max size of a request body: enough for a command of 1 MiB written as JSON."""
 _STOP_SECONDS = 2.0
@@ -161,9 +164,9 @@ class HttpPort:
                 raise
             except Exception as error:  # a defect must stop the node, not end as a line in a log
                 if (shortage := describe_shortage(error)) is not None:
-                    raise HttpRefused(503, shortage) from error
+                    raise HttpRefused(503, shortage, applied="unknown") from error
                 self._fail(error)
-                raise HttpRefused(500, "the node failed; its log says why") from error
+                raise HttpRefused(500, "the node failed; its log says why", applied="unknown") from error
 
         return handle
 
@@ -266,7 +269,10 @@ class SurplusConnection(asyncio.Protocol):
             return
         self._answered = True
         alive = data.startswith(_LIVENESS_PROBE)
-        body = json.dumps({"alive": True} if alive else {"error": self._reason}).encode()
+        error = (
+            HttpRefused(503, self._reason).body if _HAS_TYPED_ERRORS.match(data) else {"error": self._reason}
+        )
+        body = json.dumps({"alive": True} if alive else error).encode()
         head = (
             f"HTTP/1.1 {'200 OK' if alive else '503 Service Unavailable'}\r\nContent-Type: application/json\r\n"
             f"Content-Length: {len(body)}\r\nRetry-After: 1\r\nConnection: close\r\n\r\n"
@@ -288,14 +294,23 @@ async def _json_errors(
     try:
         return await handler(request)
     except HttpRefused as refused:
-        response = json_response({"error": str(refused)}, refused.status)
+        response = _error_response(request, refused)
         if refused.status == 401:
             response.headers["WWW-Authenticate"] = 'Basic realm="raftlog: any name, and a token as password"'
     except web.HTTPException as refused:
         if (request.method, request.path) == ("OPTIONS", "*"):  # about the server, not about a path
             return web.Response(status=204)
-        response = json_response({"error": _error_message(request, refused)}, refused.status)
+        response = _error_response(request, HttpRefused(refused.status, _error_message(request, refused)))
         response.headers.update({key: refused.headers[key] for key in ("Allow",) if key in refused.headers})
+    return response
+
+
+def _error_response(request: web.Request, refused: HttpRefused) -> web.Response:
+    is_typed = TYPED_ERRORS in request
+    response = json_response(refused.body if is_typed else {"error": str(refused)}, refused.status)
+    response.headers.update(refused.headers)
+    if is_typed and refused.status == 503:
+        response.headers["Retry-After"] = "1"
     return response
 
 

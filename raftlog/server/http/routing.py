@@ -1,8 +1,10 @@
 """Shared pieces of the HTTP handlers: `Route`, error and JSON responses, and the lookup of state machines."""
 
-from collections.abc import Awaitable, Callable
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, replace
-from typing import NamedTuple
+from typing import Literal, NamedTuple, TypeVar
+from urllib.parse import unquote
 
 import msgspec
 from aiohttp import web
@@ -20,17 +22,39 @@ from raftlog.server.services.routing import (
     running_machines,
 )
 from raftlog.util.picklable_error import Portable
+from raftlog.util.text import printable
 
+T = TypeVar("T")
 STILL_ALLOWED: web.RequestKey[Callable[[], object]] = web.RequestKey("still allowed")
 """Request key of a function that raises `HttpRefused` if the caller has lost the role; for long responses."""
 CALLER_ROLE: web.RequestKey[AccessRole] = web.RequestKey("role")
 """Request key of the caller's cluster-wide role."""
 PERMIT: web.RequestKey[Permit] = web.RequestKey("permit")
 """Request key of the caller's `Permit`. Set only on routes with `takes_limited_roles`."""
+TYPED_ERRORS: web.RequestKey[bool] = web.RequestKey("typed errors")
+"""Request key that is set if errors have a type, a message, fields and `applied`. Older routes have only `error`."""
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 PREFIX = "/machines/"
 """The prefix of paths that name a state machine, as in `/machines/shop/call/sell`."""
 _NAME = "raftlog_machine"
+_INLINE_BYTES = 32 << 10
+ERROR_TYPES = {
+    400: "invalid_request",
+    401: "unauthenticated",
+    403: "forbidden",
+    404: "not_found",
+    405: "method_not_allowed",
+    410: "result_gone",
+    412: "precondition_failed",
+    413: "too_large",
+    421: "unknown_host",
+    422: "idempotency_key_reused",
+    500: "fault",
+    501: "not_supported",
+    503: "unavailable",
+    504: "outcome_unknown",
+}
+"""The error type of each status. These are in lower case, unlike the class names of declared errors."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,11 +75,39 @@ class Route:
 
 
 class HttpRefused(Portable, Exception):
-    """An HTTP request was rejected. The response has this status, and the message as the JSON field `error`."""
+    """An HTTP request ends with an error response, which has this status and message.
 
-    def __init__(self, status: int, sentence: str) -> None:
+    Example:
+        raise HttpRefused(404, f"there is no key {key!r}", fields={"key": key})
+    """
+
+    def __init__(
+        self,
+        status: int,
+        sentence: str,
+        *,
+        type: str = "",
+        fields: Mapping[str, object] | None = None,
+        applied: Literal["no", "yes", "unknown"] = "no",
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
+        """Create the error. `type` follows from the status by default, and `applied` refers to the request's command."""
         super().__init__(sentence)
         self.status = status
+        self.type = type or ERROR_TYPES.get(status, ERROR_TYPES[400])
+        self.fields = fields or {}
+        self.applied = applied
+        self.headers = headers or {}
+
+    @property
+    def body(self) -> dict[str, object]:
+        """The JSON body on routes with typed errors."""
+        return {
+            "type": self.type,
+            "message": printable(str(self)),
+            "fields": self.fields,
+            "applied": self.applied,
+        }
 
 
 def raise_if_denied(refusal: str | None) -> None:
@@ -67,6 +119,27 @@ def raise_if_denied(refusal: str | None) -> None:
 def json_response(value: object, status: int = 200) -> web.Response:
     """Return a response with `value` encoded as JSON."""
     return web.Response(body=msgspec.json.encode(value), status=status, content_type="application/json")
+
+
+def check_query(request: web.Request, names: Collection[str], *, repeatable: Collection[str] = ()) -> None:
+    """Raise `HttpRefused` if the URL has an unknown or repeated parameter, or one that is not UTF-8."""
+    try:
+        unquote(request.rel_url.raw_query_string, errors="strict").encode()
+    except UnicodeError:
+        raise HttpRefused(
+            400, "the URL's parameters are not UTF-8: encode text as UTF-8, then with %"
+        ) from None
+    for name in request.query:
+        if name not in names and name not in repeatable and name != "machine":
+            known = ", ".join((*names, *repeatable))
+            raise HttpRefused(400, f"unknown URL parameter {name!r}; expected {known}", fields={"path": name})
+        if name not in repeatable and len(request.query.getall(name)) > 1:
+            raise HttpRefused(400, f"the URL has the parameter {name!r} twice", fields={"path": name})
+
+
+async def convert(size: int, work: Callable[[], T]) -> T:
+    """Convert `size` bytes from or to the JSON form: on a thread if that could delay the node's heartbeats."""
+    return work() if size <= _INLINE_BYTES else await asyncio.to_thread(work)
 
 
 class TargetMachine(NamedTuple):

@@ -1,0 +1,167 @@
+"""Runs the call of an HTTP request: its authorization, deadline, level and idempotency key, and its typed errors.
+
+The routes `/v1/METHOD` and the routes of front ends share this module, so they behave alike.
+"""
+
+import inspect
+import re
+from collections.abc import Sequence
+from typing import Any, Literal
+
+import msgspec
+from aiohttp import web
+
+from raftlog.client.methods import Calls
+from raftlog.machine.calls import (
+    AnswerGone,
+    BadCommand,
+    CallError,
+    CallFailed,
+    CallUnknown,
+    IdempotencyKeyReused,
+    is_query,
+)
+from raftlog.machine.errors import MachineError
+from raftlog.machine.json_calls import error_fields
+from raftlog.machine.json_form import Form
+from raftlog.machine.method import Method
+from raftlog.server.access import AccessRole
+from raftlog.server.http.access_guard import caller_of
+from raftlog.server.http.routing import PERMIT, HttpRefused, TargetMachine, convert, raise_if_denied
+from raftlog.server.services.limits import ServiceLimits
+from raftlog.transport.client.consistency import Level
+from raftlog.util.text import describe_error
+from raftlog.util.units import parse_duration
+
+MAX_DEADLINE = 60.0
+"""The max `timeout` of a call, in seconds."""
+CALL_PARAMETERS = ("timeout", "level")
+"""The URL parameters that every call takes."""
+IDEMPOTENCY_KEY = "Idempotency-Key"
+MAX_IDEMPOTENCY_KEY = 255
+INDEX_HEADER = "Raftlog-Index"
+_MAX_CALL_BYTES = ServiceLimits().command_bytes
+_QUOTED = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
+
+
+async def run_call(
+    request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], arguments: Sequence[object]
+) -> Any:
+    """Authorize and run a call with the request's options, and return its result.
+
+    Raises:
+        MachineError: the state machine raised this declared error.
+        HttpRefused: the call has no result for any other reason.
+    """
+    try:
+        calls, size = call_options(request, machine), len(method.call.encode(*arguments))
+    except (TypeError, ValueError) as error:
+        raise HttpRefused(400, str(error)) from None
+    if size > _MAX_CALL_BYTES:
+        reason = f"the call has {size:,} bytes, and the limit is {_MAX_CALL_BYTES:,}: send less at once"
+        raise HttpRefused(413, reason, fields={"size": size, "limit": _MAX_CALL_BYTES})
+    authorize_call(request, machine, method, arguments)
+    applied: Literal["yes", "no"] = "no" if is_query(method) else "yes"
+    try:
+        return await calls.call(method, *arguments)
+    except MachineError:
+        raise
+    except CallError as error:
+        raise _call_error(error, applied, has_key=IDEMPOTENCY_KEY in request.headers) from None
+    except Exception as error:  # noqa: BLE001 - decoding a result runs the user's code, which must not stop the node
+        raise HttpRefused(
+            500, describe_error(error), applied="no" if applied == "no" else "unknown"
+        ) from None
+
+
+def call_options(request: web.Request, machine: TargetMachine) -> Calls:
+    """Return the state machine's client with the request's deadline, level and idempotency key.
+
+    Raises:
+        ValueError: an option is invalid.
+    """
+    seconds = parse_duration(request.query.get("timeout", "10"))
+    if not 0 < seconds <= MAX_DEADLINE:
+        raise ValueError(f"timeout is {seconds:g}: give seconds, up to {MAX_DEADLINE:g}")
+    level = Level.parse(request.query.get("level", "linearizable"))
+    return machine.client.options(deadline=seconds, level=level, idempotency_key=_idempotency_key(request))
+
+
+def authorize_call(
+    request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], arguments: Sequence[object]
+) -> None:
+    """Raise `HttpRefused` unless the caller has the role for the state machine or for the parts it touches."""
+    permit, role = request[PERMIT], role_for(method)
+    if permit.why_denied(role) is not None:
+        raise_if_denied(
+            permit.why_call_denied(role, machine.name, machine.kind, method.call.encode(*arguments))
+        )
+
+
+def role_for(method: Method[..., ..., Any]) -> AccessRole:
+    """Return the role that a method requires."""
+    return AccessRole.READ if is_query(method) else AccessRole.WRITE
+
+
+def declared_error(error: MachineError, machine: TargetMachine) -> HttpRefused:
+    """Return the response for a declared error: status 409, with the class name as its type."""
+    try:
+        fields, message = error_fields(error), str(error)
+        # Without a message of its own, an error prints as its class and fields. Its docstring says more.
+        if message == repr(error) and not (about := inspect.getdoc(error) or "").startswith(
+            type(error).__name__
+        ):
+            message = f"{message}: {about.partition(chr(10))[0]}"
+    except Exception as failure:  # noqa: BLE001 - user code: a retried request would stop one node after another
+        return HttpRefused(500, f"{type(error).__name__} cannot be shown: {describe_error(failure)}")
+    headers = {INDEX_HEADER: str(machine.client.reflected)}
+    return HttpRefused(409, message, type=type(error).__name__, fields=fields, headers=headers)
+
+
+async def form_response(machine: TargetMachine, form: Form, value: object, *, wrap: str = "") -> web.Response:
+    """Return a response with a call's result in the JSON form; with `wrap`, as an object with that one field."""
+
+    def encode() -> bytes:
+        data = form.write(value)
+        return msgspec.json.encode({wrap: data} if wrap else data) + b"\n"
+
+    headers = {INDEX_HEADER: str(machine.client.reflected)}
+    try:
+        body = await convert(len(msgspec.msgpack.encode(value)), encode)
+    except Exception as error:  # noqa: BLE001 - the user's classes may hold other values than they declare
+        reason = f"the call ran, but its result does not match its annotation: {describe_error(error)}"
+        raise HttpRefused(500, reason, applied="unknown") from None
+    return web.Response(body=body, content_type="application/json", headers=headers)
+
+
+def _call_error(error: CallError, applied: Literal["yes", "no"], *, has_key: bool) -> HttpRefused:
+    match error:
+        case IdempotencyKeyReused():
+            return HttpRefused(422, str(error))
+        case BadCommand() if not error.refusal.retry_after:
+            return HttpRefused(400, str(error))
+        case CallFailed():
+            return HttpRefused(503, str(error))
+        case AnswerGone() if has_key:  # a retry would only get this response again
+            reason = f"{error.method}: the command with this idempotency key ran, but its result is no longer stored"
+            return HttpRefused(410, reason, applied="unknown")
+        case CallUnknown():
+            return HttpRefused(504, str(error), applied="unknown")
+        case _:
+            return HttpRefused(500, str(error), applied=applied)
+
+
+def _idempotency_key(request: web.Request) -> str | None:
+    """Return the request's idempotency key, prefixed with its caller, as all requests share the node's client."""
+    if not (values := request.headers.getall(IDEMPOTENCY_KEY, [])):
+        return None
+    if len(set(values)) > 1:
+        raise ValueError(f"the request has several {IDEMPOTENCY_KEY} headers: send one")
+    key = values[0].strip()
+    if quoted := _QUOTED.fullmatch(key):
+        key = re.sub(r"\\(.)", r"\1", quoted[1])
+    if not 1 <= len(key) <= MAX_IDEMPOTENCY_KEY:
+        raise ValueError(
+            f"{IDEMPOTENCY_KEY} has {len(key)} characters: give 1 to {MAX_IDEMPOTENCY_KEY}, such as a UUID"
+        )
+    return f"{caller_of(request).owner:x} {key}"

@@ -1,0 +1,226 @@
+"""Describes the routes with typed errors in OpenAPI: `/v1/METHOD`, `/v1/events`, and each `FrontEndRoute`."""
+
+import inspect
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from raftlog.machine.errors import MachineError, subclasses_of
+from raftlog.machine.json_calls import arguments_form, result_form
+from raftlog.machine.json_form import Components, Schema, class_form, error_form
+from raftlog.machine.method import Method
+from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.server.http.call_runner import IDEMPOTENCY_KEY, INDEX_HEADER, MAX_DEADLINE, MAX_IDEMPOTENCY_KEY
+from raftlog.server.http.front_end import FrontEndRoute, typed_routes
+from raftlog.server.http.routing import ERROR_TYPES, PREFIX
+
+_STATUSES = {
+    400: "The request is invalid. The field `path` names the offending argument, if there is one.",
+    401: "Present a token or a certificate.",
+    403: "The caller lacks the role.",
+    404: "There is no such state machine, method or key.",
+    413: "The request is too large.",
+    421: "The node does not know the host name.",
+    500: "The state machine or the node failed.",
+    503: "The request had no effect, and is safe to retry.",
+}
+_COMMAND_STATUSES = {
+    410: "The command with this idempotency key ran, but its result is no longer stored.",
+    422: "The idempotency key was used for a different command.",
+    504: "The command may have been applied. Retry with the same idempotency key.",
+}
+_STRING = {"type": "string"}
+_TIMEOUT = {
+    "name": "timeout",
+    "in": "query",
+    "description": f"The deadline, up to {MAX_DEADLINE:g} seconds, such as 30s or 500ms. The default is 10s.",
+    "schema": {"type": "string", "pattern": "^[0-9.]+ ?[a-z]*$", "examples": ["30s"]},
+}
+_LEVEL = {
+    "name": "level",
+    "in": "query",
+    "description": "The read consistency. The default is linearizable.",
+    "schema": {
+        "type": "string",
+        "pattern": "^(linearizable|lease|local|own-writes|at-least:[0-9]+|bounded:.+)$",
+    },
+}
+_KEY = {
+    "name": IDEMPOTENCY_KEY,
+    "in": "header",
+    "description": "A unique text, such as a UUID. Requests with the same key are applied once, and get the same result.",
+    "schema": {"type": "string", "minLength": 1, "maxLength": MAX_IDEMPOTENCY_KEY},
+}
+_INDEX = {
+    INDEX_HEADER: {
+        "description": "Query with level=at-least:INDEX to see at least the state of this response.",
+        "schema": {"type": "integer"},
+    }
+}
+
+
+def typed_paths(machine: type[Machine], name: str, components: Components) -> dict[str, dict[str, Any]]:
+    """Return the OpenAPI paths of a state machine, and add their schemas to `components`.
+
+    A `name` is added as a prefix to paths and operation ids.
+    """
+    operations = [
+        ("post", f"/v1/{method.name}", _call(method, components))
+        for method in machine_methods(machine).values()
+    ]
+    if machine.emits:
+        operations.append(("get", "/v1/events", _events(machine, components)))
+    for route in typed_routes(machine):
+        path = re.sub(r"\{(\w+):[^}]*\}", r"{\1}", route.path)
+        operations.append((route.method.lower(), path, _front_end(machine, route, components)))
+    root, prefix = (f"{PREFIX}{name}", f"{name}.") if name else ("", "")
+    paths: dict[str, dict[str, Any]] = {}
+    for verb, path, operation in operations:
+        paths.setdefault(root + path, {})[verb] = {
+            **operation,
+            "operationId": prefix + operation["operationId"],
+        }
+    return paths
+
+
+def _call(method: Method[..., ..., Any], components: Components) -> Schema:
+    result = result_form(method).schema(components, is_input=False)
+    arguments = arguments_form(method).inline_schema(components, is_input=True)
+    success = {
+        "description": "The value that the method returned.",
+        "headers": _INDEX,
+        "content": _json({"type": "object", "properties": {"result": result}, "required": ["result"]}),
+    }
+    is_command = not method.call.is_query
+    return {
+        **_heading(f"v1.{method.name}", method, "v1"),
+        "parameters": [_TIMEOUT, _KEY if is_command else _LEVEL],
+        "requestBody": {"required": bool(method.call.required), "content": _json(arguments)},
+        "responses": {"200": success, **_errors(method.errors, components, is_command=is_command)},
+    }
+
+
+def _events(machine: type[Machine], components: Components) -> Schema:
+    events = {kind.__name__: class_form(kind).schema(components, is_input=False) for kind in machine.emits}
+    parameters = [
+        ("from", "query", _STRING, "A position, or `now` to skip the history."),
+        ("prefix", "query", _STRING, "Only the events whose keys start with this text."),
+        (
+            "kind",
+            "query",
+            {"type": "array", "items": {"type": "string", "enum": [*events]}},
+            "Only these events.",
+        ),
+        ("Last-Event-ID", "header", _STRING, "The last id received, to resume at any node."),
+    ]
+    stream = {
+        "description": "Server-sent events, named after their classes. `gone` says that the next events are deleted.",
+        "content": {"text/event-stream": {"schema": _STRING, "x-events": events}},
+    }
+    return {
+        "operationId": "v1.events.stream",
+        "summary": "Stream the state machine's events.",
+        "tags": ["stream"],
+        "parameters": [
+            dict(zip(("name", "in", "schema", "description"), row, strict=True)) for row in parameters
+        ],
+        "responses": {"200": stream, **_errors((), components, is_command=False)},
+    }
+
+
+def _front_end(machine: type[Machine], route: FrontEndRoute, components: Components) -> Schema:
+    def with_schemas(value: Any) -> Any:
+        if isinstance(value, type):
+            return class_form(value).schema(components, is_input=False)
+        return (
+            {key: with_schemas(item) for key, item in value.items()} if isinstance(value, Mapping) else value
+        )
+
+    is_command, methods = route.role == "write", machine_methods(machine)
+    declared = [error for method in route.calls for error in methods.get(method.name, method).errors]
+    responses = _errors(declared, components, is_command=is_command)
+    responses["501"] = _problem(
+        501, "The state machine's class has replaced a method that the route needs.", components
+    )
+    for status, response in route.responses.items():
+        if status >= 400:
+            responses[str(status)] = _problem(status, response["description"], components)
+        else:
+            headers = {} if route.streams else {"headers": {**response.get("headers", {}), **_INDEX}}
+            responses[str(status)] = with_schemas(response) | headers
+    return {
+        **_heading(route.name, route.handler, "stream" if route.streams else "routes"),
+        "parameters": [
+            *route.parameters,
+            *(() if route.streams else (_TIMEOUT, _KEY if is_command else _LEVEL)),
+        ],
+        **({"requestBody": route.body} if route.body else {}),
+        "responses": dict(sorted(responses.items())),
+    }
+
+
+def _heading(operation_id: str, documented: object, tag: str) -> Schema:
+    text = inspect.cleandoc(documented.__doc__ or "")
+    return {
+        "operationId": operation_id,
+        "summary": text.partition("\n")[0],
+        "description": text,
+        "tags": [tag],
+    }
+
+
+def _errors(declared: Iterable[type[MachineError]], components: Components, *, is_command: bool) -> Schema:
+    statuses = _STATUSES | (_COMMAND_STATUSES if is_command else {})
+    responses = {str(status): _problem(status, text, components) for status, text in statuses.items()}
+    declared = list(declared)
+    schemas = []
+    for error in dict.fromkeys((*declared, *subclasses_of(declared))):
+        try:
+            schemas.append(_declared_error(error, components))
+        except (TypeError, NameError):  # a subclass that no node could send
+            continue
+    if schemas:
+        description = "The state machine raised a declared error, and nothing was changed."
+        responses["409"] = {
+            "description": description,
+            "headers": _INDEX,
+            "content": _json({"anyOf": schemas}),
+        }
+    return dict(sorted(responses.items()))
+
+
+def _declared_error(error: type[MachineError], components: Components) -> Schema:
+    fields = error_form(error).inline_schema(components, is_input=False)
+    return components.refer((error, "error"), error.__name__, lambda: _error_schema([error.__name__], fields))
+
+
+def _problem(status: int, description: str, components: Components) -> Schema:
+    fields = {"type": "object", "additionalProperties": True}
+    schema = components.refer("problem", "Problem", lambda: _error_schema(list(ERROR_TYPES.values()), fields))
+    retry = {
+        "Retry-After": {"description": "The seconds to wait before a retry.", "schema": {"type": "integer"}}
+    }
+    return {
+        "description": description,
+        **({"headers": retry} if status == 503 else {}),
+        "content": _json(schema),
+    }
+
+
+def _error_schema(types: list[str], fields: Schema) -> Schema:
+    applied = {
+        "type": "string",
+        "enum": ["no", "yes", "unknown"],
+        "description": "Whether the command took effect.",
+    }
+    properties = {
+        "type": {"type": "string", "enum": types},
+        "message": _STRING,
+        "fields": fields,
+        "applied": applied,
+    }
+    return {"type": "object", "properties": properties, "required": [*properties]}
+
+
+def _json(schema: Schema) -> Schema:
+    return {"application/json": {"schema": schema}}
