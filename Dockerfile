@@ -7,6 +7,7 @@ WORKDIR /src
 RUN python3 -m venv /opt/raftlog
 COPY pyproject.toml hatch_build.py README.md ARCHITECTURE.md CHANGELOG.md CONTRIBUTING.md LICENSE ./
 COPY docs docs
+COPY proto proto
 COPY raftlog raftlog
 COPY statemachines statemachines
 COPY jepsen_like jepsen_like

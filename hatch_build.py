@@ -11,12 +11,14 @@ _RELATIVE_LINK = re.compile(r"(?P<image>!?)\[(?P<text>[^]]*)\]\((?!\w+:|#)(?P<ta
 
 
 class Manual(BuildHookInterface):
-    """Adds the manual to the wheel for `raftlog docs`. An editable install reads the checkout's pages instead."""
+    """Adds the manual and the `.proto` files to the wheel. An editable install uses the checkout's files instead."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         if version != "editable":
             for name in ("README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs"):
                 build_data["force_include"][name] = f"raftlog/manual/{name}"
+            for file in sorted(Path(self.root, "proto/raftlog/pb").glob("*.proto")):
+                build_data["force_include"][str(file)] = f"raftlog/pb/{file.name}"
 
 
 class Links(MetadataHookInterface):

@@ -2,6 +2,7 @@
 
 - `client`: `Operator`, the gRPC client of the admin service (`raftlog.server.admin_service`).
 - `values`, `codec`: the requests and responses as plain values, and their protobuf encoding.
+- `json_calls`: call a state machine without importing its class.
 - `status`, `group_view`, `outages`: the status of a whole cluster, and its warnings.
 - `bootstrap`, `members`, `machines`: create a cluster, and change its members and state machines.
 - `snapshots`, `backup`: take and fetch snapshots; write, verify and restore backups.

@@ -762,7 +762,7 @@ def _record(
 
 
 def _precedence(form: Form) -> int:
-    """Rank the alternatives of a union, so that text is never read as a number and the specific precedes the general."""
+    """Rank the alternatives of a union, so that text is never read as a number, and a dict comes last."""
     if isinstance(form, _Choice) or (isinstance(form, RecordForm) and form.tag):
         return 0
     if isinstance(form, _Scalar):

@@ -31,11 +31,15 @@ class _OutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Outcome.Value
     OUTCOME_OK: _Outcome.ValueType  # 1
     """succeeded; a command is durable on a majority"""
     OUTCOME_ERROR: _Outcome.ValueType  # 2
-    """executed; the state machine raised a declared error"""
+    """executed; the state machine raised a declared error, and changed nothing"""
     OUTCOME_FAILED: _Outcome.ValueType  # 3
     """definitely had no effect"""
     OUTCOME_UNKNOWN: _Outcome.ValueType  # 4
     """may or may not have taken effect"""
+    OUTCOME_FAULT: _Outcome.ValueType  # 5
+    """Executed, and its changes remain, but there is no result: the state machine raised an undeclared exception, or the
+    result is too large.
+    """
 
 class Outcome(_Outcome, metaclass=_OutcomeEnumTypeWrapper): ...
 
@@ -43,11 +47,15 @@ OUTCOME_UNSPECIFIED: Outcome.ValueType  # 0
 OUTCOME_OK: Outcome.ValueType  # 1
 """succeeded; a command is durable on a majority"""
 OUTCOME_ERROR: Outcome.ValueType  # 2
-"""executed; the state machine raised a declared error"""
+"""executed; the state machine raised a declared error, and changed nothing"""
 OUTCOME_FAILED: Outcome.ValueType  # 3
 """definitely had no effect"""
 OUTCOME_UNKNOWN: Outcome.ValueType  # 4
 """may or may not have taken effect"""
+OUTCOME_FAULT: Outcome.ValueType  # 5
+"""Executed, and its changes remain, but there is no result: the state machine raised an undeclared exception, or the
+result is too large.
+"""
 Global___Outcome: _TypeAlias = Outcome  # noqa: Y015
 
 @_typing.final
@@ -291,6 +299,8 @@ class CallRequest(_message.Message):
     BODY_FIELD_NUMBER: _builtins.int
     LEVEL_FIELD_NUMBER: _builtins.int
     MACHINE_FIELD_NUMBER: _builtins.int
+    JSON_FIELD_NUMBER: _builtins.int
+    LIST_METHODS_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     client_id: _builtins.int
     sequence: _builtins.int
@@ -309,6 +319,12 @@ class CallRequest(_message.Message):
     """The name of the state machine, as an alternative to `group`. If neither is set, a call by `method` goes to the
     first state machine if that has the method, and otherwise to the only state machine that has it.
     """
+    list_methods: _builtins.bool
+    """call nothing, but return the methods of `machine`, or of all that the caller may read"""
+    @_builtins.property
+    def json(self) -> Global___JsonCall:
+        """an alternative to `method` and `body`"""
+
     def __init__(
         self,
         *,
@@ -322,14 +338,83 @@ class CallRequest(_message.Message):
         body: _builtins.bytes = ...,
         level: _builtins.str = ...,
         machine: _builtins.str = ...,
+        json: Global___JsonCall | None = ...,
+        list_methods: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["json", b"json"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "arguments_json", b"arguments_json", "body", b"body", "client_id", b"client_id", "group", b"group", "level", b"level", "machine", b"machine", "method", b"method", "query", b"query", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "arguments_json", b"arguments_json", "body", b"body", "client_id", b"client_id", "group", b"group", "json", b"json", "level", b"level", "list_methods", b"list_methods", "machine", b"machine", "method", b"method", "query", b"query", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CallRequest: _TypeAlias = CallRequest  # noqa: Y015
+
+@_typing.final
+class JsonCall(_message.Message):
+    """A call whose arguments and result are in the JSON form of the HTTP routes /v1/METHOD (`raftlog docs http`)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    METHOD_FIELD_NUMBER: _builtins.int
+    ARGUMENTS_FIELD_NUMBER: _builtins.int
+    WORDS_FIELD_NUMBER: _builtins.int
+    IDEMPOTENCY_KEY_FIELD_NUMBER: _builtins.int
+    method: _builtins.str
+    arguments: _builtins.str
+    """a JSON object"""
+    idempotency_key: _builtins.str
+    """Commands of one caller with the same key are applied once, and get the same result. Not with `client_id`."""
+    @_builtins.property
+    def words(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """an alternative to `arguments`: the arguments of `raftlog call`"""
+
+    def __init__(
+        self,
+        *,
+        method: _builtins.str = ...,
+        arguments: _builtins.str = ...,
+        words: _abc.Iterable[_builtins.bytes] | None = ...,
+        idempotency_key: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["arguments", b"arguments", "idempotency_key", b"idempotency_key", "method", b"method", "words", b"words"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___JsonCall: _TypeAlias = JsonCall  # noqa: Y015
+
+@_typing.final
+class MethodInfo(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MACHINE_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    SIGNATURE_FIELD_NUMBER: _builtins.int
+    SUMMARY_FIELD_NUMBER: _builtins.int
+    machine: _builtins.str
+    name: _builtins.str
+    kind: _builtins.str
+    """"command" or "query" """
+    signature: _builtins.str
+    summary: _builtins.str
+    def __init__(
+        self,
+        *,
+        machine: _builtins.str = ...,
+        name: _builtins.str = ...,
+        kind: _builtins.str = ...,
+        signature: _builtins.str = ...,
+        summary: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "machine", b"machine", "name", b"name", "signature", b"signature", "summary", b"summary"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MethodInfo: _TypeAlias = MethodInfo  # noqa: Y015
 
 @_typing.final
 class CallReply(_message.Message):
@@ -340,6 +425,8 @@ class CallReply(_message.Message):
     BODY_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     INDEX_FIELD_NUMBER: _builtins.int
+    METHODS_FIELD_NUMBER: _builtins.int
+    MAY_RETRY_FIELD_NUMBER: _builtins.int
     outcome: Global___Outcome.ValueType
     result_json: _builtins.str
     body: _builtins.bytes
@@ -347,6 +434,12 @@ class CallReply(_message.Message):
     """an explanation, unless the outcome is OK"""
     index: _builtins.int
     """the result reflects no later entry; an "at-least" query at this index sees the result"""
+    may_retry: _builtins.bool
+    """with OUTCOME_FAILED: the same request may succeed later, or at another node"""
+    @_builtins.property
+    def methods(self) -> _containers.RepeatedCompositeFieldContainer[Global___MethodInfo]:
+        """with `list_methods`"""
+
     def __init__(
         self,
         *,
@@ -355,10 +448,12 @@ class CallReply(_message.Message):
         body: _builtins.bytes = ...,
         reason: _builtins.str = ...,
         index: _builtins.int = ...,
+        methods: _abc.Iterable[Global___MethodInfo] | None = ...,
+        may_retry: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "index", b"index", "outcome", b"outcome", "reason", b"reason", "result_json", b"result_json"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "index", b"index", "may_retry", b"may_retry", "methods", b"methods", "outcome", b"outcome", "reason", b"reason", "result_json", b"result_json"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -152,6 +152,8 @@ def test_a_wheel_has_the_manual_and_a_description_without_dead_links(tmp_path: P
     (wheel,) = tmp_path.glob("*.whl")
     with zipfile.ZipFile(wheel) as packed:
         packed.extractall(tmp_path)
+    protos = {file.name: file.read_bytes() for file in tmp_path.glob("raftlog/pb/*.proto")}
+    assert protos == {file.name: file.read_bytes() for file in ROOT.glob("proto/raftlog/pb/*.proto")}
     (metadata,) = tmp_path.glob("*.dist-info/METADATA")
     description = message_from_bytes(metadata.read_bytes()).get_payload()
     assert "## Guarantees" in description

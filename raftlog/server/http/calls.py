@@ -87,7 +87,7 @@ def call_routes(machines: HttpMachines) -> Sequence[Route]:
 
     The node sends each request through its own client session, so a request is applied at most once. A request that
     the caller repeats is a new command, unless it has an `Idempotency-Key`. The level `own-writes` covers only
-    calls made through this node. The header `Raftlog-Index` is an index in the log of the state machine that was called.
+    calls made through this node. The header `Raftlog-Index` is an index in the called state machine's log.
     """
 
     async def handle(request: web.Request) -> web.Response:

@@ -208,20 +208,19 @@ class FrontEndRoutes:
         """
         kinds = dict.fromkeys((*(machine.kind for machine in self._machines.running), *self._configured))
         plain, typed = zip(*map(self._routers_of, kinds), strict=True)
-        for routers in (plain, (*typed, self._built_in)):
-            wrong_method = None
-            for router in routers:
-                match = await router.resolve(request)
-                if isinstance(match.http_exception, web.HTTPNotFound):
-                    continue
-                if routers is not plain:
-                    request[TYPED_ERRORS] = True
-                if match.http_exception is None:
-                    request.match_info.update(match)
-                    return self._routes[match.route]
-                wrong_method = match.http_exception
-            if wrong_method is not None:
-                raise wrong_method
+        wrong_method = None
+        for router in (*plain, *typed, self._built_in):
+            match = await router.resolve(request)
+            if isinstance(match.http_exception, web.HTTPNotFound):
+                continue
+            if all(router is not other for other in plain) and (match.http_exception is None or wrong_method is None):
+                request[TYPED_ERRORS] = True
+            if match.http_exception is None:
+                request.match_info.update(match)
+                return self._routes[match.route]
+            wrong_method = match.http_exception if wrong_method is None else wrong_method
+        if wrong_method is not None:
+            raise wrong_method
         return None
 
     def _routers_of(self, kind: type[StateMachine]) -> tuple[web.UrlDispatcher, web.UrlDispatcher]:

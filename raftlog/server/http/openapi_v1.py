@@ -48,7 +48,7 @@ _LEVEL = {
 _KEY = {
     "name": IDEMPOTENCY_KEY,
     "in": "header",
-    "description": "A unique text, such as a UUID. Requests with the same key are applied once, and get the same result.",
+    "description": "A unique text, such as a UUID. Requests with one key are applied once, and get one result.",
     "schema": {"type": "string", "minLength": 1, "maxLength": MAX_IDEMPOTENCY_KEY},
 }
 _INDEX = {

@@ -91,7 +91,7 @@ class HttpRefused(Portable, Exception):
         applied: Literal["no", "yes", "unknown"] = "no",
         headers: Mapping[str, str] | None = None,
     ) -> None:
-        """Create the error. `type` follows from the status by default, and `applied` refers to the request's command."""
+        """Create the error. `type` follows from the status by default, and `applied` refers to the command."""
         super().__init__(sentence)
         self.status = status
         self.type = type or ERROR_TYPES.get(status, ERROR_TYPES[400])

@@ -1,0 +1,107 @@
+"""`raftlog call`: calls any method of a running cluster's state machines, or lists the methods.
+
+A node converts the arguments and the result, so this process does not need the state machine's class.
+"""
+
+import asyncio
+import json
+import os
+import re
+import sys
+from functools import partial
+
+import click
+
+from raftlog.admin.json_calls import Reply, call_method, list_methods
+from raftlog.cli.exit_codes import CommandFailed, Exit
+from raftlog.cli.invocation import Invocation, add_connection_flags
+from raftlog.cli.output import show
+from raftlog.transport.client.consistency import Level
+from raftlog.util.text import printable
+
+_EXIT_CODES = {"invalid": Exit.USAGE, "unknown": Exit.UNKNOWN, "fault": Exit.UNKNOWN, "unreachable": Exit.UNREACHABLE}
+_LONG_FLAG = re.compile(r"--[a-z][a-z-]*(=.*)?", re.DOTALL)
+
+
+class _CallCommand(click.Command):
+    """A command whose arguments may begin with a hyphen, like `-5`, while a mistyped `--flag` is still an error."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        options = (param for param in self.get_params(ctx) if isinstance(param, click.Option))
+        with_value = {name for option in options if not option.is_flag for name in option.opts}
+        flags, words, rest = list[str](), list[str](), iter(args)
+        for word in rest:
+            if word == "--":
+                words.extend(rest)
+            elif word in with_value:
+                if (value := next(rest, None)) is None:
+                    return super().parse_args(ctx, [word])  # click reports the missing value
+                flags += word, value
+            else:
+                (flags if word == "-h" or _LONG_FLAG.fullmatch(word) else words).append(word)
+        return super().parse_args(ctx, [*flags, "--", *words])
+
+
+@click.command("call", cls=_CallCommand)
+@click.argument("method", required=False)
+@click.argument("words", metavar="[ARG]...", nargs=-1)
+@click.option("--idempotency-key", metavar="TEXT", help="Apply the command once, however often you run this with TEXT.")
+@click.option("--level", default="linearizable", show_default=True, help="Read consistency of a query.")
+@click.pass_obj
+def command(
+    invocation: Invocation, method: str | None, words: tuple[str, ...], idempotency_key: str | None, level: str
+) -> None:
+    """Call METHOD of a state machine and print its result. Without METHOD, list the methods.
+
+    Give each ARG by position, or as NAME=VALUE. The method's annotations decide how it is read: text and bytes as they
+    are, numbers, null and structures as JSON. NAME:=JSON is always JSON. Put -- before a value that looks like a flag.
+
+    \b
+      raftlog call put greeting hello
+      raftlog call scan prefix=user/ limit=10
+      raftlog call put logo value:='{"base64": "iVBORw=="}'
+    """
+    for name, text in (("METHOD", method), ("--idempotency-key", idempotency_key), ("--machine", invocation.machine)):
+        if text is not None and (printable(text) != text or (not text and name != "--machine")):
+            raise click.UsageError(f"{name} must be printable text, and not empty")
+    try:
+        Level.parse(level)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
+    addresses, tls, machine, timeout = invocation.addresses(), invocation.tls(), invocation.machine, invocation.timeout
+    if method is None:
+        reply = asyncio.run(list_methods(addresses, tls=tls, machine=machine, timeout=timeout))
+    else:
+        arguments, key = [os.fsencode(word) for word in words], idempotency_key or ""
+        reply = asyncio.run(
+            call_method(addresses, method, arguments, key=key, level=level, tls=tls, machine=machine, timeout=timeout)
+        )
+    if reply.outcome != "ok":
+        raise _failure(reply)
+    if method is None:
+        _print_methods(invocation, reply.value)
+    elif invocation.json:
+        invocation.answer({"result": reply.value}, None)
+    elif reply.value is not None:
+        text = reply.value if isinstance(reply.value, str) else json.dumps(reply.value, ensure_ascii=False, indent=2)
+        # A pipe gets text as it is. A terminal must not get the escape sequences in it.
+        show(*text.split("\n")) if sys.stdout.isatty() else click.echo(text.encode())
+
+
+def _failure(reply: Reply) -> CommandFailed:
+    applied = {"unknown": "unknown", "fault": "yes"}.get(reply.outcome, "no")
+    details = {**(reply.value or {}), "applied": applied}
+    return CommandFailed(reply.reason, _EXIT_CODES.get(reply.outcome, Exit.FAILED), partial_results=details)
+
+
+def _print_methods(invocation: Invocation, methods: list[dict[str, str]]) -> None:
+    lines, machine = [], None
+    for method in methods:
+        if machine != (machine := method["machine"]):
+            lines.append(f"{machine}:")
+        lines.append(f"  {method['kind']:<7}  {method['signature']}")
+        lines += [f"             {method['summary']}"] if method["summary"] else []
+    invocation.report({"methods": methods}, *lines)
+
+
+add_connection_flags(command, calls_machine=True)

@@ -1,0 +1,442 @@
+"""The REST routes of `KeyValue`: `/kv/KEY` with raw values and ETags, `/kv` for prefixes, and `/kv-watch`.
+
+Each request is one call, so an `Idempotency-Key` covers it. A request uses `txn` only if no simpler command does the
+job, because the simple commands also work with subclasses that override them, and during an upgrade.
+"""
+
+import re
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+from urllib.parse import unquote
+
+import msgspec
+from aiohttp import web
+
+from raftlog import (
+    Client,
+    Compacted,
+    FrontEndNode,
+    FrontEndRoute,
+    HttpRefused,
+    Now,
+    Position,
+    parse_duration,
+    parse_start,
+)
+from statemachines.kv import (
+    MAX_OPERATIONS,
+    MAX_TTL,
+    Changed,
+    Delete,
+    Get,
+    Got,
+    IfVersion,
+    KeyValue,
+    Listing,
+    Mismatch,
+    Put,
+)
+from statemachines.kv_watch import InitialScan
+
+_ENTITY_TAG = re.compile(r'[ \t,]*(?:(W/)?"([^"]*)"|([0-9]+))[ \t]*(?:,[ \t,]*|\Z)')
+"""One item of a list of entity tags. A bare number counts too, as a shell strips unescaped quotes."""
+_VERSION = re.compile(r"[1-9][0-9]{0,18}")
+_RAW_HEADERS = {"Content-Security-Policy": "sandbox; default-src 'none'; frame-ancestors 'none'"}
+"""Together with the content type and the port's `nosniff`, this keeps a value from running in the console's origin."""
+
+
+class Stored(msgspec.Struct, frozen=True):
+    """The result of writing a key."""
+
+    key: str
+    version: int
+
+
+class Removed(msgspec.Struct, frozen=True):
+    """The result of deleting a prefix."""
+
+    count: int
+
+
+class Changes(msgspec.Struct, frozen=True):
+    """Changes in log order. The changes of one transaction are never split. A null value means a deleted key."""
+
+    changes: tuple[Changed, ...]
+
+
+class Marker(msgspec.Struct, frozen=True):
+    """`reset` precedes the current values, and means that you must drop your copy. `ready` follows them."""
+
+
+class Precondition(NamedTuple):
+    """The versions of a key that `If-Match` and `If-None-Match` allow (RFC 9110, 13.1). An absent key has version 0."""
+
+    only: frozenset[int] | None = None
+    """The allowed versions, or None if all are allowed that are not excluded."""
+    excluded: frozenset[int] = frozenset()
+
+    @classmethod
+    def if_match(cls, request: web.Request) -> "Precondition":
+        """Parse `If-Match`, for which weak tags match nothing."""
+        match _versions(request, "If-Match", weak=False):
+            case None:
+                return cls()
+            case frozenset() as versions:
+                return cls(only=versions)
+            case _:
+                return cls(excluded=frozenset([0]))
+
+    @classmethod
+    def if_none_match(cls, request: web.Request) -> "Precondition":
+        """Parse `If-None-Match`."""
+        versions = _versions(request, "If-None-Match", weak=True) or frozenset()
+        return cls(excluded=versions) if isinstance(versions, frozenset) else cls(only=frozenset([0]))
+
+    @classmethod
+    def of(cls, request: web.Request) -> "Precondition":
+        """Parse both headers, of which a write must satisfy both."""
+        first, second = cls.if_match(request), cls.if_none_match(request)
+        excluded = first.excluded | second.excluded
+        lists = [only for only in (first.only, second.only) if only is not None]
+        return cls(frozenset.intersection(*lists) - excluded) if lists else cls(None, excluded)
+
+    def allows(self, version: int) -> bool:
+        """Return whether a key at this version satisfies the precondition."""
+        return version not in self.excluded and (self.only is None or version in self.only)
+
+    @property
+    def single(self) -> int | None:
+        """The allowed version, if there is exactly one."""
+        return min(self.only) if self.only is not None and len(self.only) == 1 else None
+
+
+async def get_key(node: FrontEndNode, request: web.Request) -> web.Response:
+    """Read a key. The body is the value, and the ETag is its version."""
+    key, must_match, must_differ = _key(request), Precondition.if_match(request), Precondition.if_none_match(request)
+    if (stored := await node.call(KeyValue.get, key)) is None:
+        raise _not_found(key)
+    if not must_match.allows(stored.version):
+        raise _precondition_failed(key, stored.version)
+    if not must_differ.allows(stored.version):
+        return web.Response(status=304, headers=_etag(stored.version))
+    headers = {**_etag(stored.version), **_RAW_HEADERS}
+    return web.Response(body=stored.value, content_type="application/octet-stream", headers=headers)
+
+
+async def put_key(node: FrontEndNode, request: web.Request) -> web.Response:
+    """Write the body as a key's value. Without `ttl` or `lease`, the key is permanent."""
+    key, precondition = _key(request), Precondition.of(request)
+    ttl, lease = _ttl(request), _integer(request, "lease", 2**63 - 1)
+    if ttl is not None and lease is not None:
+        raise HttpRefused(400, "a key ends with its TTL or with a lease: give only one of ttl and lease")
+    if "Content-Range" in request.headers:  # RFC 9110, 14.5: else a part would replace the whole value
+        raise HttpRefused(400, "a value cannot be written in parts: send the whole value, without Content-Range")
+    value, expected = await request.read(), precondition.single
+    try:
+        if lease is not None or (expected is None and precondition != Precondition()):
+            version = await _run_if(node, precondition, Put(key, value, ttl, lease))
+        elif ttl is not None:
+            version = await node.call(KeyValue.put_with_ttl, key, value, ttl, expected)
+        elif expected is not None:
+            version = await node.call(KeyValue.set_if_version, key, expected, value)
+        else:
+            version = await node.call(KeyValue.put, key, value)
+    except Mismatch as mismatch:
+        raise _precondition_failed(key, mismatch.version) from None
+    response = await node.json(Stored(key, version))
+    response.set_status(201 if expected == 0 else 200)
+    response.headers.update(_etag(version))
+    return response
+
+
+async def delete_key(node: FrontEndNode, request: web.Request) -> web.Response:
+    """Delete one key. A trailing slash is part of the key, and never deletes a folder."""
+    key, precondition = _key(request), Precondition.of(request)
+    try:
+        if precondition in (Precondition(), Precondition(excluded=frozenset([0]))):
+            if not await node.call(KeyValue.delete, key):
+                raise _not_found(key)
+        elif expected := precondition.single:
+            await node.call(KeyValue.set_if_version, key, expected, None)
+        else:
+            only = None if precondition.only is None else precondition.only - {0}
+            await _run_if(node, Precondition(only, precondition.excluded | {0}), Delete(key))
+    except Mismatch as mismatch:
+        # A request that would fail without its preconditions ignores them (RFC 9110, 13.2.1).
+        raise (_precondition_failed(key, mismatch.version) if mismatch.version else _not_found(key)) from None
+    return web.Response(status=204)
+
+
+async def list_keys(node: FrontEndNode, request: web.Request) -> web.Response:
+    """List one page of the keys with a prefix. Pass the response's `after` to get the next page, until it is null."""
+    listing = await node.call(
+        KeyValue.list_keys,
+        request.query.get("prefix", ""),
+        separator=request.query.get("separator", ""),
+        after=request.query.get("after"),
+        limit=_integer(request, "limit", 10_000) or 1000,
+        reverse=_flag(request, "reverse"),
+        keys_only=_flag(request, "keys_only"),
+    )
+    return await node.json(listing)
+
+
+async def delete_prefix(node: FrontEndNode, request: web.Request) -> web.Response:
+    """Delete all keys that start with a prefix, which must not be empty."""
+    if not (prefix := request.query.get("prefix")):
+        raise HttpRefused(400, "give a non-empty ?prefix=; to delete every key, call /v1/delete_prefix with an empty one")
+    if "If-Match" in request.headers or "If-None-Match" in request.headers:
+        raise HttpRefused(400, "a prefix has no ETag: for a conditional deletion, call /v1/txn")
+    return await node.json(Removed(await node.call(KeyValue.delete_prefix, prefix)))
+
+
+async def watch(node: FrontEndNode, request: web.Request) -> web.StreamResponse:
+    """Stream the current values of the keys with a prefix, and then their changes, as server-sent events.
+
+    A stream that resumes from `Last-Event-ID` or `from` has only the changes. If those are no longer kept, it starts
+    again with `reset`.
+    """
+    prefix, text = request.query.get("prefix", ""), request.headers.get("Last-Event-ID") or request.query.get("from")
+    try:
+        start = parse_start(text) if text else None
+    except ValueError as error:
+        raise HttpRefused(400, str(error)) from None
+    return await node.stream(prefix, _watch_events(node.client, prefix, start))
+
+
+async def _watch_events(
+    client: Client, prefix: str, start: Position | Now | None
+) -> AsyncGenerator[tuple[str, object, str], None]:
+    """Yield each event's name, data and id. Until `ready` the id is empty, so that a reconnecting client starts over."""
+    while True:
+        scan, is_ready = InitialScan(), start is not None
+        while start is None:
+            page, position = await client.call_with_position(KeyValue.scan, prefix, after=scan.after)
+            if scan.start is None:
+                yield "reset", Marker(), ""
+            if values := scan.add(page, position):
+                yield "changes", Changes(tuple(values)), ""
+            start = scan.start if scan.whole else None
+        with suppress(Compacted):
+            async with client.subscribe(Changed, start=start, prefix=prefix) as events:
+                while True:
+                    if not is_ready and (is_ready := scan.passed(events.position)):
+                        yield "ready", Marker(), str(events.position)
+                    try:
+                        batch = await events.batch()
+                    except StopAsyncIteration:  # the node is stopping
+                        return
+                    pairs = zip(batch.events, batch.places, strict=True)
+                    changes = tuple(change for change, at in pairs if not scan.shows(change.key, at))
+                    yield "changes" if changes else "", Changes(changes), str(batch.position) if is_ready else ""
+        start = None
+
+
+async def _run_if(node: FrontEndNode, precondition: Precondition, operation: Put | Delete) -> int:
+    """Run an operation if its key satisfies a precondition, and return the store's version.
+
+    Raises:
+        Mismatch: the key's version is not allowed.
+    """
+    key, read = operation.key, Get(operation.key)
+    # A transaction requires all its conditions, so "one of these versions" is the failure of "none of them".
+    is_inverted = precondition.only is not None
+    versions = precondition.excluded if precondition.only is None else precondition.only
+    conditions = [IfVersion(key, "!=", version) for version in sorted(versions)]
+    then, otherwise = (read, operation) if is_inverted else (operation, read)
+    result = await node.call(KeyValue.txn, conditions, [then], [otherwise] if precondition != Precondition() else [])
+    if isinstance(got := result.results[0], Got):
+        raise Mismatch(got.version)
+    return result.version
+
+
+def _key(request: web.Request) -> str:
+    """Return the key in the request's path. The router would turn bytes that are not UTF-8 into another key."""
+    _, first, rest = request.rel_url.raw_path.split("/", 2)
+    try:
+        key = unquote(rest.split("/", 2)[2] if unquote(first) == "machines" else rest, errors="strict")
+        key.encode()
+    except UnicodeError:
+        raise HttpRefused(400, "the key is not UTF-8: encode it as UTF-8, then with %") from None
+    if not key:
+        raise HttpRefused(400, "the key is empty: write /kv/KEY, or /kv?prefix=PREFIX for many keys")
+    return key
+
+
+def _versions(request: web.Request, header: str, *, weak: bool) -> frozenset[int] | str | None:
+    """Return the versions that a header lists, `*`, or None without the header. Foreign tags match no version."""
+    if header not in request.headers:
+        return None
+    if (text := ",".join(request.headers.getall(header)).strip()) == "*":
+        return text
+    tags, end = [], 0
+    while tag := _ENTITY_TAG.match(text, end):
+        tags.append(tag)
+        end = tag.end()
+    # An empty header probably comes from an unset variable, and must not make the write unconditional.
+    if not tags or end < len(text) or len(tags) > MAX_OPERATIONS // 2:
+        raise HttpRefused(400, f'{header} must be * or up to {MAX_OPERATIONS // 2} ETags, such as "17", "18"')
+    names = (tag[2] or tag[3] or "" for tag in tags if weak or not tag[1])
+    return frozenset(int(name) for name in names if _VERSION.fullmatch(name))
+
+
+def _ttl(request: web.Request) -> int | None:
+    """Return the parameter `ttl` in milliseconds."""
+    if (text := request.query.get("ttl")) is None:
+        return None
+    try:
+        ttl = parse_duration(text) * 1000
+    except ValueError as error:
+        raise HttpRefused(400, f"ttl: {error}", fields={"path": "ttl"}) from None
+    if not 1 <= ttl <= MAX_TTL:
+        raise HttpRefused(400, f"ttl is {text!r}: give 1ms to 10y", fields={"path": "ttl"})
+    return round(ttl)
+
+
+def _integer(request: web.Request, name: str, limit: int) -> int | None:
+    if (text := request.query.get(name)) is None:
+        return None
+    if not _VERSION.fullmatch(text) or int(text) > limit:
+        raise HttpRefused(400, f"{name} is {text!r}: give an integer from 1 to {limit}", fields={"path": name})
+    return int(text)
+
+
+def _flag(request: web.Request, name: str) -> bool:
+    if (text := request.query.get(name, "false").lower()) not in ("", "true", "1", "false", "0"):
+        raise HttpRefused(400, f"{name} is {text!r}: give true or false", fields={"path": name})
+    return text not in ("false", "0")
+
+
+def _etag(version: int) -> dict[str, str]:
+    return {"ETag": f'"{version}"'}
+
+
+def _not_found(key: str) -> HttpRefused:
+    return HttpRefused(404, f"there is no key {key!r}", fields={"key": key})
+
+
+def _precondition_failed(key: str, version: int) -> HttpRefused:
+    state = f"is at version {version}" if version else "does not exist"
+    return HttpRefused(
+        412,
+        f"the key {key!r} {state}, which the request's If-Match or If-None-Match does not allow",
+        fields={"key": key, "version": version if version < 2**53 else str(version)},
+        headers=_etag(version) if version else {},
+    )
+
+
+def _parameter(name: str, description: str, place: str = "query", **schema: object) -> dict[str, Any]:
+    return {"name": name, "in": place, "description": description, "schema": {"type": "string", **schema}}
+
+
+def _json(description: str, kind: type, **more: Mapping[str, Any]) -> dict[str, Any]:
+    return {"description": description, "content": {"application/json": {"schema": kind}}, **more}
+
+
+_KEY_PATH = r"/kv/{key:[\s\S]*}"
+_KEY_PARAMETERS = (
+    {**_parameter("key", "The key, percent-encoded. Slashes may stay.", "path", minLength=1), "required": True},
+    _parameter("If-Match", "Only if the key has one of these ETags, or exists if this is *.", "header"),
+    _parameter("If-None-Match", "Only if the key has none of these ETags, or is absent if this is *.", "header"),
+)
+_PREFIX = _parameter("prefix", "Only the keys that start with this text.")
+_RAW = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
+_ETAG = {"ETag": {"description": "The value's version, in quotes.", "required": True, "schema": {"type": "string"}}}
+_FAILED = {412: {"description": "A precondition does not hold. The field `version` is the key's, or 0 if absent."}}
+
+ROUTES = (
+    FrontEndRoute(
+        "GET",
+        _KEY_PATH,
+        "read",
+        get_key,
+        name="kv.get",
+        parameters=_KEY_PARAMETERS,
+        responses={
+            200: {"description": "The value.", "headers": _ETAG, "content": _RAW},
+            304: {"description": "If-None-Match has the value's ETag.", "headers": _ETAG},
+            **_FAILED,
+        },
+        calls=[KeyValue.get],
+    ),
+    FrontEndRoute(
+        "PUT",
+        _KEY_PATH,
+        "write",
+        put_key,
+        name="kv.put",
+        parameters=[
+            *_KEY_PARAMETERS,
+            _parameter("ttl", "The time after which the key expires, such as 30s.", examples=["30s"]),
+            _parameter("lease", "The lease with which the key ends.", pattern=f"^{_VERSION.pattern}$"),
+        ],
+        body={"content": _RAW},
+        responses={
+            200: _json("The value was written.", Stored, headers=_ETAG),
+            201: _json("The key was created, as If-None-Match: * required.", Stored, headers=_ETAG),
+            **_FAILED,
+        },
+        calls=[KeyValue.put, KeyValue.put_with_ttl, KeyValue.set_if_version, KeyValue.txn],
+    ),
+    FrontEndRoute(
+        "DELETE",
+        _KEY_PATH,
+        "write",
+        delete_key,
+        name="kv.delete",
+        parameters=_KEY_PARAMETERS,
+        responses={204: {"description": "The key was deleted."}, **_FAILED},
+        calls=[KeyValue.delete, KeyValue.set_if_version, KeyValue.txn],
+    ),
+    FrontEndRoute(
+        "GET",
+        "/kv",
+        "read",
+        list_keys,
+        name="kv.list",
+        parameters=[
+            _PREFIX,
+            _parameter("separator", "List the keys that have this text after the prefix as folders, such as /."),
+            _parameter("after", "The `after` of the previous page."),
+            _parameter("limit", "The max size of the page; by default 1000.", type="integer", minimum=1, maximum=10_000),
+            _parameter("reverse", "List in descending order.", type="boolean"),
+            _parameter("keys_only", "Leave out the values.", type="boolean"),
+        ],
+        responses={200: _json("One page.", Listing)},
+    ),
+    FrontEndRoute(
+        "DELETE",
+        "/kv",
+        "write",
+        delete_prefix,
+        name="kv.delete_prefix",
+        parameters=[{**_parameter("prefix", "The start of the keys to delete.", minLength=1), "required": True}],
+        responses={200: _json("The keys were deleted.", Removed)},
+        calls=[KeyValue.delete_prefix],
+    ),
+    FrontEndRoute(
+        "GET",
+        "/kv-watch",
+        "read",
+        watch,
+        name="kv.watch",
+        parameters=[
+            _PREFIX,
+            _parameter("from", "A position, or `now`, to skip the current values."),
+            _parameter("Last-Event-ID", "The last id received, to resume at any node.", "header"),
+        ],
+        responses={
+            200: {
+                "description": "Server-sent events.",
+                "content": {
+                    "text/event-stream": {
+                        "schema": {"type": "string"},
+                        "x-events": {"reset": Marker, "changes": Changes, "ready": Marker},
+                    }
+                },
+            }
+        },
+        streams=True,
+    ),
+)
