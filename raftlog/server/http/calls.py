@@ -31,6 +31,7 @@ from raftlog.server.http.call_runner import (
     role_for,
     run_call,
 )
+from raftlog.server.http.call_runner import MAX_DEADLINE as MAX_DEADLINE
 from raftlog.server.http.routing import (
     PERMIT,
     HttpMachines,
