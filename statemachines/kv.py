@@ -343,6 +343,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     version = 1
     console_view = "statemachines.console:keys"
+    http_front_end = "statemachines.kv_http:ROUTES"
     allow_bypass: ClassVar[bool] = False
     """Set this in a subclass to allow transactions and the like, although they bypass its `put` or `delete`."""
     _reclaimed_per_command: ClassVar[int] = 1000

@@ -113,7 +113,11 @@ class Precondition(NamedTuple):
 
 async def get_key(node: FrontEndNode, request: web.Request) -> web.Response:
     """Read a key. The body is the value, and the ETag is its version."""
-    key, must_match, must_differ = _key(request), Precondition.if_match(request), Precondition.if_none_match(request)
+    key, must_match, must_differ = (
+        _key(request),
+        Precondition.if_match(request),
+        Precondition.if_none_match(request),
+    )
     if (stored := await node.call(KeyValue.get, key)) is None:
         raise _not_found(key)
     if not must_match.allows(stored.version):
@@ -131,7 +135,9 @@ async def put_key(node: FrontEndNode, request: web.Request) -> web.Response:
     if ttl is not None and lease is not None:
         raise HttpRefused(400, "a key ends with its TTL or with a lease: give only one of ttl and lease")
     if "Content-Range" in request.headers:  # RFC 9110, 14.5: else a part would replace the whole value
-        raise HttpRefused(400, "a value cannot be written in parts: send the whole value, without Content-Range")
+        raise HttpRefused(
+            400, "a value cannot be written in parts: send the whole value, without Content-Range"
+        )
     value, expected = await request.read(), precondition.single
     try:
         if lease is not None or (expected is None and precondition != Precondition()):
@@ -185,7 +191,9 @@ async def list_keys(node: FrontEndNode, request: web.Request) -> web.Response:
 async def delete_prefix(node: FrontEndNode, request: web.Request) -> web.Response:
     """Delete all keys that start with a prefix, which must not be empty."""
     if not (prefix := request.query.get("prefix")):
-        raise HttpRefused(400, "give a non-empty ?prefix=; to delete every key, call /v1/delete_prefix with an empty one")
+        raise HttpRefused(
+            400, "give a non-empty ?prefix=; to delete every key, call /v1/delete_prefix with an empty one"
+        )
     if "If-Match" in request.headers or "If-None-Match" in request.headers:
         raise HttpRefused(400, "a prefix has no ETag: for a conditional deletion, call /v1/txn")
     return await node.json(Removed(await node.call(KeyValue.delete_prefix, prefix)))
@@ -197,7 +205,10 @@ async def watch(node: FrontEndNode, request: web.Request) -> web.StreamResponse:
     A stream that resumes from `Last-Event-ID` or `from` has only the changes. If those are no longer kept, it starts
     again with `reset`.
     """
-    prefix, text = request.query.get("prefix", ""), request.headers.get("Last-Event-ID") or request.query.get("from")
+    prefix, text = (
+        request.query.get("prefix", ""),
+        request.headers.get("Last-Event-ID") or request.query.get("from"),
+    )
     try:
         start = parse_start(text) if text else None
     except ValueError as error:
@@ -229,7 +240,11 @@ async def _watch_events(
                         return
                     pairs = zip(batch.events, batch.places, strict=True)
                     changes = tuple(change for change, at in pairs if not scan.shows(change.key, at))
-                    yield "changes" if changes else "", Changes(changes), str(batch.position) if is_ready else ""
+                    yield (
+                        "changes" if changes else "",
+                        Changes(changes),
+                        str(batch.position) if is_ready else "",
+                    )
         start = None
 
 
@@ -245,7 +260,9 @@ async def _run_if(node: FrontEndNode, precondition: Precondition, operation: Put
     versions = precondition.excluded if precondition.only is None else precondition.only
     conditions = [IfVersion(key, "!=", version) for version in sorted(versions)]
     then, otherwise = (read, operation) if is_inverted else (operation, read)
-    result = await node.call(KeyValue.txn, conditions, [then], [otherwise] if precondition != Precondition() else [])
+    result = await node.call(
+        KeyValue.txn, conditions, [then], [otherwise] if precondition != Precondition() else []
+    )
     if isinstance(got := result.results[0], Got):
         raise Mismatch(got.version)
     return result.version
@@ -298,7 +315,9 @@ def _integer(request: web.Request, name: str, limit: int) -> int | None:
     if (text := request.query.get(name)) is None:
         return None
     if not _VERSION.fullmatch(text) or int(text) > limit:
-        raise HttpRefused(400, f"{name} is {text!r}: give an integer from 1 to {limit}", fields={"path": name})
+        raise HttpRefused(
+            400, f"{name} is {text!r}: give an integer from 1 to {limit}", fields={"path": name}
+        )
     return int(text)
 
 
@@ -336,14 +355,23 @@ def _json(description: str, kind: type, **more: Mapping[str, Any]) -> dict[str, 
 
 _KEY_PATH = r"/kv/{key:[\s\S]*}"
 _KEY_PARAMETERS = (
-    {**_parameter("key", "The key, percent-encoded. Slashes may stay.", "path", minLength=1), "required": True},
+    {
+        **_parameter("key", "The key, percent-encoded. Slashes may stay.", "path", minLength=1),
+        "required": True,
+    },
     _parameter("If-Match", "Only if the key has one of these ETags, or exists if this is *.", "header"),
-    _parameter("If-None-Match", "Only if the key has none of these ETags, or is absent if this is *.", "header"),
+    _parameter(
+        "If-None-Match", "Only if the key has none of these ETags, or is absent if this is *.", "header"
+    ),
 )
 _PREFIX = _parameter("prefix", "Only the keys that start with this text.")
 _RAW = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
-_ETAG = {"ETag": {"description": "The value's version, in quotes.", "required": True, "schema": {"type": "string"}}}
-_FAILED = {412: {"description": "A precondition does not hold. The field `version` is the key's, or 0 if absent."}}
+_ETAG = {
+    "ETag": {"description": "The value's version, in quotes.", "required": True, "schema": {"type": "string"}}
+}
+_FAILED = {
+    412: {"description": "A precondition does not hold. The field `version` is the key's, or 0 if absent."}
+}
 
 ROUTES = (
     FrontEndRoute(
@@ -397,9 +425,17 @@ ROUTES = (
         name="kv.list",
         parameters=[
             _PREFIX,
-            _parameter("separator", "List the keys that have this text after the prefix as folders, such as /."),
+            _parameter(
+                "separator", "List the keys that have this text after the prefix as folders, such as /."
+            ),
             _parameter("after", "The `after` of the previous page."),
-            _parameter("limit", "The max size of the page; by default 1000.", type="integer", minimum=1, maximum=10_000),
+            _parameter(
+                "limit",
+                "The max size of the page; by default 1000.",
+                type="integer",
+                minimum=1,
+                maximum=10_000,
+            ),
             _parameter("reverse", "List in descending order.", type="boolean"),
             _parameter("keys_only", "Leave out the values.", type="boolean"),
         ],
@@ -411,7 +447,9 @@ ROUTES = (
         "write",
         delete_prefix,
         name="kv.delete_prefix",
-        parameters=[{**_parameter("prefix", "The start of the keys to delete.", minLength=1), "required": True}],
+        parameters=[
+            {**_parameter("prefix", "The start of the keys to delete.", minLength=1), "required": True}
+        ],
         responses={200: _json("The keys were deleted.", Removed)},
         calls=[KeyValue.delete_prefix],
     ),

@@ -3,7 +3,6 @@
 import asyncio
 import json
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any, Literal, NamedTuple
 
 import grpc
@@ -28,7 +27,9 @@ class Reply(NamedTuple):
     reason: str = ""
 
 
-async def list_methods(addresses: Sequence[str], *, tls: TlsFiles | None, machine: str, timeout: float) -> Reply:
+async def list_methods(
+    addresses: Sequence[str], *, tls: TlsFiles | None, machine: str, timeout: float
+) -> Reply:
     """Return the methods of the named state machine, or of all, as dicts with the fields of `pb.MethodInfo`."""
     dialer = GrpcDialer(tls=tls)
     found = await _find_node(dialer, addresses, machine, timeout)
@@ -82,7 +83,9 @@ async def _find_node(
     request, reasons = pb.CallRequest(machine=machine, list_methods=True).SerializeToString(), []
     for address in addresses:
         try:
-            encoded = await dialer.call(address, _CALL, request, timeout=min(timeout / len(addresses), _PROBE_SECONDS))
+            encoded = await dialer.call(
+                address, _CALL, request, timeout=min(timeout / len(addresses), _PROBE_SECONDS)
+            )
         except UnaryCallFailed as error:
             if "neither a method nor a body" in error.details:
                 reasons.append(f"{address} runs an earlier release: upgrade it")

@@ -26,7 +26,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
-from functools import cache
+from functools import cache, partial
 from typing import Annotated, Any, NamedTuple, get_origin
 
 import msgspec
@@ -751,14 +751,22 @@ def _record(
     match node:
         case shapes.TypedDictType():
             return RecordForm(cls.__name__, node.cls, members, dict, is_mapping=True)
-        case shapes.DataclassType():  # as the nodes do, which skip `__init__`
-            return RecordForm(
-                cls.__name__, node.cls, members, lambda fields: msgspec.convert(fields, node.cls)
-            )
+        case shapes.DataclassType():
+            return RecordForm(cls.__name__, node.cls, members, partial(_build_dataclass, node))
         case shapes.StructType(tag_field=str(field), tag=str(tag) | int(tag)):
             return RecordForm(cls.__name__, node.cls, members, lambda fields: cls(**fields), tag=(field, tag))
         case _:
             return RecordForm(cls.__name__, node.cls, members, lambda fields: cls(**fields))
+
+
+def _build_dataclass(node: shapes.DataclassType, fields: dict[str, Any]) -> object:
+    """Build a dataclass or attrs instance as the nodes do, without its `__init__`."""
+    value = msgspec.convert(fields, node.cls)
+    # msgspec would not encode a default that only the class has, and replicas may differ in their classes' defaults.
+    for field in node.fields if hasattr(value, "__dict__") else ():
+        if field.default is not msgspec.NODEFAULT:
+            vars(value).setdefault(field.name, field.default)
+    return value
 
 
 def _precedence(form: Form) -> int:

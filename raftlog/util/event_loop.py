@@ -76,3 +76,8 @@ def future_of_callback(function: Callable[[Callable[[T], None]], None]) -> "asyn
 
     function(done)
     return future
+
+
+async def thread_if_large(size: int, work: Callable[[], T]) -> T:
+    """Run Python code that processes `size` bytes: on a thread if it could otherwise delay the node's heartbeats."""
+    return work() if size <= 32 << 10 else await asyncio.to_thread(work)

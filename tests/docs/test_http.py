@@ -21,8 +21,15 @@ pytestmark = pytest.mark.real
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 def test_a_reader_gets_what_the_page_promises(tmp_path: Path) -> None:
-    sections = ["call-a-method", "handle-errors-and-retries", "choose-a-state-machine", "receive-events"]
-    assert follow("docs/http.md", tmp_path, sections=sections) == 6
+    sections = [
+        "call-a-method",
+        "handle-errors-and-retries",
+        "read-and-write-keys",
+        "receive-events",
+        "call-from-the-command-line",
+        "the-older-routes",
+    ]
+    assert follow("docs/http.md", tmp_path, sections=sections) == 7
 
 
 async def test_the_request_for_grpcurl_is_applied_each_time_that_it_is_sent(tmp_path: Path) -> None:

@@ -9,7 +9,6 @@ from aiohttp import web
 from yarl import URL
 
 from raftlog import Context, MachineError, command
-from raftlog.server.access import fingerprint
 from raftlog.server.http.front_end import _load
 from statemachines.kv import KeyTooLong, KeyValue
 from statemachines.sql import Sql
@@ -24,23 +23,47 @@ def raw(path):
 
 async def test_keys_and_values_round_trip(tmp_path):
     async with served(tmp_path, KeyValue) as http:
-        keys = ["a/b", "a//b", "a/", "/a", "../x", "a?b#c", "a b+c", "100%", "%2F", "ü/😀", "a\nb", "machines/x/kv/y"]
+        keys = [
+            "a/b",
+            "a//b",
+            "a/",
+            "/a",
+            "../x",
+            "a?b#c",
+            "a b+c",
+            "100%",
+            "%2F",
+            "ü/😀",
+            "a\nb",
+            "machines/x/kv/y",
+        ]
         for key in keys:
             value = b"<script>\xff" + key.encode()
             put = await http.put(raw(f"/kv/{quote(key, safe='')}"), data=value)
             safe = "" if ".." in key else "/"
             got = await http.get(raw(f"/machines/kv/kv/{quote(key, safe=safe)}"))
-            assert (await got.read(), got.headers["ETag"]) == (value, f'"{(await put.json())["version"]}"'), key
-        assert (got.content_type, got.headers["X-Content-Type-Options"]) == ("application/octet-stream", "nosniff")
+            assert (await got.read(), got.headers["ETag"]) == (value, f'"{(await put.json())["version"]}"'), (
+                key
+            )
+        assert (got.content_type, got.headers["X-Content-Type-Options"]) == (
+            "application/octet-stream",
+            "nosniff",
+        )
         assert got.headers["Content-Security-Policy"].startswith("sandbox")
         head = await http.head("/kv/a/b")
         assert (head.headers["Content-Length"], head.headers["ETag"]) == ("12", '"1"')
 
         for verb, path, status in [
-            *(("DELETE", path, 400) for path in ("/kv", "/kv/", "/kv?prefix=", "/kv/?prefix=a", "/kv/a?recurse")),
+            *(
+                ("DELETE", path, 400)
+                for path in ("/kv", "/kv/", "/kv?prefix=", "/kv/?prefix=a", "/kv/a?recurse")
+            ),
             ("DELETE", "/kv?prefix=x&prefix=a", 400),
             ("DELETE", "/kv//", 404),
-            *(("PUT", f"/kv/k?{query}", 400) for query in ("ttl=0", "ttl=inf", "ttl=soon", "tll=3", "ttl=1&lease=1")),
+            *(
+                ("PUT", f"/kv/k?{query}", 400)
+                for query in ("ttl=0", "ttl=inf", "ttl=soon", "tll=3", "ttl=1&lease=1")
+            ),
             ("PUT", "/kv/%FF", 400),
             ("PUT", "/kv/k?lease=99", 409),
             ("PUT", "/kv/" + "k" * 1025, 409),
@@ -64,7 +87,9 @@ async def test_keys_and_values_round_trip(tmp_path):
 
         lease = (await (await http.post("/v1/grant_lease", json={"ttl": 600_000})).json())["result"]
         await http.put(f"/kv/t/lease?lease={lease}")
-        first, second = [await http.put("/kv/t/ttl?ttl=1h", headers={"Idempotency-Key": "k"}) for _ in range(2)]
+        first, second = [
+            await http.put("/kv/t/ttl?ttl=1h", headers={"Idempotency-Key": "k"}) for _ in range(2)
+        ]
         assert first.headers["ETag"] == second.headers["ETag"]
         leased, timed = (await (await http.get("/kv?prefix=t/")).json())["entries"]
         assert leased["lease"] == lease
@@ -91,7 +116,9 @@ async def test_preconditions_follow_the_rfc(tmp_path):
             version = (await (await http.put(path, data=b"old")).json())["version"] if exists else 1
             named = zip(("If-Match", "If-None-Match"), conditions, strict=True)
             headers = {name: text.replace("V", str(version)) for name, text in named if text}
-            status = (await http.request(verb, path, headers=headers, data=b"new" if verb == "PUT" else None)).status
+            status = (
+                await http.request(verb, path, headers=headers, data=b"new" if verb == "PUT" else None)
+            ).status
             assert status == model(verb, exists, *conditions), (verb, exists, headers)
             after = await http.get(path)
             changed = {"PUT": b"new", "DELETE": None} if status < 300 else {}
@@ -125,7 +152,10 @@ async def test_a_watch_has_current_values_then_whole_transactions_and_resumes(tm
             assert (await next_event(stream))[2] == [("app/b", "2"), ("app/a", None)]
         foreign = f"{ready.partition('@')[0]}@{1:016x}-0"
         async with http.get("/kv-watch?prefix=app/", headers={"Last-Event-ID": foreign}) as stream:
-            assert [(await next_event(stream))[::2] for _ in range(2)] == [("reset", []), ("changes", [("app/b", "2")])]
+            assert [(await next_event(stream))[::2] for _ in range(2)] == [
+                ("reset", []),
+                ("changes", [("app/b", "2")]),
+            ]
         async with http.get("/kv-watch?from=now") as stream:
             await http.put("/kv/new", data="3")
             assert (await next_event(stream))[2] == [("new", "3")]
@@ -155,7 +185,9 @@ def own_routes(_):
 
 async def test_a_subclass_keeps_its_own_routes_and_overrides(tmp_path):
     async with served(tmp_path, Guarded) as http:
-        assert [await (await call).text() for call in (http.get("/kv/a"), http.post("/v1/count"))] == ["mine"] * 2
+        assert [await (await call).text() for call in (http.get("/kv/a"), http.post("/v1/count"))] == [
+            "mine"
+        ] * 2
         assert (await http.put("/kv/a")).status == 200
         assert (await (await http.put("/kv/frozen")).json())["type"] == "Frozen"
 

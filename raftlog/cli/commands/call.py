@@ -8,7 +8,6 @@ import json
 import os
 import re
 import sys
-from functools import partial
 
 import click
 
@@ -19,7 +18,12 @@ from raftlog.cli.output import show
 from raftlog.transport.client.consistency import Level
 from raftlog.util.text import printable
 
-_EXIT_CODES = {"invalid": Exit.USAGE, "unknown": Exit.UNKNOWN, "fault": Exit.UNKNOWN, "unreachable": Exit.UNREACHABLE}
+_EXIT_CODES = {
+    "invalid": Exit.USAGE,
+    "unknown": Exit.UNKNOWN,
+    "fault": Exit.UNKNOWN,
+    "unreachable": Exit.UNREACHABLE,
+}
 _LONG_FLAG = re.compile(r"--[a-z][a-z-]*(=.*)?", re.DOTALL)
 
 
@@ -45,11 +49,17 @@ class _CallCommand(click.Command):
 @click.command("call", cls=_CallCommand)
 @click.argument("method", required=False)
 @click.argument("words", metavar="[ARG]...", nargs=-1)
-@click.option("--idempotency-key", metavar="TEXT", help="Apply the command once, however often you run this with TEXT.")
+@click.option(
+    "--idempotency-key", metavar="TEXT", help="Apply the command once, however often you run this with TEXT."
+)
 @click.option("--level", default="linearizable", show_default=True, help="Read consistency of a query.")
 @click.pass_obj
 def command(
-    invocation: Invocation, method: str | None, words: tuple[str, ...], idempotency_key: str | None, level: str
+    invocation: Invocation,
+    method: str | None,
+    words: tuple[str, ...],
+    idempotency_key: str | None,
+    level: str,
 ) -> None:
     """Call METHOD of a state machine and print its result. Without METHOD, list the methods.
 
@@ -61,20 +71,31 @@ def command(
       raftlog call scan prefix=user/ limit=10
       raftlog call put logo value:='{"base64": "iVBORw=="}'
     """
-    for name, text in (("METHOD", method), ("--idempotency-key", idempotency_key), ("--machine", invocation.machine)):
+    for name, text in (
+        ("METHOD", method),
+        ("--idempotency-key", idempotency_key),
+        ("--machine", invocation.machine),
+    ):
         if text is not None and (printable(text) != text or (not text and name != "--machine")):
             raise click.UsageError(f"{name} must be printable text, and not empty")
     try:
         Level.parse(level)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    addresses, tls, machine, timeout = invocation.addresses(), invocation.tls(), invocation.machine, invocation.timeout
+    addresses, tls, machine, timeout = (
+        invocation.addresses(),
+        invocation.tls(),
+        invocation.machine,
+        invocation.timeout,
+    )
     if method is None:
         reply = asyncio.run(list_methods(addresses, tls=tls, machine=machine, timeout=timeout))
     else:
         arguments, key = [os.fsencode(word) for word in words], idempotency_key or ""
         reply = asyncio.run(
-            call_method(addresses, method, arguments, key=key, level=level, tls=tls, machine=machine, timeout=timeout)
+            call_method(
+                addresses, method, arguments, key=key, level=level, tls=tls, machine=machine, timeout=timeout
+            )
         )
     if reply.outcome != "ok":
         raise _failure(reply)
@@ -83,7 +104,11 @@ def command(
     elif invocation.json:
         invocation.answer({"result": reply.value}, None)
     elif reply.value is not None:
-        text = reply.value if isinstance(reply.value, str) else json.dumps(reply.value, ensure_ascii=False, indent=2)
+        text = (
+            reply.value
+            if isinstance(reply.value, str)
+            else json.dumps(reply.value, ensure_ascii=False, indent=2)
+        )
         # A pipe gets text as it is. A terminal must not get the escape sequences in it.
         show(*text.split("\n")) if sys.stdout.isatty() else click.echo(text.encode())
 

@@ -27,9 +27,10 @@ from raftlog.machine.json_form import Form
 from raftlog.machine.method import Method
 from raftlog.server.access import AccessRole
 from raftlog.server.http.access_guard import caller_of
-from raftlog.server.http.routing import PERMIT, HttpRefused, TargetMachine, convert, raise_if_denied
+from raftlog.server.http.routing import PERMIT, HttpRefused, TargetMachine, raise_if_denied
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.transport.client.consistency import Level
+from raftlog.util.event_loop import thread_if_large
 from raftlog.util.text import describe_error
 from raftlog.util.units import parse_duration
 
@@ -127,7 +128,7 @@ async def form_response(machine: TargetMachine, form: Form, value: object, *, wr
 
     headers = {INDEX_HEADER: str(machine.client.reflected)}
     try:
-        body = await convert(len(msgspec.msgpack.encode(value)), encode)
+        body = await thread_if_large(len(msgspec.msgpack.encode(value)), encode)
     except Exception as error:  # noqa: BLE001 - the user's classes may hold other values than they declare
         reason = f"the call ran, but its result does not match its annotation: {describe_error(error)}"
         raise HttpRefused(500, reason, applied="unknown") from None

@@ -39,12 +39,12 @@ from raftlog.server.http.routing import (
     Route,
     TargetMachine,
     check_query,
-    convert,
     json_response,
     raise_if_denied,
     with_named_variant,
 )
 from raftlog.server.services.routing import has_method, methods_of
+from raftlog.util.event_loop import thread_if_large
 
 
 def v1_call_routes(machines: HttpMachines) -> Sequence[Route]:
@@ -61,7 +61,7 @@ def v1_call_routes(machines: HttpMachines) -> Sequence[Route]:
         raise_if_denied(request[PERMIT].why_denied_within(role_for(method), machine.name))
         check_query(request, CALL_PARAMETERS)
         try:
-            arguments = await convert(len(content), lambda: read_arguments(method, content))
+            arguments = await thread_if_large(len(content), lambda: read_arguments(method, content))
         except BadJson as error:
             raise HttpRefused(400, f"{method.call.where}: {error}", fields={"path": error.path}) from None
         try:

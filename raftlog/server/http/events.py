@@ -22,10 +22,10 @@ from raftlog.server.http.routing import (
     Route,
     TargetMachine,
     check_query,
-    convert,
     raise_if_denied,
     with_named_variant,
 )
+from raftlog.util.event_loop import thread_if_large
 from raftlog.util.text import describe_error
 
 
@@ -66,7 +66,7 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
                 while True:
                     batch = await events.batch()
                     size = len(msgspec.msgpack.encode(batch.events)) if v1 else 0
-                    yield await convert(
+                    yield await thread_if_large(
                         size, partial(_format, batch, format_position, _form if v1 else _fields)
                     )
             except StopAsyncIteration:

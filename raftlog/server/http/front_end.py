@@ -41,11 +41,11 @@ from raftlog.server.http.routing import (
     Route,
     TargetMachine,
     check_query,
-    convert,
     raise_if_denied,
     with_named_variant,
 )
 from raftlog.server.services.routing import methods_of
+from raftlog.util.event_loop import thread_if_large
 from raftlog.util.text import describe_error
 
 P = ParamSpec("P")
@@ -113,7 +113,7 @@ class FrontEndNode:
         async def chunks() -> AsyncGenerator[bytes, None]:
             try:
                 async for event in events:
-                    yield await convert(len(msgspec.msgpack.encode(event)), partial(encode, *event))
+                    yield await thread_if_large(len(msgspec.msgpack.encode(event)), partial(encode, *event))
             finally:
                 await events.aclose()
 
@@ -213,7 +213,9 @@ class FrontEndRoutes:
             match = await router.resolve(request)
             if isinstance(match.http_exception, web.HTTPNotFound):
                 continue
-            if all(router is not other for other in plain) and (match.http_exception is None or wrong_method is None):
+            if all(router is not other for other in plain) and (
+                match.http_exception is None or wrong_method is None
+            ):
                 request[TYPED_ERRORS] = True
             if match.http_exception is None:
                 request.match_info.update(match)

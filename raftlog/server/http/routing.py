@@ -1,9 +1,8 @@
 """Shared pieces of the HTTP handlers: `Route`, error and JSON responses, and the lookup of state machines."""
 
-import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, replace
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 from urllib.parse import unquote
 
 import msgspec
@@ -24,7 +23,6 @@ from raftlog.server.services.routing import (
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import printable
 
-T = TypeVar("T")
 STILL_ALLOWED: web.RequestKey[Callable[[], object]] = web.RequestKey("still allowed")
 """Request key of a function that raises `HttpRefused` if the caller has lost the role; for long responses."""
 CALLER_ROLE: web.RequestKey[AccessRole] = web.RequestKey("role")
@@ -37,7 +35,6 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 PREFIX = "/machines/"
 """The prefix of paths that name a state machine, as in `/machines/shop/call/sell`."""
 _NAME = "raftlog_machine"
-_INLINE_BYTES = 32 << 10
 ERROR_TYPES = {
     400: "invalid_request",
     401: "unauthenticated",
@@ -135,11 +132,6 @@ def check_query(request: web.Request, names: Collection[str], *, repeatable: Col
             raise HttpRefused(400, f"unknown URL parameter {name!r}; expected {known}", fields={"path": name})
         if name not in repeatable and len(request.query.getall(name)) > 1:
             raise HttpRefused(400, f"the URL has the parameter {name!r} twice", fields={"path": name})
-
-
-async def convert(size: int, work: Callable[[], T]) -> T:
-    """Convert `size` bytes from or to the JSON form: on a thread if that could delay the node's heartbeats."""
-    return work() if size <= _INLINE_BYTES else await asyncio.to_thread(work)
 
 
 class TargetMachine(NamedTuple):

@@ -6,7 +6,9 @@ Also defines `CallRefused`, with which all unary services reject a request.
 from collections.abc import Sequence
 from enum import Enum
 from functools import partial
+from typing import Any
 
+import msgspec
 from google.protobuf.message import DecodeError
 
 from raftlog.core.entry import Command
@@ -22,19 +24,33 @@ from raftlog.machine.calls import (
     result_json,
 )
 from raftlog.machine.directory import NoSuchMachine
-from raftlog.machine.result import Kind, Result, result_too_large
-from raftlog.machine.typed_machine import Machine
+from raftlog.machine.idempotency import FIRST_KEY_ID, key_fields
+from raftlog.machine.json_calls import error_fields, read_arguments, read_words, result_form, signature_of
+from raftlog.machine.method import Method
+from raftlog.machine.result import Kind, Result, refusal, result_too_large
+from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.node import Node
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.responses import too_large
-from raftlog.server.services.routing import MachineNotReady, find_by_method, has_method, name_of
+from raftlog.server.services.routing import (
+    MachineNotReady,
+    find_by_method,
+    find_machine,
+    has_method,
+    name_of,
+    running_machines,
+)
 from raftlog.transport.client.consistency import Level
-from raftlog.util.event_loop import future_of_callback
+from raftlog.util.event_loop import future_of_callback, thread_if_large
 from raftlog.util.picklable_error import Portable
+from raftlog.util.text import describe_error
 
 _USER_MACHINE = 1
+_NO_KEYS_YET = refusal(
+    Kind.FAILED, "idempotency keys work once every node is upgraded, so nothing was changed"
+)
 
 
 class Code(Enum):
@@ -70,13 +86,29 @@ async def answer_call(
     request = _decode(encoded)
     if not node.cluster_id:
         raise CallRefused(Code.FAILED_PRECONDITION, "this node has not been initialised: run `raftlog init`")
+    if request.list_methods:
+        return pb.CallReply(
+            outcome=pb.OUTCOME_OK, methods=_methods(node, request.machine, permit)
+        ).SerializeToString()
+    if request.HasField("json"):
+        if (
+            request.method
+            or request.body
+            or request.client_id
+            or (request.json.arguments and request.json.words)
+        ):
+            raise CallRefused(
+                Code.INVALID_ARGUMENT,
+                "with `json`, give no `method`, `body` or `client_id`, and `arguments` or `words`",
+            )
+        request.method = request.json.method
     group = request.group = _group(node, machine, request)
     if not node.serves(group):
         raise CallRefused(Code.INVALID_ARGUMENT, f"this node has no group {group}")
     if group != META_GROUP:
         kind = node.machines.class_of(group)
         machine = kind if kind is not None and issubclass(kind, Machine) else None
-    query, body = _body(machine, request)
+    query, body = await thread_if_large(request.json.ByteSize(), partial(_body, machine, request))
     role = AccessRole.READ if query else AccessRole.WRITE
     if permit is not None and (denial := permit.why_call_denied(role, name_of(node, group), machine, body)):
         raise CallRefused(Code.PERMISSION_DENIED, denial)
@@ -84,8 +116,15 @@ async def answer_call(
         size, limit = len(body), limits.command_bytes
         raise CallRefused(Code.INVALID_ARGUMENT, f"{size} bytes are over the limit of {limit} for one call")
     version = machine.version if machine is not None and request.method else 1
-    result = await (_query(node, request, body) if query else _execute(node, request, version, body))
-    reply = _reply(machine, request, result)
+    if key := request.json.idempotency_key:
+        request.client_id, request.sequence, request.answered_below = key_fields(key, body)
+    result = await (_query(node, request, body) if query else _execute(node, request, version, body, permit))
+    may_retry = result.kind is Kind.FAILED
+    if key and result.kind is Kind.SESSION_EXPIRED:  # the group took the key for the id of a session
+        result = _NO_KEYS_YET
+    size = len(result.body) if request.HasField("json") else 0
+    reply = await thread_if_large(size, partial(_reply, machine, request, result))
+    reply.may_retry = may_retry
     # Make the reply fit into one message: first drop the duplicate encoding, then the result itself.
     if reply.result_json and reply.ByteSize() > limits.frame_bytes:
         reply.body = b""  # it repeats `result_json`
@@ -118,9 +157,37 @@ def _group(node: Node, first: type[Machine] | None, request: pb.CallRequest) -> 
     try:
         return find_by_method(node, request.machine, request.method).group
     except MachineNotReady as error:
-        raise CallRefused(Code.UNAVAILABLE, str(error)) from None
+        # A caller cannot tell UNAVAILABLE from a lost response, but released callers expect that code.
+        code = Code.FAILED_PRECONDITION if request.HasField("json") else Code.UNAVAILABLE
+        raise CallRefused(code, str(error)) from None
     except NoSuchMachine as error:
         raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
+
+
+def _methods(node: Node, name: str, permit: Permit | None) -> list[pb.MethodInfo]:
+    """Describe the methods of the named state machine, or of all that the caller may read."""
+    try:
+        machines = [find_machine(node, name, lambda _: True, "")] if name else running_machines(node)
+    except NoSuchMachine as error:
+        code = Code.UNAVAILABLE if isinstance(error, MachineNotReady) else Code.INVALID_ARGUMENT
+        raise CallRefused(code, str(error)) from None
+    methods = []
+    for machine in machines:
+        denial = None if permit is None else permit.why_denied_within(AccessRole.READ, machine.name)
+        if denial and name:
+            raise CallRefused(Code.PERMISSION_DENIED, denial)
+        if denial is None and issubclass(machine.kind, Machine):
+            methods += [
+                pb.MethodInfo(
+                    machine=machine.name,
+                    name=method.name,
+                    kind="query" if is_query(method) else "command",
+                    signature=signature_of(method),
+                    summary=(method.__doc__ or "").strip().partition("\n")[0],
+                )
+                for method in machine_methods(machine.kind).values()
+            ]
+    return methods
 
 
 def _body(machine: type[Machine] | None, request: pb.CallRequest) -> tuple[bool, bytes]:
@@ -137,6 +204,8 @@ def _body(machine: type[Machine] | None, request: pb.CallRequest) -> tuple[bool,
         )
     try:
         method = method_named(machine, request.method)
+        if request.HasField("json"):
+            return is_query(method), _json_body(method, request.json)
         return is_query(method), method.call.encode(
             *decode_arguments(method, request.arguments_json.encode())
         )
@@ -144,14 +213,28 @@ def _body(machine: type[Machine] | None, request: pb.CallRequest) -> tuple[bool,
         raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
 
 
-async def _execute(node: Node, request: pb.CallRequest, version: int, body: bytes) -> Result:
+def _json_body(method: Method[..., ..., Any], call: pb.JsonCall) -> bytes:
+    try:
+        arguments = (
+            read_words(method, call.words) if call.words else read_arguments(method, call.arguments.encode())
+        )
+        return method.call.encode(*arguments)
+    except (TypeError, ValueError) as error:
+        raise ArgumentsRefused(f"{error}; the method is {signature_of(method)}") from None
+
+
+async def _execute(
+    node: Node, request: pb.CallRequest, version: int, body: bytes, permit: Permit | None
+) -> Result:
     group = GroupId(request.group)
-    answered_below = min(request.answered_below, request.sequence)
+    has_key = request.client_id >= FIRST_KEY_ID
+    answered_below = request.answered_below if has_key else min(request.answered_below, request.sequence)
     command = Command(request.client_id, request.sequence, answered_below, _USER_MACHINE, version, body)
     refused = node.check(group, command)
     if refused is not None:
         return Result(Kind.FAILED, refused.body)
-    results: Sequence[Result] = await future_of_callback(partial(node.submit, group, [command]))
+    commands = [command] if permit is None else permit.authenticate([command])
+    results: Sequence[Result] = await future_of_callback(partial(node.submit, group, commands))
     return results[0]
 
 
@@ -174,6 +257,8 @@ async def _query(node: Node, request: pb.CallRequest, body: bytes) -> Result:
 def _reply(machine: type[Machine] | None, request: pb.CallRequest, result: Result) -> pb.CallReply:
     method = method_named(machine, request.method) if request.method and machine is not None else None
     if result.kind in (Kind.OK, Kind.ERROR):
+        if method is not None and request.HasField("json"):
+            return _json_reply(method, result)
         outcome = pb.OUTCOME_OK if result.kind is Kind.OK else pb.OUTCOME_ERROR
         text = "" if method is None else result_json(method, result)
         return pb.CallReply(outcome=outcome, result_json=text, body=result.body)
@@ -184,8 +269,26 @@ def _reply(machine: type[Machine] | None, request: pb.CallRequest, result: Resul
         case CallFailed():
             outcome = pb.OUTCOME_FAILED
         case _:
-            outcome = pb.OUTCOME_ERROR
+            outcome = pb.OUTCOME_FAULT
     leader = f" (ask {error.refusal.leader})" if error.refusal.leader else ""
     return pb.CallReply(
         outcome=outcome, reason=f"{error.refusal.reason if method is None else error}{leader}"
     )
+
+
+def _json_reply(method: Method[..., ..., Any], result: Result) -> pb.CallReply:
+    """Return the reply with a value, or with a declared error's `type` and `fields`, in the JSON form."""
+    try:
+        if result.kind is Kind.OK:
+            data = result_form(method).write(method.call.decode_result(result.body))
+            return pb.CallReply(outcome=pb.OUTCOME_OK, result_json=msgspec.json.encode(data).decode())
+        declared = method.call.decode_error(result.body)
+        text = msgspec.json.encode(
+            {"type": type(declared).__name__, "fields": error_fields(declared)}
+        ).decode()
+        return pb.CallReply(outcome=pb.OUTCOME_ERROR, result_json=text, reason=str(declared))
+    except Exception as error:  # noqa: BLE001 - user code: a retried call would stop one node after another
+        reason = (
+            f"{method.call.where} ran, but its result does not match its annotation: {describe_error(error)}"
+        )
+        return pb.CallReply(outcome=pb.OUTCOME_FAULT, reason=reason)

@@ -52,4 +52,7 @@ def test_arguments_are_an_object_or_nothing():
 
 
 def test_a_signature_has_its_defaults_as_json():
-    assert signature_of(KeyValue.scan) == 'scan(prefix: str = "", after: str | None = null, limit: int = 1000) -> Page'
+    assert (
+        signature_of(KeyValue.scan)
+        == 'scan(prefix: str = "", after: str | None = null, limit: int = 1000) -> Page'
+    )

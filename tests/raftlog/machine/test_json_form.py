@@ -119,7 +119,11 @@ def test_input_may_have_other_spellings(annotation, text, value):
 @pytest.mark.parametrize(
     "annotation, text, message",
     [
-        (Order, '{"lines": [{"item": "a", "cont": 1}]}', "lines[0].cont: unknown field; expected item, count"),
+        (
+            Order,
+            '{"lines": [{"item": "a", "cont": 1}]}',
+            "lines[0].cont: unknown field; expected item, count",
+        ),
         (Order, '{"lines": []}', "payment: missing"),
         (Order, '{"lines": [], "payment": {"number": "7"}}', 'payment.type: expected one of "card", "cash"'),
         (Card, '{"type": "cash", "number": "7"}', 'type: expected "card", got "cash"'),
@@ -153,4 +157,8 @@ def test_bad_input_names_its_place_and_cause(annotation, text, message):
 def test_the_order_of_keys_does_not_change_the_value():
     form = form_of(dict[str, dict[int, int]])
     first, second = b'{"a": {"10": 1, "9": 2}, "b": {}}', b'{"b": {}, "a": {"9": 2, "10": 1}}'
-    assert repr(form.read(parse_json(first))) == repr(form.read(parse_json(second))) == "{'a': {9: 2, 10: 1}, 'b': {}}"
+    assert (
+        repr(form.read(parse_json(first)))
+        == repr(form.read(parse_json(second)))
+        == "{'a': {9: 2, 10: 1}, 'b': {}}"
+    )

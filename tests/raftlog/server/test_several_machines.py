@@ -98,7 +98,9 @@ async def test_events_and_the_description_cover_all_machines(tmp_path):
         assert set(re.findall(r'#/components/schemas/([^"]+)', text)) <= set(schemas)
         assert schemas["shop.put_arguments"]["required"] != schemas["kv.put_arguments"]["required"]
         alone = await (await http.get("/machines/purse/openapi.json")).json()
-        assert set(alone["paths"]) == {"/machines/purse/call/add", "/machines/purse/call/read"}
+        assert set(alone["paths"]) == {
+            f"/machines/purse/{route}/{name}" for route in ("call", "v1") for name in ("add", "read")
+        }
 
 
 @pytest.mark.medium

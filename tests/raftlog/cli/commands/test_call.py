@@ -51,4 +51,6 @@ def test_without_a_method_the_methods_are_listed(call):
     listing = call().out
     assert "place(order: Order, rush: bool = false) -> int" in listing
     assert "put(key: str, value: bytes) -> int" in listing
-    assert {method["machine"] for method in json.loads(call("--machine", "store", "--json").out)["methods"]} == {"store"}
+    assert {
+        method["machine"] for method in json.loads(call("--machine", "store", "--json").out)["methods"]
+    } == {"store"}

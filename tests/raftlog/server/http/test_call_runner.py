@@ -53,7 +53,14 @@ async def test_calls_have_names_and_errors_have_one_shape(tmp_path):
             ("POST", "/v1/no/such", {}, 404, "not_found", "no"),
             ("POST", "/machines/other/v1/add", {}, 404, "not_found", "no"),
             ("PUT", "/v1/add", {}, 405, "method_not_allowed", "no"),
-            ("POST", "/v1/weigh", {"json": {"weights": {"a" * 1_040_000: 1, "b" * 9000: 1}}}, 413, "too_large", "no"),
+            (
+                "POST",
+                "/v1/weigh",
+                {"json": {"weights": {"a" * 1_040_000: 1, "b" * 9000: 1}}},
+                413,
+                "too_large",
+                "no",
+            ),
             ("POST", "/v1/add", {"data": io.BytesIO(bytes(3 << 20))}, 413, "too_large", "no"),
             ("POST", "/v1/fail", {}, 500, "fault", "yes"),
         ]:

@@ -45,12 +45,12 @@ def test_encoded_bodies_are_passed_on_unchanged() -> None:
     assert (reply.outcome, reply.body) == (pb.OUTCOME_OK, b"\x00")
 
 
-def test_commands_that_raise_have_the_outcome_error() -> None:
+def test_only_a_declared_error_has_the_outcome_error() -> None:
     reply = ask(pb.CallRequest(method="add", arguments_json='["taken"]'))
     assert reply.outcome == pb.OUTCOME_ERROR
     assert json.loads(reply.result_json) == {"error": "Taken", "by": "taken"}
     reply = ask(pb.CallRequest(method="add", arguments_json='["break"]'))
-    assert reply.outcome == pb.OUTCOME_ERROR
+    assert reply.outcome == pb.OUTCOME_FAULT
     assert "broke" in reply.reason
 
 
@@ -59,12 +59,12 @@ def test_an_answer_larger_than_a_message_reports_that_the_command_happened() -> 
     limits = ServiceLimits(command_bytes=100, frame_bytes=2_000)
     for result, outcome in (
         (Result(Kind.OK, bytes(1_950)), pb.OUTCOME_OK),
-        (Result(Kind.OK, bytes(2_000)), pb.OUTCOME_ERROR),
+        (Result(Kind.OK, bytes(2_000)), pb.OUTCOME_FAULT),
     ):
         node.intercept = refuse(result)
         reply = ask(pb.CallRequest(body=Register.add.call.encode("x")), node, limits)
         assert reply.outcome == outcome
-        assert ("it happened" in reply.reason) == (outcome == pb.OUTCOME_ERROR)
+        assert ("it happened" in reply.reason) == (outcome == pb.OUTCOME_FAULT)
 
 
 KINDS = [
