@@ -219,7 +219,7 @@ async def watch(node: FrontEndNode, request: web.Request) -> web.StreamResponse:
 async def _watch_events(
     client: Client, prefix: str, start: Position | Now | None
 ) -> AsyncGenerator[tuple[str, object, str], None]:
-    """Yield each event's name, data and id. Until `ready` the id is empty, so that a reconnecting client starts over."""
+    """Yield each event's name, data and id. Until `ready` the id is empty, so a reconnecting client starts over."""
     while True:
         scan, is_ready = InitialScan(), start is not None
         while start is None:

@@ -8,10 +8,9 @@ import pytest
 from aiohttp import web
 from yarl import URL
 
-from raftlog import Context, MachineError, command
+from raftlog import Context, Machine, MachineError, command
 from raftlog.server.http.front_end import _load
 from statemachines.kv import KeyTooLong, KeyValue
-from statemachines.sql import Sql
 from tests.raftlog.server.http.test_call_runner import served
 
 pytestmark = [pytest.mark.real, pytest.mark.medium]
@@ -196,7 +195,10 @@ def test_a_class_has_the_routes_of_both_bases_unless_it_opts_out():
     class Closed(KeyValue):
         http_front_end = ""
 
-    for bases in ((KeyValue, Sql), (Sql, KeyValue)):
+    class Other(Machine):
+        http_front_end = Guarded.http_front_end
+
+    for bases in ((KeyValue, Other), (Other, KeyValue)):
         both = type("Both", bases, {})
-        assert {("GET", "/db/query"), ("GET", "/kv")} <= _load(both).keys()
+        assert {("POST", "/v1/count"), ("GET", "/kv")} <= _load(both).keys()
     assert not _load(Closed)

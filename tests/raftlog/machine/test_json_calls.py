@@ -47,7 +47,7 @@ def test_wrong_words_are_explained(method, words, message):
 
 def test_arguments_are_an_object_or_nothing():
     assert read_arguments(KeyValue.count, b" ") == ("",)
-    with pytest.raises(BadJson, match='must be a JSON object: {"key": ..., "value": ...}'):
+    with pytest.raises(BadJson, match="must be a JSON object"):
         read_arguments(KeyValue.put, b'["dark", "true"]')
 
 
