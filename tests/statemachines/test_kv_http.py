@@ -1,5 +1,6 @@
 """The REST routes of the key-value store."""
 
+import asyncio
 import itertools
 import json
 from urllib.parse import quote
@@ -109,8 +110,8 @@ def model(verb, exists, if_match, if_none_match):
 async def test_preconditions_follow_the_rfc(tmp_path):
     tags = [None, "*", '"V"', 'W/"V"', '"0"', '"a,b", "99999", "V"', '"99998", "99999"']
     async with served(tmp_path, KeyValue) as http:
-        cases = itertools.product(("GET", "PUT", "DELETE"), (True, False), tags, tags)
-        for number, (verb, exists, *conditions) in enumerate(cases):
+
+        async def check(number, verb, exists, *conditions):
             path = f"/kv/{number}"
             version = (await (await http.put(path, data=b"old")).json())["version"] if exists else 1
             named = zip(("If-Match", "If-None-Match"), conditions, strict=True)
@@ -122,6 +123,9 @@ async def test_preconditions_follow_the_rfc(tmp_path):
             after = await http.get(path)
             changed = {"PUT": b"new", "DELETE": None} if status < 300 else {}
             assert (await after.read() if after.ok else None) == changed.get(verb, b"old" if exists else None)
+
+        cases = itertools.product(("GET", "PUT", "DELETE"), (True, False), tags, tags)
+        await asyncio.gather(*(check(number, *case) for number, case in enumerate(cases)))
         for text in ("", "abc", '"1" "2"', '"1", *'):
             assert (await http.put("/kv/k", headers={"If-Match": text})).status == 400
 

@@ -56,7 +56,7 @@ async def test_calls_have_names_and_errors_have_one_shape(tmp_path):
             (
                 "POST",
                 "/v1/weigh",
-                {"json": {"weights": {"a" * 1_040_000: 1, "b" * 9000: 1}}},
+                {"data": io.BytesIO(b'{"weights": {"%b": 1}}' % (b"a" * 2**20))},
                 413,
                 "too_large",
                 "no",
