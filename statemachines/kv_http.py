@@ -27,6 +27,7 @@ from raftlog import (
 from statemachines.kv import (
     MAX_OPERATIONS,
     MAX_TTL,
+    BulkDeleted,
     Changed,
     Delete,
     Get,
@@ -42,6 +43,7 @@ from statemachines.kv_watch import InitialScan
 _ENTITY_TAG = re.compile(r'[ \t,]*(?:(W/)?"([^"]*)"|([0-9]+))[ \t]*(?:,[ \t,]*|\Z)')
 """One item of a list of entity tags. A bare number counts too, as a shell strips unescaped quotes."""
 _VERSION = re.compile(r"[1-9][0-9]{0,18}")
+_WATCHED: tuple[type[Changed | BulkDeleted], ...] = Changed, BulkDeleted
 _RAW_HEADERS = {"Content-Security-Policy": "sandbox; default-src 'none'; frame-ancestors 'none'"}
 """Together with the content type and the port's `nosniff`, this keeps a value from running in the console's origin."""
 
@@ -202,8 +204,8 @@ async def delete_prefix(node: FrontEndNode, request: web.Request) -> web.Respons
 async def watch(node: FrontEndNode, request: web.Request) -> web.StreamResponse:
     """Stream the current values of the keys with a prefix, and then their changes, as server-sent events.
 
-    A stream that resumes from `Last-Event-ID` or `from` has only the changes. If those are no longer kept, it starts
-    again with `reset`.
+    A stream that resumes from `Last-Event-ID` or `from` has only the changes. If those are no longer kept, or
+    after a command has deleted over 1,000 keys, the stream starts again with `reset`.
     """
     prefix, text = (
         request.query.get("prefix", ""),
@@ -219,7 +221,10 @@ async def watch(node: FrontEndNode, request: web.Request) -> web.StreamResponse:
 async def _watch_events(
     client: Client, prefix: str, start: Position | Now | None
 ) -> AsyncGenerator[tuple[str, object, str], None]:
-    """Yield each event's name, data and id. Until `ready` the id is empty, so a reconnecting client starts over."""
+    """Yield each event's name, data and id. Until `ready` the id is empty, so a reconnecting client starts over.
+
+    `Watch.batches` would hold the whole prefix in the node's memory, and yields nothing while no key changes.
+    """
     while True:
         scan, is_ready = InitialScan(), start is not None
         while start is None:
@@ -230,7 +235,7 @@ async def _watch_events(
                 yield "changes", Changes(tuple(values)), ""
             start = scan.start if scan.whole else None
         with suppress(Compacted):
-            async with client.subscribe(Changed, start=start, prefix=prefix) as events:
+            async with client.subscribe(*_WATCHED, start=start, prefix=prefix) as events:
                 while True:
                     if not is_ready and (is_ready := scan.passed(events.position)):
                         yield "ready", Marker(), str(events.position)
@@ -238,7 +243,10 @@ async def _watch_events(
                         batch = await events.batch()
                     except StopAsyncIteration:  # the node is stopping
                         return
-                    pairs = zip(batch.events, batch.places, strict=True)
+                    changed = [event for event in batch.events if isinstance(event, Changed)]
+                    if len(changed) < len(batch.events):
+                        break  # a bulk deletion, whose single changes would arrive over many later commands
+                    pairs = zip(changed, batch.places, strict=True)
                     changes = tuple(change for change, at in pairs if not scan.shows(change.key, at))
                     yield (
                         "changes" if changes else "",

@@ -12,6 +12,7 @@ from yarl import URL
 from raftlog import Context, Machine, MachineError, command
 from raftlog.server.http.front_end import _load
 from statemachines.kv import KeyTooLong, KeyValue
+from tests.raftlog.server.access.test_access_control import change_list, guarded, http_of
 from tests.raftlog.server.http.test_call_runner import served
 
 pytestmark = [pytest.mark.real, pytest.mark.medium]
@@ -162,7 +163,37 @@ async def test_a_watch_has_current_values_then_whole_transactions_and_resumes(tm
         async with http.get("/kv-watch?from=now") as stream:
             await http.put("/kv/new", data="3")
             assert (await next_event(stream))[2] == [("new", "3")]
+        await http.post(
+            "/v1/put_many", json={"puts": [{"key": f"many/{n}", "value": ""} for n in range(1001)]}
+        )
+        async with http.get("/kv-watch?prefix=many/") as stream:
+            assert [len((await next_event(stream))[2]) for _ in range(4)] == [0, 1000, 1, 0]
+            await http.delete("/kv?prefix=many/")
+            assert [(await next_event(stream))[0] for _ in range(2)] == ["reset", "ready"]
         assert (await http.get("/kv-watch?from=then")).status == 400
+
+
+async def test_a_role_for_a_prefix_covers_only_its_keys(tmp_path):
+    async with guarded(tmp_path) as server, http_of(server, tmp_path, "app") as http:
+        assert (await (await http.get("/kv/app/a")).json())["type"] == "unauthenticated"
+        change_list(server, tmp_path, app=["write:kv/app/*"])
+        for verb, path in [
+            ("PUT", "/kv/{}a"),
+            ("GET", "/kv/{}a"),
+            ("GET", "/kv?prefix={}"),
+            ("GET", "/kv-watch?prefix={}"),
+            ("GET", "/v1/events?prefix={}"),
+            ("GET", "/events?prefix={}"),
+            ("DELETE", "/kv?prefix={}"),
+        ]:
+            for prefix, status in (("app/", 200), ("app", 403)):
+                async with http.request(verb, path.format(prefix)) as response:
+                    assert response.status == status, (verb, path, prefix)
+        async with http.get("/kv-watch?prefix=app/&from=now") as stream:
+            change_list(server, tmp_path, app=["read:kv/other/*"])
+            async with http_of(server, tmp_path, "admin") as admin:
+                await admin.put("/kv/app/secret")
+            assert b"secret" not in await stream.read()
 
 
 class Frozen(MachineError):
