@@ -10,7 +10,7 @@ On the nodes:
 In clients:
 - `dbapi`, `sqlalchemy_dialect`, `sqlalchemy_async`, `django`: database drivers.
 - `changes`: the stream of row changes.
-- `cli`, `script_runner`, `dump`, `csv_import`: the shell, scripts, dumps and CSV import.
+- `cli`, `script_runner`, `dump`, `csv_import`, `csv_output`: the shell, scripts, dumps and CSV files.
 """
 
 from statemachines.sql.errors import SqlError

@@ -33,6 +33,7 @@ from raftlog import (
 from statemachines.cli_arguments import TextCommand, level_option
 from statemachines.sql import Blob, Rows, Sql, SqlError, Statement, Value
 from statemachines.sql.csv_import.importer import CannotImport, import_csv
+from statemachines.sql.csv_output import CsvPrinter
 from statemachines.sql.dump import dump_file, read_script
 from statemachines.sql.script_runner import ScriptRunner, StatementRejected
 from statemachines.sql.subscribers import INTERNAL_TABLES
@@ -59,6 +60,11 @@ _MAX_LOCK_WAIT = 70.0
 _EPILOG = """\
 Results: --json prints a list with the `columns`, `rows`, `changes` and `last_id` of each statement. A blob is
 {"base64": ...}. If a statement fails, the list has the earlier results, and the error follows on the next line.
+
+--csv prints each result with a header, in UTF-8, and an empty line between results. NULL is an empty cell (or "" if
+it is the only cell), an empty text is "", and a blob is x'00ff'. Text that begins with =, +, -, @, a tab or a
+carriage return gets a leading apostrophe, so that spreadsheets do not run it as a formula. `.import` reads the output
+back, but keeps these apostrophes, reads blobs as text and skips rows of only NULL: use `.dump` for an exact copy.
 
 Writes wait for the write lock of an open transaction, and go ahead without the lock after 70 seconds. Consecutive
 writes may be sent in one request. If its response is lost, the shell names these statements: all or none have run.
@@ -106,9 +112,12 @@ time. If a constraint, Ctrl-C or a timeout stops the import, delete the inserted
 @click.option(
     "--file", "file", type=click.File("rb"), help="Run the statements in a file; - is standard input."
 )
+@click.option("--csv", is_flag=True, help="Print results as CSV, for spreadsheets.")
 @level_option
 @click.pass_obj
-def sql(raftlog: Invocation, statements: tuple[str, ...], file: BinaryIO | None, level: Level) -> None:
+def sql(
+    raftlog: Invocation, statements: tuple[str, ...], file: BinaryIO | None, level: Level, csv: bool = False
+) -> None:
     """Run SQL STATEMENTS on a replicated SQLite database, or read them from a file or standard input.
 
     On a terminal and without statements, start an interactive shell. The cluster must serve the state machine
@@ -119,12 +128,14 @@ def sql(raftlog: Invocation, statements: tuple[str, ...], file: BinaryIO | None,
         statements, file = (), sys.stdin.buffer
     if statements and file is not None:
         raise click.UsageError("give the statements either as arguments or with --file")
+    if csv and raftlog.json:
+        raise click.UsageError("give --csv or --json, not both")
     if statements == (".help",):
         click.echo(_HELP)
         return
     try:
         with raftlog.connect(Sql) as client:
-            shell = Shell(client, level, raftlog)
+            shell = Shell(client, level, raftlog, csv=csv)
             if statements and statements[0].startswith("."):
                 shell.command(statements)
             elif file is None and not statements and sys.stdin.isatty():
@@ -176,15 +187,41 @@ def _words(command: str) -> list[str]:
 class Shell:
     """Runs SQL statements and dot commands, and prints their results."""
 
-    def __init__(self, client: BlockingClient, level: Level, raftlog: Invocation) -> None:
+    def __init__(
+        self, client: BlockingClient, level: Level, raftlog: Invocation, *, csv: bool = False
+    ) -> None:
         self._client = client if raftlog.past else cast(BlockingCalls, LockingClient(client))
         self._reader = client.at(level)
         self._raftlog = raftlog
+        self._csv = CsvPrinter() if csv else None
         self._runner = self._new_runner()
 
     def _new_runner(self) -> ScriptRunner:
-        show = _print_nothing if self._raftlog.json else _print
-        return ScriptRunner(self._client, self._reader, show, with_ids=self._raftlog.json)
+        return ScriptRunner(self._client, self._reader, self._print, with_ids=self._raftlog.json)
+
+    def _print(self, statements: Sequence[str], answers: Sequence[Rows]) -> None:
+        """Print each result set, followed by the total number of changed rows."""
+        if self._raftlog.json:
+            return  # all results are printed at the end
+        for rows in answers:
+            if rows.columns and self._csv:
+                self._csv.print(rows)
+            elif rows.columns:
+                for line in _table(rows):
+                    click.echo(line)
+        pairs = zip(statements, answers, strict=True)
+        changes = [
+            rows.changes for statement, rows in pairs if _CHANGES.match(statement) and not rows.columns
+        ]
+        if changes:
+            self._summarize(None, f"{sum(changes):,} row{'s'[sum(changes) == 1 :]} changed")
+
+    def _summarize(self, value: object, words: str) -> None:
+        """Print what a statement or command did. With `--csv`, standard output is reserved for the data."""
+        if self._csv:
+            click.echo(words, err=True)
+        else:
+            self._raftlog.answer(value, words)
 
     def run(self, script: str, *, typed: bool = False) -> None:
         """Run a script's statements and dot commands in order.
@@ -227,6 +264,10 @@ class Shell:
         finally:
             for note in self._runner.notes:
                 click.echo(printable(note), err=True)
+            if self._csv and self._csv.escaped:
+                note = "cells that got a leading apostrophe, so that spreadsheets do not run them as formulas"
+                click.echo(f"{note}: {self._csv.escaped:,}", err=True)
+                self._csv.escaped = 0
             if self._raftlog.json:
                 self._raftlog.answer([_as_json(rows) for rows in answers], None)
 
@@ -256,7 +297,7 @@ class Shell:
                     )
                 case [".import", file, table, *encoding] if len(encoding) < 2:
                     summary = import_csv(self._client, Path(file), table, *encoding)
-                    self._raftlog.answer(summary, str(summary))
+                    self._summarize(summary, str(summary))
                 case [".dump"]:
                     for line in dump_file(self._reader.call(Sql.file)):
                         click.echo(printable(line) if sys.stdout.isatty() else line)
@@ -265,7 +306,7 @@ class Shell:
                     with open(file, "xb") as target:
                         target.write(content)
                     size = len(content)
-                    self._raftlog.answer({"file": file, "bytes": size}, f"wrote {size:,} bytes")
+                    self._summarize({"file": file, "bytes": size}, f"wrote {size:,} bytes")
                 case _:
                     raise StatementRejected(f"{shlex.join(words)} is not a command: .help lists the commands")
         except SqlError as error:
@@ -353,22 +394,6 @@ class LockingClient:
             self._client.options(level=Level.LOCAL, deadline=1.0).call(Sql.leave, writer)
             return True
         return False
-
-
-def _print_nothing(statements: Sequence[str], answers: Sequence[Rows]) -> None:
-    """Print nothing: with `--json`, all results are printed at the end."""
-
-
-def _print(statements: Sequence[str], answers: Sequence[Rows]) -> None:
-    """Print each result set as a table, followed by the total number of changed rows."""
-    for rows in answers:
-        if rows.columns:
-            for line in _table(rows):
-                click.echo(line)
-    pairs = zip(statements, answers, strict=True)
-    changes = [rows.changes for statement, rows in pairs if _CHANGES.match(statement) and not rows.columns]
-    if changes:
-        click.echo(f"{sum(changes):,} row{'s'[sum(changes) == 1 :]} changed")
 
 
 def _table(rows: Rows) -> Iterator[str]:

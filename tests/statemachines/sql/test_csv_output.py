@@ -1,0 +1,63 @@
+"""`raftlog sql --csv`: the format, text that looks like a formula, and the round trip through `.import`."""
+
+import csv
+import io
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from raftlog import Level
+from statemachines.sql.cli import Shell
+from tests.statemachines.sql.test_cli import ShellClient
+from tests.support.processes import raftlog
+
+
+@pytest.fixture
+def run(capsysbinary):
+    """Run a script with `--csv` on one database, and return its standard output and standard error."""
+    client: Any = ShellClient()
+    invocation: Any = SimpleNamespace(json=False, past=None)
+
+    def run(script: str) -> tuple[str, str]:
+        Shell(client, Level.LINEARIZABLE, invocation, csv=True).run(script)
+        out, err = capsysbinary.readouterr()
+        return out.decode(), err.decode()
+
+    return run
+
+
+def test_each_type_has_its_notation(run) -> None:
+    out, err = run(
+        """select -5 a, -2.5 b, null c, '' d, x'00ff' e, 'NULL' f, 'ü,"' || char(10, 27) || '[1m' g"""
+    )
+    assert (out, err) == ('a,b,c,d,e,f,g\r\n-5,-2.5,,"",x\'00ff\',"NULL","ü,""\n\x1b[1m"\r\n', "")
+
+
+@pytest.mark.parametrize("text", ["=1+1", "+1", "-5", "@SUM(A1)", "\t=1", "\r=1", " =1", "\n=1", "\uff1d1"])
+def test_a_formula_stays_text_in_cells_and_column_names(run, text: str) -> None:
+    out, err = run(f"""select '{text}' as "{text}" """)
+    assert list(csv.reader(io.StringIO(out, newline=""))) == [[f"'{text}"]] * 2
+    assert err.endswith("formulas: 2\n")
+
+
+def test_only_result_sets_go_to_standard_output(run) -> None:
+    out, err = run(
+        "create table t (a); select * from t; insert into t values (null), (-9e999); select a b from t"
+    )
+    assert out == 'a\r\n\r\nb\r\n""\r\n"\'-inf"\r\n'
+    assert err.startswith("2 rows changed\n")
+
+
+def test_import_reads_the_output_back(run, tmp_path: Path) -> None:
+    run(r"""create table t (id integer, price real, name text); insert into t values
+        (-1, -2.5, 'a;b;c;d'), (2, null, ''), (3, 1e-7, null), (4, 1.125, 'NULL'), (5, 1e22, ' x '), (6, 0.1, '\N'),
+        (9223372036854775807, 3, 'say "hi",' || char(13, 10) || 'größe'), (8, 4, '007'), (9, 5, ' ')""")
+    (file := tmp_path / "t.csv").write_bytes(run("select * from t")[0].encode())
+    assert run(f".import {file} copy") == ("", "9 rows into copy\n")
+    assert run("select * from copy")[0].encode() == file.read_bytes()
+
+
+def test_csv_and_json_exclude_each_other() -> None:
+    assert raftlog("sql", "select 1", "--csv", "--json", "--node", "127.0.0.1:1").code == 2
