@@ -13,7 +13,8 @@ The public API, by task:
 - Subscribe to events: `Event`, `Subscription`, `Position`, `NOW`, `Compacted`, `HistoryChanged` (`raftlog docs
   events`).
 - Print untrusted text: `printable`. Read users' text files: `decode_text`, `read_lines`, `SqlScript`.
-- Parse durations and sizes like the command line does: `parse_duration`, `parse_size`, the flag type `Seconds`.
+- Parse and print durations and sizes like the command line does: `parse_duration`, `parse_size`, `format_duration`,
+  `format_size`, the flag type `Seconds`.
 - Define exceptions that can be pickled: `Portable`.
 - Run a state machine's background work in another process: `Worker`, `ParentProcess`.
 - Write a protocol front end: `OwnNode` (`raftlog docs topics`), or `FrontEndNode` for HTTP (`raftlog docs rqlite`).
@@ -92,7 +93,7 @@ if TYPE_CHECKING:
     from raftlog.sqlite.machine import SqlMachine
     from raftlog.sqlite.scripts import SqlScript
     from raftlog.transport.tls import TlsFiles
-    from raftlog.util.units import parse_duration, parse_size
+    from raftlog.util.units import format_duration, format_size, parse_duration, parse_size
     from raftlog.util.worker import ParentProcess, Worker, WorkerEnded
 else:  # Only what a state machine class needs is imported eagerly; the rest takes several times as long.
     __getattr__ = lazy_getattr(
@@ -132,6 +133,8 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "check_machine": "raftlog.checks.determinism",
             "check_upgrade": "raftlog.checks.upgrade",
             "disconnected": "raftlog.client",
+            "format_duration": "raftlog.util.units",
+            "format_size": "raftlog.util.units",
             "parse_duration": "raftlog.util.units",
             "parse_size": "raftlog.util.units",
         },
@@ -216,6 +219,8 @@ __all__ = [
     "decode_text",
     "disconnected",
     "encode_call",
+    "format_duration",
+    "format_size",
     "parse_duration",
     "parse_size",
     "parse_start",

@@ -1,10 +1,10 @@
-"""Argument parsing and flags shared by `raftlog kv` and `raftlog sql`."""
+"""Argument parsing, flags and output shared by `raftlog kv`, `raftlog sql` and `raftlog topics`."""
 
 import os
 import re
 import stat
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import BinaryIO, Generic, TypeVar
 
 import click
@@ -76,6 +76,12 @@ def piped_input(argument: str | None) -> BinaryIO | None:
     except (OSError, AttributeError):  # standard input is closed
         return None
     return None if is_device else sys.stdin.buffer
+
+
+def table_lines(rows: Sequence[Sequence[str]]) -> list[str]:
+    """Return one line per row, with the cells in left-aligned columns."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 
 
 level_option = click.option(

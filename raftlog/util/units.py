@@ -82,7 +82,11 @@ def parse_calendar_duration(text: str) -> CalendarDuration:
 
 
 def format_duration(seconds: float) -> str:
-    """Return a duration in words that `parse_duration` accepts, to the microsecond: `1 hour 30 minutes`."""
+    """Return a duration in words that `parse_duration` accepts, to the microsecond.
+
+    Example:
+        format_duration(5400)  # "1 hour 30 minutes"
+    """
     micros, words = round(seconds * 1_000_000), []
     for unit in ("d", "h", "min", "s", "ms", "us"):
         count, micros = divmod(micros, round(_SECONDS[unit] * 1_000_000))
@@ -118,7 +122,11 @@ def parse_size(text: str) -> int:
 
 
 def format_size(size: int) -> str:
-    """Return a size as `parse_size` accepts it, rounded to one decimal: `512 bytes`, `1.5 MiB`."""
+    """Return a size as `parse_size` accepts it, rounded to one decimal.
+
+    Example:
+        format_size(1536)  # "1.5 KiB"
+    """
     power = min(max(size.bit_length() - 1, 0) // 10, len(_PREFIXES))
     if power == 0:
         return f"{size} byte{'s' * (size != 1)}"

@@ -1,24 +1,29 @@
-"""The `raftlog topics` command, which runs a local cluster for Kafka clients, and its `transactions` subcommand.
+"""The `raftlog topics` command, which runs a local cluster for Kafka clients, and its subcommands.
 
-The subcommands that manage links are in `links.cli`.
+`list` and `transactions` are here. The subcommands that manage links are in `links.cli`.
 """
 
 import os
 import time
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
 import click
 from click.core import ParameterSource
 
-from raftlog import Invocation, printable
+from raftlog import Invocation, format_duration, format_size, printable
+from statemachines.cli_arguments import table_lines
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.links.cli import fill, follow, list_links, unlink
 from statemachines.topics.machine import Topics
-from statemachines.topics.settings import PARTITIONS_VARIABLE
+from statemachines.topics.messages import Part, TopicView
+from statemachines.topics.settings import DEFAULTS, PARTITIONS_VARIABLE, split_list
 from statemachines.topics.transactions import Transaction
 
 MACHINE = "statemachines.topics:Topics"
+_PARTITIONS_PER_READ = 2000
+"""The number of partitions whose offsets fit into one query, even with the longest topic names."""
 
 
 @click.group(invoke_without_command=True, subcommand_metavar="[COMMAND]")
@@ -60,7 +65,7 @@ def topics(
     """Run a local cluster for Apache Kafka clients until Ctrl-C.
 
     This is `raftlog cluster` with the topics state machine and its Kafka port. With a COMMAND, nothing is started:
-    the commands link the topics of a running cluster to tables and events, or show open transactions.
+    the commands list the topics of a running cluster, link them to tables and events, or show open transactions.
     """
     if context.invoked_subcommand is not None:
         if any(context.get_parameter_source(name) is not ParameterSource.DEFAULT for name in context.params):
@@ -77,6 +82,56 @@ def topics(
     assert cluster is not None, "`raftlog` must have the subcommand `cluster`"
     machine = f"{name}={MACHINE}" if name else MACHINE
     context.invoke(cluster, directory=directory, nodes=nodes, machine=(machine,), front_end_port=port)
+
+
+@click.command("list")
+@click.pass_obj
+def list_topics(raftlog: Invocation) -> None:
+    """List the topics with their partitions, records, size and retention.
+
+    Records are counted by their offsets, so the count includes transaction markers and records that compaction has
+    removed. The size is that of one replica.
+    """
+    with raftlog.connect(Topics) as client:
+        views = sorted(client.call(Topics.topics), key=lambda view: view.name)
+        sizes = client.call(Topics.sizes)
+        parts = [Part(view.name, at, -1, 0) for view in views for at in range(view.partitions)]
+        records = Counter[str]()
+        for first in range(0, len(parts), _PARTITIONS_PER_READ):
+            batch = parts[first : first + _PARTITIONS_PER_READ]
+            for part, read in zip(batch, client.call(Topics.read, batch, 0), strict=True):
+                records[part.topic] += read.end - read.start
+    described = [_describe_topic(view, records[view.name], sum(sizes.get(view.name, ()))) for view in views]
+    lines = table_lines([("name", "partitions", "records", "size", "retention"), *map(_topic_row, described)])
+    raftlog.answer(described, "\n".join(lines) if views else "there are no topics")
+
+
+def _describe_topic(view: TopicView, records: int, size: int) -> dict[str, Any]:
+    """Return a topic's JSON form. A retention limit is None if it is unset, or if the cleanup policy ignores it."""
+    settings = {**DEFAULTS, **view.settings}
+    policy = split_list(settings["cleanup.policy"])
+    age, max_size = (
+        int(settings[name]) if "delete" in policy else -1 for name in ("retention.ms", "retention.bytes")
+    )
+    return {
+        "name": view.name,
+        "partitions": view.partitions,
+        "records": records,
+        "bytes": size,
+        "retention_ms": age if age >= 0 else None,
+        "retention_bytes": max_size if max_size >= 0 else None,
+        "compacted": "compact" in policy,
+    }
+
+
+def _topic_row(topic: dict[str, Any]) -> tuple[str, ...]:
+    retention = ["compacted"] if topic["compacted"] else []
+    if topic["retention_ms"] is not None:
+        retention.append(format_duration(topic["retention_ms"] / 1000))
+    if topic["retention_bytes"] is not None:
+        retention.append(f"{format_size(topic['retention_bytes'])} per partition")
+    counts = f"{topic['partitions']:,}", f"{topic['records']:,}", format_size(topic["bytes"])
+    return topic["name"], *counts, ", ".join(retention) or "forever"
 
 
 @click.command()
@@ -118,5 +173,5 @@ def _line(transaction: dict[str, Any]) -> str:
     return printable(f"{transaction['id']}: {age}; {', '.join(parts)}")
 
 
-for _command in (follow, fill, list_links, unlink, transactions):
+for _command in (list_topics, follow, fill, list_links, unlink, transactions):
     topics.add_command(_command)

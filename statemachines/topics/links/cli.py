@@ -9,6 +9,7 @@ import click
 import msgspec
 
 from raftlog import BlockingClient, Invocation, NotText, Seconds, decode_text, printable
+from statemachines.cli_arguments import table_lines
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.link_state import KEEP_MS, EventsLink, FillLink, Link, LinkState, TableLink
 from statemachines.topics.machine import Topics
@@ -221,9 +222,7 @@ def _wait_for_start(client: BlockingClient, link: Link, seconds: float) -> LinkS
 
 def _show(raftlog: Invocation, states: Sequence[LinkState]) -> None:
     described = [_describe(state) for state in states]
-    rows = [_COLUMNS, *(_row(state) for state in states)]
-    widths = [max(len(row[at]) for row in rows) for at in range(len(_COLUMNS))]
-    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    lines = table_lines([_COLUMNS, *(_row(state) for state in states)])
     for description in described:
         lines += (
             printable(f"{description['name']}: {description[kind]}")
