@@ -344,6 +344,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     version = 1
     console_view = "statemachines.console:keys"
     http_front_end = "statemachines.kv_http:ROUTES"
+    part_roles = "statemachines.kv_roles:part_roles"
     allow_bypass: ClassVar[bool] = False
     """Set this in a subclass to allow transactions and the like, although they bypass its `put` or `delete`."""
     _reclaimed_per_command: ClassVar[int] = 1000
@@ -354,6 +355,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     def __init_subclass__(cls, **keywords: Any) -> None:
         _yield_names(cls)
+        if cls.part_roles == KeyValue.part_roles:  # in earlier releases, another base class decided this
+            others = (vars(base).get("part_roles") for base in cls.__mro__ if base is not KeyValue)
+            cls.part_roles = next(filter(None, others), cls.part_roles)
         if "emits" in vars(cls) and BulkDeleted not in cls.emits:
             cls.emits = (*cls.emits, BulkDeleted)
         cls.__overridden_write = _first_overridden(cls, _WRITING)

@@ -282,7 +282,7 @@ class LiveCopy(_Copy):
     async def __aexit__(self, *error: object) -> None:
         await self._stop()
 
-    async def wait_for(self, version: int, timeout: float | None = 10.0) -> None:  # noqa: ASYNC109
+    async def wait_for(self, version: int, timeout: float | None = 10.0) -> None:
         """Wait until the copy includes all changes up to `version`. A write outside the prefix may take a second.
 
         Raises:

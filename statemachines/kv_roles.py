@@ -1,0 +1,55 @@
+"""Maps each call of `KeyValue` to the roles for key prefixes that it requires, such as `write:kv/app/*`."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from statemachines.kv import DeletePrefix, Get, KeyValue, Operation, Scan
+
+_ARGUMENTS: Mapping[object, tuple[str, str]] = {
+    **dict.fromkeys((KeyValue.get, KeyValue.get_entry, KeyValue.expires_at), ("read", "key")),
+    **dict.fromkeys(
+        (KeyValue.scan, KeyValue.list_keys, KeyValue.count, KeyValue.store_version), ("read", "prefix")
+    ),
+    **dict.fromkeys(
+        (
+            KeyValue.put,
+            KeyValue.put_with_ttl,
+            KeyValue.set_ttl,
+            KeyValue.delete,
+            KeyValue.compare_and_set,
+            KeyValue.set_if_version,
+            KeyValue.increment,
+        ),
+        ("write", "key"),
+    ),
+    KeyValue.delete_prefix: ("write", "prefix"),
+}
+"""For each method on one key or prefix: the required role, and the name of the argument that holds the key."""
+
+
+def part_roles(method: object, arguments: Mapping[str, Any]) -> Sequence[tuple[str, str]] | None:
+    """Return the roles that a call requires, or None if it needs a role for the whole store.
+
+    A lease may hold anyone's keys, so the methods of leases get None. So do the methods that a subclass adds or
+    overrides. See `Machine.part_roles`.
+    """
+    if method in _ARGUMENTS:
+        role, argument = _ARGUMENTS[method]
+        needed = [(role, arguments[argument])]
+    elif method is KeyValue.get_many:
+        needed = [("read", key) for key in arguments["keys"]]
+    elif method is KeyValue.put_many:
+        needed = [("write", put.key) for put in arguments["puts"]]
+    elif method is KeyValue.txn:
+        needed = [("read", condition.key) for condition in arguments["conditions"]]
+        needed += _roles_of_operations([*arguments["then"], *arguments["otherwise"]])
+    else:
+        return None
+    # A role for a prefix covers a key exactly if it covers all keys that start with that key.
+    return [(role, f"{key}*") for role, key in needed]
+
+
+def _roles_of_operations(operations: Sequence[Operation]) -> Iterator[tuple[str, str]]:
+    for operation in operations:
+        role = "read" if isinstance(operation, Get | Scan) else "write"
+        yield role, operation.prefix if isinstance(operation, DeletePrefix | Scan) else operation.key
