@@ -18,7 +18,7 @@ from jepsen_like.real.trial import Report, Trial
 from jepsen_like.report.pages.files import PAGE
 from jepsen_like.util.console import print_json, stderr_console, stdout_console
 from jepsen_like.util.exit_codes import Exit
-from jepsen_like.workloads.registry import WORKLOADS
+from jepsen_like.workloads.registry import OVER_HTTP, WORKLOADS
 from raftlog.cli.parameters import WholeDuration
 
 ALL = "all"
@@ -32,7 +32,7 @@ ALL = "all"
     multiple=True,
     default=("register",),
     show_default=True,
-    help="May be repeated.",
+    help="May be repeated. `all` leaves out http-txn.",
 )
 @click.option(
     "--schedule",
@@ -126,6 +126,8 @@ def real(
         except NoNamespaces as missing:
             raise click.ClickException(str(missing)) from None
     if compose is not None:
+        if over_http := [name for name in workloads if name in OVER_HTTP]:
+            raise click.UsageError(f"with --compose there is no workload {over_http[0]}")
         known_schedules = list(containers.SCHEDULES)
         if problem := containers.unsupported_reason(
             _expand_all(schedules, known_schedules), nodes, network, broken
@@ -145,7 +147,7 @@ def real(
             network=network,
             compose="" if compose is None else str(compose),
         )
-        for workload in _expand_all(workloads, list(WORKLOADS))
+        for workload in _expand_all(workloads, [name for name in WORKLOADS if name not in OVER_HTTP])
         for schedule in _expand_all(schedules, known_schedules)
         for seed in range(first_seed, first_seed + runs)
     ]
@@ -158,7 +160,7 @@ def real(
 
 
 def _expand_all(names: Sequence[str], known: Sequence[str]) -> Sequence[str]:
-    return known if ALL in names else list(dict.fromkeys(names))
+    return list(dict.fromkeys(each for name in names for each in (known if name == ALL else [name])))
 
 
 def _run_all(trials: Sequence[Trial], directory: Path, at_once: int) -> list[Report]:

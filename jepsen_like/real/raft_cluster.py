@@ -89,6 +89,11 @@ class RaftCluster:
         return "raftlog:///?" + "&".join(f"host={address}" for address in self.addresses)
 
     @property
+    def http_urls(self) -> tuple[str, ...]:
+        """The URL of each node's HTTP port, such as `http://127.0.0.1:8001`. Empty without the option `http=True`."""
+        return self._cluster.http_urls
+
+    @property
     def front_ends(self) -> tuple[str, ...]:
         """The address of each node's TCP front end, or an empty tuple if no state machine has a front end."""
         return tuple(
@@ -290,6 +295,7 @@ def raft_cluster(
     nodes: int = 3,
     disk: Literal["local", "volatile"] = "local",
     seed: int | None = None,
+    http: bool = False,
 ) -> Iterator[RaftCluster]:
     """Start a cluster of node processes for the duration of a `with` block.
 
@@ -300,6 +306,7 @@ def raft_cluster(
         nodes: the number of nodes, at least 1.
         disk: with `volatile`, a killed node loses its unsynced writes.
         seed: the seed of the network's random delays.
+        http: whether the nodes also serve HTTP, at `RaftCluster.http_urls`.
 
     Raises:
         BadMachine: a state machine cannot be served. The message says why.
@@ -329,6 +336,8 @@ def raft_cluster(
             host.setting = msgspec.structs.replace(
                 host.setting, machine_name=name, further_machines=dict(further)
             )
+        if http:
+            cluster.enable_http()
         if has_front_end:
             for host, port in zip(cluster.hosts.values(), reserve_ports(nodes), strict=True):
                 host.setting = msgspec.structs.replace(host.setting, front_end=f"{LOCALHOST}:{port}")

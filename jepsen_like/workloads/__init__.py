@@ -2,6 +2,7 @@
 
 - `workload`: the `Workload` protocol and its usual base class.
 - `registry`: the workloads by command-line name.
-- `register`, `grow_set`, `list_append`, `bank`, `lock`, `queue`, `counter`, `watch`: one workload each.
+- `register`, `grow_set`, `list_append`, `bank`, `lock`, `queue`, `counter`, `watch`, `http_txn`: one workload each.
+- `http_client`: the client of `http_txn`, which retries at other nodes.
 - `subscriptions`: the check of subscriptions, which `watch` shares with the simulator.
 """

@@ -6,6 +6,7 @@ from functools import partial
 from jepsen_like.workloads.bank import Banks
 from jepsen_like.workloads.counter import Counters
 from jepsen_like.workloads.grow_set import Sets
+from jepsen_like.workloads.http_txn import HttpTransactions
 from jepsen_like.workloads.list_append import Appends
 from jepsen_like.workloads.lock import FencedLocks
 from jepsen_like.workloads.queue import Queues
@@ -24,4 +25,7 @@ WORKLOADS: Mapping[str, Callable[[], Workload]] = {
     "queue": Queues,
     "counter": Counters,
     "watch": Watches,
+    "http-txn": HttpTransactions,
 }
+OVER_HTTP = ("http-txn",)
+"""The workloads that need the system `RaftlogOverHttp`, and faults that interrupt requests. `all` leaves them out."""

@@ -49,6 +49,6 @@ NODES: Mapping[str, Callable[[], None]] = {
 DISKS: Mapping[str, str] = {"no-sync": "unsynced"}
 """The bugs that are planted by using a faulty disk, as a map from the bug's name to a value of `Setting.disk`."""
 CLIENTS = ("no-session",)
-"""The bugs in clients. With `no-session`, clients retry unanswered commands without a session."""
+"""The bugs in clients. With `no-session`, clients retry unanswered commands without a session or idempotency key."""
 BUILDS = (*NODES, *DISKS, *CLIENTS)
 """The names of all planted bugs."""

@@ -70,6 +70,17 @@ class ProcessCluster(RaftlogCluster[Host]):
         }
         self._stack = AsyncExitStack()
 
+    def enable_http(self) -> None:
+        """Give each node an HTTP port. Call this method before the cluster starts."""
+        for host, port in zip(self.hosts.values(), reserve_ports(len(self.hosts)), strict=True):
+            address = f"{host.address.rpartition(':')[0]}:{port}"
+            host.setting = msgspec.structs.replace(host.setting, http=address)
+
+    @property
+    def http_urls(self) -> tuple[str, ...]:
+        """The URL of each node's HTTP port, or an empty tuple without `enable_http`."""
+        return tuple(f"http://{host.setting.http}" for host in self.hosts.values() if host.setting.http)
+
     async def __aenter__(self) -> Self:
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self.operator)
@@ -148,6 +159,7 @@ class ProcessCluster(RaftlogCluster[Host]):
 
     async def restore_members(self) -> None:
         """Make all nodes voters again, except those that lost their disk without being removed first."""
+        await self.until("a leader is known", self.has_leader)
         view = await Members(self.operator, self.addresses).view()
         for host in self.hosts.values():
             member = _find_member(view, host.name)

@@ -9,6 +9,7 @@ from jepsen_like.real.nodes.broken_builds import CLIENTS, DISKS, NODES
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.real.system import DEADLINE, System
 from jepsen_like.real.trial import Trial
+from jepsen_like.workloads.http_client import HttpClient
 from raftlog import Client
 
 
@@ -32,6 +33,26 @@ class Raftlog:
     def can(self, fault: AnyFault) -> bool:
         """Return True, because local processes support every fault that the schedules generate."""
         return True
+
+
+class RaftlogOverHttp:
+    """The `System` whose clients call local raftlog nodes over HTTP. An instance serves one run at a time."""
+
+    def __init__(self) -> None:
+        self._urls: dict[str, str] = {}
+
+    def nodes(self, trial: Trial, machine: str, directory: Path, random: Random) -> ProcessCluster:
+        cluster = Raftlog().nodes(trial, machine, directory, random)
+        cluster.enable_http()
+        self._urls = dict(zip(cluster.addresses, cluster.http_urls, strict=True))
+        return cluster
+
+    def client(self, trial: Trial, addresses: Sequence[str], random: Random) -> HttpClient:
+        urls = [self._urls[address] for address in addresses]
+        return HttpClient(urls, random, idempotency_keys=trial.broken not in CLIENTS)
+
+    def can(self, fault: AnyFault) -> bool:
+        return RAFTLOG.can(fault)
 
 
 RAFTLOG: System = Raftlog()

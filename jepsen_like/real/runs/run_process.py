@@ -17,11 +17,11 @@ import msgspec
 
 from jepsen_like.real.containers.cluster import Containers
 from jepsen_like.real.network.namespace import NoNamespaces
-from jepsen_like.real.nodes.system import RAFTLOG
+from jepsen_like.real.nodes.system import RAFTLOG, RaftlogOverHttp
 from jepsen_like.real.runs.run import run
 from jepsen_like.real.system import HostFailed
 from jepsen_like.real.trial import Trial
-from jepsen_like.workloads.registry import WORKLOADS
+from jepsen_like.workloads.registry import OVER_HTTP, WORKLOADS
 
 TRIAL = "trial.json"
 """The file that holds a run's options. The file is written first, and stays locked until the run ends."""
@@ -66,7 +66,8 @@ def _lock(descriptor: int, folder: Path) -> None:
 
 async def _run(folder: Path, trial: Trial) -> None:
     """Run the trial, and cancel the run if standard input closes."""
-    system = Containers(Path(trial.compose)) if trial.compose else RAFTLOG
+    local = RaftlogOverHttp() if trial.workload in OVER_HTTP else RAFTLOG
+    system = Containers(Path(trial.compose)) if trial.compose else local
     reader = asyncio.StreamReader()
     loop = asyncio.get_running_loop()
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)

@@ -17,6 +17,8 @@ GUARANTEES: Mapping[str, str] = {
     "stream": "the stream of changes has every acknowledged write",
     "total-queue": "every enqueued value is dequeued once",
     "counter-bounds": "every addition counts once",
+    "unique-sums": "no two increments return the same sum",
+    "http-retries": "commands were retried after unknown outcomes, and no response had an unexpected status",
     "log": "the logs on the nodes' disks agree, and hold each acknowledged command once and no failed one",
 }
 """The guarantee that each checker verifies, by checker name."""
