@@ -3,5 +3,6 @@
 - `workload`: the `Workload` protocol and its usual base class.
 - `registry`: the workloads by command-line name.
 - `register`, `grow_set`, `list_append`, `bank`, `lock`, `queue`, `counter`, `watch`: one workload each.
+- `kv_transactions`: transactions, leases and live copies of the key-value store, for `simulate`.
 - `subscriptions`: the check of subscriptions, which `watch` shares with the simulator.
 """

@@ -110,9 +110,12 @@ print(flags["flags/a"].decode())
 
 
 @pytest.mark.slow
-def test_a_blocking_copy_loads_on_its_first_read_and_survives_a_fork(tmp_path: Path) -> None:
-    with LocalCluster("statemachines.kv:KeyValue", nodes=1, directory=tmp_path) as cluster:
+@pytest.mark.asyncio
+async def test_a_blocking_copy_loads_on_its_first_read_and_survives_a_fork(tmp_path: Path) -> None:
+    async with LocalCluster(tmp_path, nodes=1) as cluster:
         command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORKING, *cluster.addresses]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=180, check=False)
+        done = await asyncio.to_thread(
+            subprocess.run, command, capture_output=True, text=True, timeout=180, check=False
+        )
     assert (done.stdout.split(), done.returncode) == (["child", "child"], 0), done.stderr
     assert "Traceback" not in done.stderr

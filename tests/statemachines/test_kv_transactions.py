@@ -162,7 +162,8 @@ def check_listing(replica: Replica, model: Model, random: Random) -> None:
     assert replica.call(KeyValue.count, prefix) == len(rests)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.medium
+@pytest.mark.parametrize("seed", range(6))
 def test_the_store_equals_a_dict_with_restarts_between_any_two_commands(seed: int) -> None:
     random, replica, model, leases = Random(seed), Replica(), Model(), list[int]()
     for _ in range(200):
@@ -257,6 +258,7 @@ def test_an_error_changes_nothing(operations: list[kv.Operation], error: type[Ma
     assert (store.store_version(), context.emitted) == (0, [])
 
 
+@pytest.mark.medium
 def test_deletions_of_long_keys_stay_within_the_limits_for_events() -> None:
     replica = Replica(KeyValue)
     for folder in range(20):

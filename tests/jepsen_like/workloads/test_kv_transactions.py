@@ -1,0 +1,23 @@
+"""The key-value store's transactions, leases and live copies on simulated clusters under faults."""
+
+import pytest
+
+from jepsen_like import simulate
+from jepsen_like.workloads.kv_transactions import RECORDED, Contents, SmallSlices, act, audit
+
+
+@pytest.mark.parametrize(
+    "seeds", [pytest.param(2, marks=pytest.mark.slow), pytest.param(100, marks=pytest.mark.accept)]
+)
+def test_transactions_are_atomic_and_linearizable_under_faults(seeds: int) -> None:
+    report = simulate(
+        SmallSlices,
+        act,
+        model=Contents,
+        record=RECORDED,
+        afterwards=audit,
+        seeds=seeds,
+        span="10s",
+        slow=None,
+    )
+    assert len(report.runs) == seeds
