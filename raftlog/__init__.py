@@ -13,10 +13,12 @@ The public API, by task:
 - Subscribe to events: `Event`, `Subscription`, `Position`, `NOW`, `Compacted`, `HistoryChanged` (`raftlog docs
   events`).
 - Print untrusted text: `printable`. Read users' text files: `decode_text`, `read_lines`, `SqlScript`.
-- Parse durations and sizes like the command line does: `parse_duration`, `parse_size`, the flag type `Seconds`.
+- Parse and print durations and sizes like the command line does: `parse_duration`, `parse_size`, `format_duration`,
+  `format_size`, the flag type `Seconds`.
 - Define exceptions that can be pickled: `Portable`.
 - Run a state machine's background work in another process: `Worker`, `ParentProcess`.
-- Write a protocol front end: `OwnNode` (`raftlog docs topics`), or `FrontEndNode` for HTTP (`raftlog docs rqlite`).
+- Write a protocol front end: `OwnNode` (`raftlog docs topics`), or for HTTP `FrontEndNode`, `FrontEndRoute` and
+  `HttpRefused` (`raftlog docs rqlite`).
 - Add a page to the console: `ConsolePage` (`raftlog docs console`).
 - Add a subcommand to the command line: `Invocation` (`raftlog docs cli`).
 """
@@ -30,6 +32,7 @@ from raftlog.machine.calls import (
     CallFailed,
     CallForbidden,
     CallUnknown,
+    IdempotencyKeyReused,
     MachineFault,
     OutOfOrder,
     SessionExpired,
@@ -89,13 +92,14 @@ if TYPE_CHECKING:
     from raftlog.machine.applying.faults import LocalFailure
     from raftlog.server.console.page import ConsolePage
     from raftlog.server.front_end import OwnNode
-    from raftlog.server.http.front_end import FrontEndNode
+    from raftlog.server.http.front_end import FrontEndNode, FrontEndRoute
+    from raftlog.server.http.routing import HttpRefused
     from raftlog.sqlite.database import Database
     from raftlog.sqlite.errors import NeedsThread, NotReplicable
     from raftlog.sqlite.machine import SqlMachine
     from raftlog.sqlite.scripts import SqlScript
     from raftlog.transport.tls import TlsFiles
-    from raftlog.util.units import parse_duration, parse_size
+    from raftlog.util.units import format_duration, format_size, parse_duration, parse_size
     from raftlog.util.worker import ParentProcess, Worker, WorkerEnded
 else:  # Only what a state machine class needs is imported eagerly; the rest takes several times as long.
     __getattr__ = lazy_getattr(
@@ -113,6 +117,8 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "ConsolePage": "raftlog.server.console.page",
             "Database": "raftlog.sqlite.database",
             "FrontEndNode": "raftlog.server.http.front_end",
+            "FrontEndRoute": "raftlog.server.http.front_end",
+            "HttpRefused": "raftlog.server.http.routing",
             "Invocation": "raftlog.cli.invocation",
             "Level": "raftlog.client",
             "LocalCluster": "raftlog.admin.local_cluster",
@@ -135,6 +141,8 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "check_machine": "raftlog.checks.determinism",
             "check_upgrade": "raftlog.checks.upgrade",
             "disconnected": "raftlog.client",
+            "format_duration": "raftlog.util.units",
+            "format_size": "raftlog.util.units",
             "parse_duration": "raftlog.util.units",
             "parse_size": "raftlog.util.units",
         },
@@ -172,7 +180,10 @@ __all__ = [
     "ExplainsCommands",
     "FollowsVersion",
     "FrontEndNode",
+    "FrontEndRoute",
     "HistoryChanged",
+    "HttpRefused",
+    "IdempotencyKeyReused",
     "IncompleteCheckWarning",
     "Invocation",
     "KeepsFiles",
@@ -222,6 +233,8 @@ __all__ = [
     "decode_text",
     "disconnected",
     "encode_call",
+    "format_duration",
+    "format_size",
     "parse_duration",
     "parse_size",
     "parse_start",

@@ -107,7 +107,7 @@ class Machine(StateMachine):
     """
 
     http_front_end: ClassVar[str] = ""
-    """`module:function` with routes for the HTTP port (`raftlog.server.http.front_end`), inherited by subclasses."""
+    """The `module:name` of routes for the HTTP port (`raftlog.server.http.front_end`). Inherited."""
     tcp_front_end: ClassVar[str] = ""
     """The `module:Class` that serves a custom protocol on another port (`raftlog.server.front_end`). Inherited."""
     console_view: ClassVar[str] = ""
@@ -394,7 +394,7 @@ def _check_method_names(cls: type[Machine], methods: Mapping[str, Method[..., ..
             )
         if any(name in vars(base) for base in Machine.__mro__) or name in StateMachine.__annotations__:
             raise MachineRefused(
-                f"{cls.__name__}.{name} is part of every machine: give the method another name"
+                f"{cls.__name__}.{name} is part of every state machine: give the method another name"
             )
         if method.name != name:
             raise MachineRefused(

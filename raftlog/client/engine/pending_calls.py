@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from raftlog.core.versions import KNOWS_CALLERS
 from raftlog.machine.calls import DEADLINE_PASSED, SESSION_LOST
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
@@ -69,6 +70,8 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     """The most recent rejection, which explains a timeout."""
     tick: int = 0
     """The call's slot in the timer wheel."""
+    key_call_hash: int = 0
+    """The hash of a command with an idempotency key. Its `client_id` and `sequence` are the hash of the key."""
 
 
 def deliver_results(calls: Sequence[PendingCall], results: Sequence[Result]) -> None:
@@ -117,10 +120,16 @@ OTHER_LOOP = (
 )
 EXPIRED = Result(Kind.SESSION_EXPIRED)
 CANCELLED = refusal(Kind.UNKNOWN, "its caller was cancelled")
-MACHINE_REMOVED = refusal(Kind.UNKNOWN, "its machine was removed from the cluster before the answer came")
+MACHINE_REMOVED = refusal(
+    Kind.UNKNOWN, "its state machine was removed from the cluster before the response arrived"
+)
 SENT_TO_FIRST = refusal(
     Kind.UNKNOWN,
-    f"it went to the first machine before others were known, and got no answer: {MAY_HAVE_HAPPENED}",
+    f"it went to the first state machine before others were known, and got no response: {MAY_HAVE_HAPPENED}",
+)
+NO_KEYS_YET = refusal(
+    Kind.FAILED,
+    f"idempotency keys need feature level {KNOWS_CALLERS}, so nothing was changed: upgrade every node first",
 )
 CLOSED = refusal(Kind.FAILED, "the client is closed, so nothing was sent: open a new one")
 
@@ -146,14 +155,14 @@ def deadline_passed(call: PendingCall, cause: str) -> Result:
 
 def link_lost(disconnected_reason: str) -> Result:
     """Return the unknown result for a command that was in flight on a lost link and cannot be resent."""
-    return refusal(Kind.UNKNOWN, f"{disconnected_reason} before the answer came: {MAY_HAVE_HAPPENED}")
+    return refusal(Kind.UNKNOWN, f"{disconnected_reason} before the response arrived: {MAY_HAVE_HAPPENED}")
 
 
 def client_closed(call: PendingCall) -> Result:
     """Return the result for a call that was still pending when the client closed."""
     reason = "the client was closed"
     if call.level is COMMAND and (call.uncertain or call.state is CallState.SENT):
-        return refusal(Kind.UNKNOWN, f"{reason} before the answer came: {MAY_HAVE_HAPPENED}")
+        return refusal(Kind.UNKNOWN, f"{reason} before the response arrived: {MAY_HAVE_HAPPENED}")
     return refusal(Kind.FAILED, f"{reason} first: it has not happened and will not")
 
 
@@ -170,5 +179,5 @@ def no_session(call: PendingCall, result: Result) -> Result:
         return result
     if result.kind in (Kind.BAD_COMMAND, Kind.FAILED, Kind.UNKNOWN):
         return Result(Kind.FAILED, result.body)
-    cause = Refusal(f"no session could be opened: the answer was {result.kind.name}")
+    cause = Refusal(f"no session could be opened: the result was {result.kind.name}")
     return Result(Kind.FAILED, msgspec.msgpack.encode(cause))

@@ -91,10 +91,10 @@ def test_a_changed_access_list_is_applied_and_an_invalid_one_is_ignored(tmp_path
         ("[admin]\ntokens = ['secret']", "SHA-256"),
         ("[write:shop]\nnames = ['a']", "write limited roles in quotes"),
         ("['admin:shop']\nnames = ['a']", "admin is for the whole cluster"),
-        ("['write:']\nnames = ['a']", "is no name for a machine"),
-        ("['write:*']\nnames = ['a']", "is no name for a machine"),
+        ("['write:']\nnames = ['a']", "is not a valid name for a state machine"),
+        ("['write:*']\nnames = ['a']", "is not a valid name for a state machine"),
         ("['write:topics/']\nnames = ['a']", "the whole name of one topic"),
-        ("['write:topics/or*']\nnames = ['a']", "the whole name of one topic"),
+        ("['write:kv/*/color']\nnames = ['a']", "the whole name of one topic"),
     ],
 )
 def test_an_invalid_access_list_is_refused_with_its_path_and_error(tmp_path, text, says):
