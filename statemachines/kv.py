@@ -68,7 +68,7 @@ class NoSuchLease(MachineError):
 
 
 class NoSession(MachineError):
-    """The command came without a session, as over HTTP, so `key` cannot end with it; nothing was changed. Use a lease."""
+    """The command has no session, as over HTTP, so `key` cannot end with one; nothing was changed. Use a lease."""
 
     key: str
 
@@ -550,7 +550,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     @command
     def kv_reclaim(self, context: Context) -> None:
-        """Free some keys of bulk deletions, and emit their `Changed` events. A timer calls this; clients do not need to."""
+        """Free some deleted keys, and emit their `Changed` events. A timer calls this; clients do not need to."""
         if (view := self.__backlog) is None:
             return
         context.call_after(0, KeyValue.kv_reclaim, name=_RECLAIM_TIMER)
@@ -640,7 +640,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     @query
     def store_version(self, prefix: str = "") -> int:
-        """Return the version of the whole store. `prefix` only lets a caller ask whose role is limited to that prefix."""
+        """Return the version of the whole store. `prefix` matters only to access control."""
         return self._version
 
     @query
@@ -853,7 +853,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                 self._remove(context, key)
             count = len(keys)
         else:
-            prefix = commonprefix((keys[0], keys[-1]))
+            prefix = commonprefix((keys[0], keys[-1]))  # noqa: RUF071 - keys are no paths
             count = self.__delete_later(context, cut_keys(self._keys, keys), prefix, whole=False)
         del self.__leases[id]
         if id > 0:
@@ -1048,7 +1048,7 @@ def _page(keys: Iterable[str], find: Callable[[str], Versioned], prefix: str, li
 def _walk(
     index: "SortedList[str]", prefix: str, separator: str, after: str | None, *, reverse: bool
 ) -> Iterator[tuple[str, bool]]:
-    """Yield the names in a folder that come after `after`, each with whether it is a folder. Skips folders' contents."""
+    """Yield the names in a folder that follow `after`, each with whether it is a subfolder, whose keys are skipped."""
     start, stop = prefix, end_of_prefix(prefix)
     if after is not None and reverse:
         stop = after if stop is None else min(stop, after)

@@ -1,4 +1,4 @@
-"""`LiveCopy` and `BlockingLiveCopy`: a read-only mapping of the keys under a prefix, which follows the cluster's log."""
+"""`LiveCopy` and `BlockingLiveCopy`: a read-only mapping of the keys under a prefix, which follows the log."""
 
 import asyncio
 import math

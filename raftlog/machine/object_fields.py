@@ -92,6 +92,8 @@ class ObjectChecker:
         if (inner := self._classes.get(kind)) is not None:
             losses = (checker.find_data_loss(getattr(value, name, None)) for name, checker in inner)
             return _first(losses) or _undeclared_attribute(value)
+        if (kind is tuple or kind is list) and self._items is not None and not self._parts:
+            return self._items._loss_in_items(value)
         if kind is dict:
             return self._loss_in_dict(value)
         if self._classes and (field_names(kind) or issubclass(kind, tuple(self._classes))):

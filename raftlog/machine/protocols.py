@@ -9,13 +9,10 @@ process, with `raftlog.Worker` and `raftlog.ParentProcess`.
 
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeAlias, runtime_checkable
+from typing import Any, Literal, Protocol, TypeAlias, runtime_checkable
 
 from raftlog.core.ids import Micros
 from raftlog.machine.saving.shared_file import SharedFile
-
-if TYPE_CHECKING:
-    from raftlog.machine.state_machine import Context
 
 
 @runtime_checkable
@@ -129,6 +126,6 @@ class ReadsLogClock(Protocol):
 class BindsToSessions(Protocol):
     """A base class that must learn of ended sessions, whatever its subclasses do in their `session_ended`."""
 
-    def release_session_bindings(self, session: int, context: "Context") -> bool:
+    def release_session_bindings(self, session: int, context: Any) -> bool:
         """Release what was bound to a session, and return whether there was anything. Runs before `session_ended`."""
         ...

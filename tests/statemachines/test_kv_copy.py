@@ -110,7 +110,6 @@ print(flags["flags/a"].decode())
 
 
 @pytest.mark.slow
-@pytest.mark.asyncio
 async def test_a_blocking_copy_loads_on_its_first_read_and_survives_a_fork(tmp_path: Path) -> None:
     async with LocalCluster(tmp_path, nodes=1) as cluster:
         command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORKING, *cluster.addresses]

@@ -238,7 +238,7 @@ def test_a_key_that_is_written_before_it_is_reclaimed_is_first_reported_as_delet
 
 
 @pytest.mark.parametrize(
-    ("operations", "error"),
+    "operations, error",
     [
         ([Put("k" * 1025, b"")], kv.KeyTooLong),
         ([Put("k", b"", lease=99)], kv.NoSuchLease),
