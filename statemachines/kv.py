@@ -673,8 +673,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     def capture(self) -> object:
         """Return shallow copies of the state for a snapshot. This takes about 50 ms per million keys."""
+        version = self._version
         stored = self._items if self.__backlog is None else self.__backlog.stored
-        view = self._version, list(self._keys), stored.copy(), self._expiring.copy()
+        view = version, list(self._keys), stored.copy(), self._expiring.copy()
         if self.__backlog is None and not self.__leases:
             return view
         leases = [(id, lease.ttl, lease.deadline, list(lease.keys)) for id, lease in self.__leases.items()]

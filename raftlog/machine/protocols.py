@@ -8,6 +8,7 @@ process, with `raftlog.Worker` and `raftlog.ParentProcess`.
 """
 
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, Protocol, TypeAlias, runtime_checkable
 
@@ -103,14 +104,15 @@ class KeepsTimes(Protocol):
         ...
 
 
+@dataclass(slots=True)
 class LogClock:
-    """The time of the last applied entry, in microseconds. The fields mean the same as those of `Context`."""
+    """The time of the last applied entry, in microseconds. The fields mean the same as those of `Context`.
 
-    __slots__ = ("log_time", "monotonic")
+    All clocks compare equal, so that a clock does not make two equal states differ.
+    """
 
-    def __init__(self) -> None:
-        self.log_time = 0
-        self.monotonic = 0
+    log_time: Micros = field(default=0, compare=False)
+    monotonic: Micros = field(default=0, compare=False)
 
 
 @runtime_checkable
