@@ -6,7 +6,7 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from random import Random
@@ -18,26 +18,30 @@ from tests.support.processes import TIMEOUT
 _INSTALLING = ("make ", "source ", "pip ", "raftlog demo")
 
 
-def follow(page: str, folder: Path, sections: Sequence[str] = ("",)) -> int:
+def follow(
+    page: str, folder: Path, sections: Sequence[str] = ("",), *, populate: Callable[[], None] = lambda: None
+) -> int:
     """Run the blocks of a page, or of the sections with these anchors, and count the promised outputs that appeared.
 
     A promised output is a `text` block, or a comment `# prints ...`. Ports 8001 to 8003 are replaced by free ones.
+    `populate` runs after each cluster has started, to write the data that the page assumes.
     """
     first = _three_ports()
     text = "".join(Page(ROOT / page, page).read(anchor) for anchor in sections)
     text = re.sub(r"\b800([123])\b", lambda port: str(first + int(port[1]) - 1), text)
     with ExitStack() as stack:
-        reader = _Reader(folder, stack)
+        reader = _Reader(folder, stack, populate)
         for kind, block in re.findall(r"^```(\w+)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL):
             getattr(reader, kind)(block)
         return reader.seen
 
 
 class _Reader:
-    def __init__(self, folder: Path, stack: ExitStack) -> None:
+    def __init__(self, folder: Path, stack: ExitStack, populate: Callable[[], None]) -> None:
         self.seen = 0
         self._folder = folder
         self._stack = stack
+        self._populate = populate
         self._output = ""
         self._beside: list[subprocess.Popen] = []
 
@@ -62,6 +66,7 @@ class _Reader:
             process, comment = self._start(line), line.partition("  # ")[2]
             if "Ctrl-C" in comment:
                 assert any(each.startswith("The console") for each in process.stdout), line
+                self._populate()
             elif "meanwhile" in comment:
                 self._beside.append(process)
             else:
