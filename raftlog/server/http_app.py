@@ -173,11 +173,11 @@ def probe_routes(status: Callable[[], NodeStatus]) -> Sequence[Route]:
 def why_not_ready(status: NodeStatus) -> str | None:
     """Return why the node cannot serve clients now, or None if it can."""
     if not status.cluster_id:
-        return "it waits to be initialised, or to join a cluster"
+        return "the node waits to be initialised, or to join a cluster"
     if status.start is not None:
-        return f"it is starting, and {status.start}"
+        return f"the node is starting, and {status.start}"
     if not status.serving:
-        return "it knows no leader, or has not applied what was committed when it started"
+        return "the node knows no leader, or has not yet applied the entries that were committed when it started"
     return None
 
 
