@@ -57,7 +57,9 @@ class _Copy(Mapping[str, bytes]):
         self._needs_start = True
 
     def __getitem__(self, key: str) -> bytes:
-        if (value := self.get(key)) is None:
+        if self._needs_start:
+            self._start_on_read()
+        if (value := self._values.get(key)) is None:
             raise KeyError(key)
         return value
 
