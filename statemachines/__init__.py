@@ -4,6 +4,8 @@
 - `counter`, `register`, `bank`, `lists`, `sets`: small state machines for learning and for consistency tests.
 - `held`, `kv_watch`, `kv_copy`: client-side helpers for holding a lock, watching keys and keeping a live copy of keys.
 - `kv_index`: bulk deletion for `kv`.
+- `kv_transfer`, `kv_file`: export and import of keys, and their file formats.
+- `kv_transfer_cli`, `kv_txn_syntax`: parts of `raftlog kv`.
 - `kv_cli`, `cli_arguments`, `console`: command-line plugins and web console pages.
 """
 

@@ -1,5 +1,6 @@
 """Argument parsing, flags and output shared by `raftlog kv`, `raftlog sql` and `raftlog topics`."""
 
+import math
 import os
 import re
 import stat
@@ -78,12 +79,32 @@ def piped_input(argument: str | None) -> BinaryIO | None:
     return None if is_device else sys.stdin.buffer
 
 
+def encoded(text: str) -> bytes:
+    """Return a command-line argument as the exact bytes that the shell passed."""
+    return text.encode("utf-8", "surrogateescape")
+
+
+def checked_key(text: str) -> str:
+    """Return `text` if it is valid UTF-8. Keys must be text, whereas values may be any bytes."""
+    try:
+        text.encode()
+    except UnicodeEncodeError as error:
+        raise ValueError(f"keys are text, and {encoded(text)!r} is not UTF-8") from error
+    return text
+
+
+def milliseconds(seconds: float) -> int:
+    """Convert a TTL to milliseconds, rounding up so that a key never expires early."""
+    return math.ceil(round(seconds * 1000, 3))
+
+
 def table_lines(rows: Sequence[Sequence[str]]) -> list[str]:
     """Return one line per row, with the cells in left-aligned columns."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
 
 
+KEY = ParsedType("text", checked_key)
 level_option = click.option(
     "--level",
     type=ParsedType("level", Level.parse),

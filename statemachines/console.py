@@ -4,21 +4,35 @@ Each state machine names its page function in its `console_view` attribute.
 """
 
 import time
+from itertools import pairwise
 
 from raftlog import ConsolePage, MachineError
-from statemachines.kv import MAX_TTL, KeyValue, Mismatch
+from statemachines.kv import MAX_TTL, Entry, IfVersion, KeyValue, Mismatch, Put
 from statemachines.lock import Locks
 from statemachines.queue import Queue
 
 _ROWS = 50
 _MAX_EDITABLE_CHARACTERS = 20_000
+_MAX_FIELD_BYTES = 1500
+"""The max size of a value in a page's address. Servers limit a URL to about 8 KiB, and escapes triple its size."""
 
 
 async def keys(page: ConsolePage) -> None:
-    """Render the console page of `KeyValue`: a paginated list of keys, or the details of one key."""
+    """Render the console page of `KeyValue`: a paginated folder, or the details of one key or lease."""
     page.forms(
         KeyValue,
-        [KeyValue.get, KeyValue.expires_at, KeyValue.scan, KeyValue.count],
+        [
+            KeyValue.get,
+            KeyValue.expires_at,
+            KeyValue.scan,
+            KeyValue.count,
+            KeyValue.get_entry,
+            KeyValue.list_keys,
+            KeyValue.increment,
+            KeyValue.grant_lease,
+            KeyValue.renew_lease,
+            KeyValue.lease_info,
+        ],
         destructive=[
             KeyValue.put,
             KeyValue.put_with_ttl,
@@ -26,20 +40,43 @@ async def keys(page: ConsolePage) -> None:
             KeyValue.delete,
             KeyValue.compare_and_set,
             KeyValue.set_if_version,
+            KeyValue.revoke_lease,
         ],
     )
     if (key := page.get("key")) is not None:
         await _render_key(page, key)
         return
-    prefix = page.field("prefix", "Keys that begin with")
-    listing = await page.call(KeyValue.scan, prefix, after=page.get("after"), limit=_ROWS)
-    page.table(
-        f"Keys: {await page.call(KeyValue.count, prefix):,}",
-        ["Key", "Value", "Version"],
-        ([page.link(item.key, key=item.key), item.value, item.version] for item in listing.items),
+    if lease := page.number("lease"):
+        await _render_lease(page, lease)
+        return
+    prefix, after = page.field("prefix", "Keys that begin with"), page.get("after")
+    _breadcrumbs(page, prefix)
+    listing = await page.call(KeyValue.list_keys, prefix, separator="/", after=after, limit=_ROWS)
+    start = prefix.rfind("/") + 1
+    rows: list[list[object]] = []
+    for folder in listing.folders:
+        size = _keys(await page.call(KeyValue.count, folder))
+        rows.append(
+            [
+                page.link(folder[start:], prefix=folder),
+                f"Folder with {size}",
+                page.time(None),
+                page.time(None),
+            ]
+        )
+    rows += (
+        [
+            page.link(entry.key[start:] or entry.key, key=entry.key),
+            entry.value,
+            entry.version,
+            _end_of(page, entry),
+        ]
+        for entry in listing.entries
     )
+    count = await page.call(KeyValue.count, prefix)
+    page.table(f"Keys: {count:,}", ["Key", "Value", "Version", "Expires"], rows)
     page.line(
-        page.link("First keys", prefix=prefix) if page.get("after") is not None else None,
+        page.link("First keys", prefix=prefix) if after is not None else None,
         page.link("Next keys", prefix=prefix, after=listing.after) if listing.after is not None else None,
         page.action(
             "Put a key",
@@ -49,13 +86,57 @@ async def keys(page: ConsolePage) -> None:
             {"key": prefix, "value": ""},
             errors={Mismatch: "This key exists already. Open it to edit its value."},
         ),
+        # The root has no such button, and `delete_prefix` has no form, whose empty field would mean every key.
+        page.action(
+            "Delete this folder",
+            f"Delete {prefix!r} with its {_keys(count)}, including all subfolders? This cannot be undone.",
+            KeyValue.delete_prefix,
+            {"prefix": prefix},
+            destructive=True,
+            recheck=f"delete {count} keys",
+        )
+        if prefix.endswith("/") and count
+        else None,
+    )
+
+
+def _breadcrumbs(page: ConsolePage, path: str) -> None:
+    """Add links to the root and to the innermost folders of a key or prefix."""
+    ends = [at + 1 for at, character in enumerate(path) if character == "/"]
+    links = [page.link(path[start:end], prefix=path[:end]) for start, end in pairwise([0, *ends])]
+    page.line(page.link("All keys"), *links[-20:])
+
+
+def _keys(count: int) -> str:
+    return f"{count:,} key{'s' * (count != 1)}"
+
+
+def _end_of(page: ConsolePage, entry: Entry) -> object:
+    """Return a cell that says when a key ends."""
+    if entry.lease is not None:
+        return page.link(f"with lease {entry.lease}", lease=entry.lease)
+    return "with its client's session" if entry.session else page.time(entry.expires_at)
+
+
+async def _render_lease(page: ConsolePage, lease: int) -> None:
+    """Render a lease's expiry and keys, with an action to revoke the lease."""
+    page.line(page.link("All keys"))
+    if (info := await page.call(KeyValue.lease_info, lease, after=page.get("after"), limit=_ROWS)) is None:
+        page.line(f"Lease {lease} has ended.")
+        return
+    page.table(f"Lease {lease}", ["Key"], ([page.link(key, key=key)] for key in info.keys))
+    page.line("Unless it is renewed, the lease ends at", page.time(info.expires_at))
+    question = f"End lease {lease} and delete all its keys?"
+    page.line(
+        page.link("Next keys", lease=lease, after=info.after) if info.after is not None else None,
+        page.action("Revoke", question, KeyValue.revoke_lease, {"lease": lease}, destructive=True),
     )
 
 
 async def _render_key(page: ConsolePage, key: str) -> None:
     """Render one key's value, version and expiry, with actions to edit or delete the key."""
-    page.line(page.link("All keys"))
-    if (current := await page.call(KeyValue.get, key)) is None:
+    _breadcrumbs(page, key)
+    if (current := await page.call(KeyValue.get_entry, key)) is None or current.value is None:
         page.line(f"There is no key {key!r}.")
         return
     page.text(key, current.value)
@@ -64,6 +145,7 @@ async def _render_key(page: ConsolePage, key: str) -> None:
         f"Version {current.version}, {len(current.value):,} bytes",
         expires and "Expires at",
         page.time(expires),
+        *(("Expires", _end_of(page, current)) if current.lease or current.session else ()),
     )
     as_seen = {"key": key, "version": current.version}
     errors: dict[type[MachineError], str] = {Mismatch: "Another client has changed or deleted this key."}
@@ -72,6 +154,10 @@ async def _render_key(page: ConsolePage, key: str) -> None:
     ttl = None if expires is None else min((expires - time.time_ns() // 1000) // 1000, MAX_TTL)
     if obstacle := _why_not_editable(current.value, ttl):
         edit: object = obstacle if page.may_write else None
+    elif current.session:
+        edit = "Only its own client can write this key and keep its session." if page.may_write else None
+    elif current.lease is not None:
+        edit = _edit_leased_key(page, current, current.value) if page.may_write else None
     else:
         edit = page.action(
             "Edit",
@@ -89,6 +175,32 @@ async def _render_key(page: ConsolePage, key: str) -> None:
         page.action(
             "Delete", question, KeyValue.set_if_version, delete_arguments, destructive=True, errors=errors
         ),
+    )
+
+
+def _edit_leased_key(page: ConsolePage, entry: Entry, value: bytes) -> object:
+    """Return the link or action that edits a key and keeps its lease.
+
+    Only a transaction keeps a lease, and a dialog cannot fill in a nested argument. The new value is therefore typed
+    into a field of the page, which puts the value into the page's address.
+    """
+    if len(value) > _MAX_FIELD_BYTES:
+        return "This value is too long to be edited here with its lease. Use raftlog kv put --lease."
+    if page.number("edit") != entry.version:
+        return page.link("Edit", key=entry.key, edit=entry.version, value=value.decode())
+    keep = {"key": entry.key, "edit": entry.version}
+    text = page.field("value", "New value", button="Review", lines=4, keep=keep)
+    if text.encode() == value:
+        return None
+    return page.action(
+        "Save",
+        f"Write {text!r} to {entry.key!r}, unless it has changed since? It keeps its lease.",
+        KeyValue.txn,
+        {
+            "conditions": [IfVersion(entry.key, "==", entry.version)],
+            "then": [Put(entry.key, text.encode(), lease=entry.lease)],
+        },
+        recheck=f"edit version {entry.version} with lease {entry.lease}",
     )
 
 

@@ -5,16 +5,59 @@ that the user named, and its `answer` method prints a result as text or JSON. `r
 prints errors as one sentence, and maps them to exit codes.
 """
 
-import base64
-import math
 import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import BinaryIO
 
 import click
 
-from raftlog import Client, Invocation, Level, Now, Position, Seconds, parse_start, printable
-from statemachines.cli_arguments import ParsedType, TextCommand, level_option, piped_input
-from statemachines.kv import MAX_TTL, KeyValue, Mismatch
+from raftlog import (
+    BlockingClient,
+    Client,
+    Invocation,
+    Level,
+    Now,
+    Position,
+    Seconds,
+    decode_text,
+    format_duration,
+    parse_start,
+    printable,
+)
+from statemachines.cli_arguments import (
+    KEY,
+    ParsedType,
+    TextCommand,
+    encoded,
+    level_option,
+    milliseconds,
+    piped_input,
+)
+from statemachines.kv import (
+    MAX_OPERATIONS,
+    MAX_TTL,
+    Condition,
+    Deleted,
+    Entry,
+    Got,
+    Incremented,
+    Item,
+    KeyValue,
+    Mismatch,
+    NoSuchLease,
+    NotANumber,
+    Operation,
+    OperationResult,
+    Overflow,
+    Put,
+    Scanned,
+    Unsupported,
+    Written,
+)
+from statemachines.kv_file import value_as_json
+from statemachines.kv_transfer_cli import export, import_
+from statemachines.kv_txn_syntax import parse_condition, parse_operation, parse_script
 from statemachines.kv_watch import Watch
 
 
@@ -22,22 +65,15 @@ class _Commands(click.Group):
     command_class: type[click.Command] | None = TextCommand
 
 
-def _checked_key(text: str) -> str:
-    """Return `text` if it is valid UTF-8. Keys must be text, whereas values may be any bytes."""
-    try:
-        text.encode()
-    except UnicodeEncodeError as error:
-        raise ValueError(f"keys are text, and {_encoded(text)!r} is not UTF-8") from error
-    return text
-
-
-_KEY = ParsedType("text", _checked_key)
 _UNKNOWN_FLAGS_AS_TEXT = {"ignore_unknown_options": True}
 _MAX_VALUE_BYTES = 1 << 20
 """The max size of a value. Reading a larger file stops just past this limit."""
+_TTL = Seconds(0.001, MAX_TTL / 1000, destructive=True)
+_LEASE = click.IntRange(1, 2**63 - 1)
+_OPERATION = ParsedType("operation", parse_operation)
 _ttl_option = click.option(
     "--ttl",
-    type=Seconds(0.001, MAX_TTL / 1000, destructive=True),
+    type=_TTL,
     metavar="TIME",
     help="Remove the key after this time, unless it is written again: 500ms, 10min, 6h, or seconds.",
 )
@@ -49,30 +85,42 @@ def kv() -> None:
 
 
 @kv.command(context_settings=_UNKNOWN_FLAGS_AS_TEXT)
-@click.argument("key", type=_KEY)
+@click.argument("key", type=KEY)
 @click.argument("value", required=False)
 @click.option(
     "--file", "file", type=click.File("rb"), help="Take the value from a file; - is standard input."
 )
 @_ttl_option
+@click.option("--lease", type=_LEASE, metavar="ID", help="Remove the key when this lease ends.")
 @click.pass_obj
-def put(raftlog: Invocation, key: str, value: str | None, file: BinaryIO | None, ttl: float | None) -> None:
+def put(
+    raftlog: Invocation,
+    key: str,
+    value: str | None,
+    file: BinaryIO | None,
+    ttl: float | None,
+    lease: int | None = None,
+) -> None:
     """Write VALUE under KEY. If VALUE is `-`, read it from piped input."""
     if (value is None) == (file is None):
         raise click.UsageError(
             "give the value either as an argument or with --file; write -- before one that looks like a flag"
         )
+    if ttl is not None and lease is not None:
+        raise click.UsageError("give --ttl or --lease, not both")
     content = _read_value(raftlog, value or "", file)
-    with raftlog.connect(KeyValue) as client:
-        if ttl is None:
+    with _connect(raftlog) as client:
+        if lease is not None:
+            version = client.call(KeyValue.put_many, [Put(key, content, lease=lease)])
+        elif ttl is None:
             version = client.call(KeyValue.put, key, content)
         else:
-            version = client.call(KeyValue.put_with_ttl, key, content, _milliseconds(ttl))
+            version = client.call(KeyValue.put_with_ttl, key, content, milliseconds(ttl))
     raftlog.answer({"key": key, "version": version}, f"version {version}")
 
 
 @kv.command(context_settings=_UNKNOWN_FLAGS_AS_TEXT)
-@click.argument("key", type=_KEY)
+@click.argument("key", type=KEY)
 @level_option
 @click.pass_obj
 def get(raftlog: Invocation, key: str, level: Level) -> None:
@@ -81,16 +129,34 @@ def get(raftlog: Invocation, key: str, level: Level) -> None:
         stored = client.at(level).call(KeyValue.get, key)
     if stored is None:
         raise raftlog.refuse(f"there is no key {key!r}")
-    raftlog.answer({"key": key, **_as_json(stored.value), "version": stored.version}, None)
+    raftlog.answer({"key": key, **value_as_json(stored.value), "version": stored.version}, None)
     if not raftlog.json:
         _print_bytes(stored.value)
 
 
 @kv.command(context_settings=_UNKNOWN_FLAGS_AS_TEXT)
-@click.argument("key", type=_KEY)
+@click.argument("key", type=KEY, required=False, metavar="KEY")
+@click.option(
+    "--prefix", is_flag=True, help="Atomically remove all keys that start with KEY, if there are any."
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation if the prefix is empty.")
 @click.pass_obj
-def delete(raftlog: Invocation, key: str) -> None:
+def delete(raftlog: Invocation, key: str | None, prefix: bool = False, yes: bool = False) -> None:
     """Remove KEY. Exit code 1: the key does not exist."""
+    if key is None:
+        if prefix == yes:
+            raise click.UsageError("Missing argument 'KEY'.")
+        key = "--prefix" if prefix else "--yes"  # a lone word is the key, even if it looks like a flag
+    elif prefix:
+        with _connect(raftlog) as client:
+            if not key and not yes:
+                question = (
+                    f"The prefix is empty. Delete all {client.call(KeyValue.count):,} keys of the store?"
+                )
+                click.confirm(question, abort=True, err=True)
+            deleted = client.call(KeyValue.delete_prefix, key)
+        raftlog.answer({"prefix": key, "deleted": deleted}, f"deleted {deleted:,} key{'s' * (deleted != 1)}")
+        return
     with raftlog.connect(KeyValue) as client:
         was_there = client.call(KeyValue.delete, key)
     if not was_there:
@@ -99,7 +165,7 @@ def delete(raftlog: Invocation, key: str) -> None:
 
 
 @kv.command(context_settings=_UNKNOWN_FLAGS_AS_TEXT)
-@click.argument("key", type=_KEY)
+@click.argument("key", type=KEY)
 @click.option("--if-value", help="Only if the key has this value.")
 @click.option("--if-version", type=click.IntRange(0), help="Only if the key is at this version.")
 @click.option("--if-absent", is_flag=True, help="Only if there is no such key.")
@@ -128,9 +194,9 @@ def cas(
     try:
         with raftlog.connect(KeyValue) as client:
             if if_value is not None:
-                version = client.call(KeyValue.compare_and_set, key, _encoded(if_value), new)
+                version = client.call(KeyValue.compare_and_set, key, encoded(if_value), new)
             elif ttl is not None and new is not None:
-                version = client.call(KeyValue.put_with_ttl, key, new, _milliseconds(ttl), if_version or 0)
+                version = client.call(KeyValue.put_with_ttl, key, new, milliseconds(ttl), if_version or 0)
             else:
                 version = client.call(KeyValue.set_if_version, key, if_version or 0, new)
     except Mismatch as mismatch:
@@ -140,30 +206,191 @@ def cas(
     raftlog.answer({"key": key, "version": version}, f"version {version}")
 
 
+@kv.command()
+@click.option(
+    "--if", "conditions", type=ParsedType("condition", parse_condition), multiple=True, help="A condition."
+)
+@click.option("--then", type=_OPERATION, multiple=True, help="An operation to run if all conditions hold.")
+@click.option("--else", "otherwise", type=_OPERATION, multiple=True, help="An operation to run if not.")
+@click.pass_obj
+def txn(
+    raftlog: Invocation,
+    conditions: Sequence[Condition],
+    then: Sequence[Operation],
+    otherwise: Sequence[Operation],
+) -> None:
+    """Check conditions and run operations atomically. Exit code 1: a condition did not hold, so --else ran.
+
+    Repeat each flag up to 1,024 times. Without flags, the command reads standard input like `etcdctl txn`: the
+    conditions, an empty line, the operations of --then, an empty line, and those of --else. Quote words as in a shell.
+
+    \b
+    Conditions, with one of = != < >:
+      value(KEY) = VALUE      compares bytes, so 10 < 9
+      version(KEY) = NUMBER   as `get --json` prints it; 0 if KEY is absent
+    Operations:
+      put KEY VALUE [--ttl TIME | --lease ID]
+      get [--prefix] KEY      with --prefix, the first 1,000 keys
+      del [--prefix] KEY
+      incr KEY [BY]
+    """
+    if not (conditions or then or otherwise) and not sys.stdin.isatty():
+        if len(script := sys.stdin.buffer.read(4 * _MAX_VALUE_BYTES + 1)) > 4 * _MAX_VALUE_BYTES:
+            raise raftlog.refuse("the transaction is over the limit of 1 MiB for a call; nothing was changed")
+        try:
+            conditions, then, otherwise = parse_script(decode_text(script))
+        except ValueError as error:
+            raise click.UsageError(str(error)) from error
+    if not (conditions or then or otherwise):
+        raise click.UsageError("give a transaction with --if, --then and --else, or pipe it to the command")
+    if max(map(len, (conditions, then, otherwise))) > MAX_OPERATIONS:
+        raise click.UsageError(f"each part of a transaction may have up to {MAX_OPERATIONS:,} lines")
+    with _connect(raftlog) as client:
+        result = client.call(KeyValue.txn, conditions, then, otherwise)
+    described = [_describe_result(each) for each in result.results]
+    raftlog.answer(
+        {
+            "succeeded": result.succeeded,
+            "results": [fields for fields, _ in described],
+            "version": result.version,
+        },
+        "\n".join(
+            [
+                "succeeded" if result.succeeded else "failed",
+                *(line for _, lines in described for line in lines),
+            ]
+        ),
+    )
+    if not result.succeeded:
+        raise click.exceptions.Exit(1)
+
+
+@kv.command(context_settings=_UNKNOWN_FLAGS_AS_TEXT)
+@click.argument("key", type=KEY)
+@click.argument("by", type=click.IntRange(-(2**63), 2**63 - 1), default=1)
+@click.pass_obj
+def incr(raftlog: Invocation, key: str, by: int) -> None:
+    """Atomically add BY (default 1, may be negative) to the number in KEY, and print the sum. A missing key is 0."""
+    with _connect(raftlog) as client:
+        total = client.call(KeyValue.increment, key, by)
+    raftlog.answer({"key": key, "value": total}, str(total))
+
+
+@kv.command("ttl")
+@click.argument("key", type=KEY)
+@click.argument("time", type=_TTL, required=False)
+@click.option("--remove", is_flag=True, help="Make the key permanent.")
+@click.pass_obj
+def ttl_(raftlog: Invocation, key: str, time: float | None, remove: bool) -> None:
+    """Print the time that KEY has left, or make KEY expire after TIME. Exit code 1: the key does not exist.
+
+    Setting or removing the TTL detaches the key from its lease or session.
+    """
+    if time is not None and remove:
+        raise click.UsageError("give TIME or --remove, not both")
+    ttl, lease, session = None if time is None else milliseconds(time), None, False
+    with _connect(raftlog) as client:
+        if ttl is not None or remove:
+            exists = client.call(KeyValue.set_ttl, key, ttl)
+        elif exists := (entry := client.call(KeyValue.get_entry, key)) is not None:
+            assert entry is not None
+            ttl, lease, session = entry.ttl, entry.lease, entry.session
+    if not exists:
+        raise raftlog.refuse(f"there is no key {key!r}")
+    words = "ends with its session" if session else "permanent" if ttl is None else _time_left(ttl)
+    raftlog.answer(
+        {"key": key, "ttl_ms": ttl, "lease": lease, "session": session},
+        f"{words} (lease {lease})" if lease else words,
+    )
+
+
+@kv.group("lease", cls=_Commands)
+def lease_() -> None:
+    """Manage leases. The keys that you write with `put --lease ID` are removed when their lease ends."""
+
+
+@lease_.command()
+@click.argument("time", type=_TTL)
+@click.pass_obj
+def grant(raftlog: Invocation, time: float) -> None:
+    """Create a lease that ends unless it is renewed within TIME, and print its id."""
+    with _connect(raftlog) as client:
+        lease = client.call(KeyValue.grant_lease, milliseconds(time))
+    raftlog.answer({"lease": lease, "ttl_ms": milliseconds(time)}, str(lease))
+
+
+@lease_.command()
+@click.argument("lease", type=_LEASE)
+@click.pass_obj
+def renew(raftlog: Invocation, lease: int) -> None:
+    """Give LEASE its whole time again. Exit code 1: the lease has ended."""
+    with _connect(raftlog) as client:
+        ttl = client.call(KeyValue.renew_lease, lease)
+    raftlog.answer({"lease": lease, "ttl_ms": ttl}, None)
+
+
+@lease_.command()
+@click.argument("lease", type=_LEASE)
+@click.pass_obj
+def revoke(raftlog: Invocation, lease: int) -> None:
+    """End LEASE and remove its keys. Exit code 1: the lease has already ended."""
+    with _connect(raftlog) as client:
+        deleted = client.call(KeyValue.revoke_lease, lease)
+    raftlog.answer({"lease": lease, "deleted": deleted}, None)
+
+
 @kv.command("range")
-@click.argument("prefix", type=_KEY, default="")
+@click.argument("prefix", type=KEY, default="")
 @click.option(
     "--limit", type=click.IntRange(1, 10_000), default=1000, show_default=True, help="Max keys to list."
 )
-@click.option("--after", type=_KEY, help="Only keys after this one, to continue a listing.")
+@click.option("--after", type=KEY, help="Only keys after this one, to continue a listing.")
+@click.option(
+    "--folders", is_flag=True, help="List the keys with a further / after PREFIX as one folder each."
+)
+@click.option("--keys-only", is_flag=True, help="Leave out the values.")
+@click.option("--reverse", is_flag=True, help="List in descending order.")
 @level_option
 @click.pass_obj
-def range_(raftlog: Invocation, prefix: str, limit: int, after: str | None, level: Level) -> None:
+def range_(
+    raftlog: Invocation,
+    prefix: str,
+    limit: int,
+    after: str | None,
+    level: Level,
+    folders: bool = False,
+    keys_only: bool = False,
+    reverse: bool = False,
+) -> None:
     """List the keys that start with PREFIX and their values, in order, one per line.
 
     Control characters and non-text bytes are escaped as in Python. Use `get` or --json for the exact bytes.
     """
     with raftlog.connect(KeyValue) as client:
-        page = client.at(level).call(KeyValue.scan, prefix, after=after, limit=limit)
-    items = [{"key": item.key, **_as_json(item.value), "version": item.version} for item in page.items]
-    lines = [_as_line(item.key, item.value) for item in page.items]
-    raftlog.answer({"items": items, "after": page.after}, "\n".join(lines) or None)
-    if page.after is not None:
-        click.echo(f"more: --after {page.after!r}", err=True)
+        if folders or keys_only or reverse:
+            page = client.at(level).call(
+                KeyValue.list_keys,
+                prefix,
+                separator="/" * folders,
+                after=after,
+                limit=limit,
+                reverse=reverse,
+                keys_only=keys_only,
+            )
+            entries, names, after = list[Entry | Item](page.entries), page.folders, page.after
+        else:  # nodes of earlier releases have only `scan`
+            scanned = client.at(level).call(KeyValue.scan, prefix, after=after, limit=limit)
+            entries, names, after = list(scanned.items), (), scanned.after
+    rows = {item.key: item.value for item in entries} | dict.fromkeys(names)
+    lines = [_as_line(key, rows[key]) for key in sorted(rows, reverse=reverse)]
+    listing = {"items": list(map(_item_as_json, entries)), "after": after}
+    raftlog.answer({**listing, "folders": names} if folders else listing, "\n".join(lines) or None)
+    if after is not None:
+        click.echo(f"more: --after {after!r}", err=True)
 
 
 @kv.command()
-@click.argument("prefix", type=_KEY, default="")
+@click.argument("prefix", type=KEY, default="")
 @click.option(
     "--from",
     "start",
@@ -185,14 +412,14 @@ def watch(raftlog: Invocation, prefix: str, start: Position | Now | None) -> Non
     with raftlog.connect(KeyValue) as client:
         for change in client.follow(watch):
             position = watches[0].position
-            value = {"removed": True} if change.value is None else _as_json(change.value)
+            value = {"removed": True} if change.value is None else value_as_json(change.value)
             answer = {"key": change.key, **value, "version": change.version}
             answer["next"] = position and str(position)
             raftlog.answer(answer, f"{position or '-'}\t{_as_line(change.key, change.value)}")
 
 
 @kv.command()
-@click.argument("prefix", type=_KEY, default="")
+@click.argument("prefix", type=KEY, default="")
 @level_option
 @click.pass_obj
 def count(raftlog: Invocation, prefix: str, level: Level) -> None:
@@ -202,29 +429,65 @@ def count(raftlog: Invocation, prefix: str, level: Level) -> None:
     raftlog.answer({"prefix": prefix, "count": keys}, str(keys))
 
 
+kv.add_command(export)
+kv.add_command(import_)
+
+
+@contextmanager
+def _connect(raftlog: Invocation) -> Iterator[BlockingClient]:
+    """Connect to the store, and report its errors as sentences."""
+    try:
+        with raftlog.connect(KeyValue) as client:
+            yield client
+    except NoSuchLease as error:
+        raise raftlog.refuse(
+            f"lease {error.lease} has ended or never existed; nothing was changed"
+        ) from error
+    except NotANumber as error:
+        raise raftlog.refuse(f"the value of {error.key!r} is not an integer; nothing was changed") from error
+    except Overflow as error:
+        raise raftlog.refuse(
+            f"the sum for {error.key!r} does not fit into 64 bits; nothing was changed"
+        ) from error
+    except Unsupported as error:
+        raise raftlog.refuse(f"{error.reason}; nothing was changed") from error
+
+
+def _describe_result(result: OperationResult) -> tuple[dict[str, object], list[str]]:
+    """Return the JSON form and the lines of text for the result of one operation."""
+    match result:
+        case Written(version):
+            return {"version": version}, [f"version {version}"]
+        case Deleted(count):
+            return {"deleted": count}, [f"deleted {count}"]
+        case Incremented(total, version):
+            return {"value": total, "version": version}, [str(total)]
+        case Got(key, value, version):
+            return _item_as_json(result), [_as_line(key, value)]
+        case Scanned(items, after):
+            lines = [_as_line(item.key, item.value) for item in items]
+            more = [] if after is None else [f"more: --after {after!r}"]
+            return {"items": list(map(_item_as_json, items)), "after": after}, lines + more
+
+
+def _item_as_json(item: Entry | Item | Got) -> dict[str, object]:
+    return {
+        "key": item.key,
+        **({} if item.value is None else value_as_json(item.value)),
+        "version": item.version,
+    }
+
+
+def _time_left(ttl: int) -> str:
+    return format_duration(ttl // 1000 or ttl / 1000)
+
+
 def _read_value(raftlog: Invocation, argument: str, file: BinaryIO | None = None) -> bytes:
     file = file or piped_input(argument)
-    content = _encoded(argument) if file is None else file.read(_MAX_VALUE_BYTES + 1)
+    content = encoded(argument) if file is None else file.read(_MAX_VALUE_BYTES + 1)
     if len(content) > _MAX_VALUE_BYTES:
         raise raftlog.refuse("the value is over the limit of 1 MiB for a call; nothing was written")
     return content
-
-
-def _milliseconds(seconds: float) -> int:
-    return math.ceil(round(seconds * 1000, 3))
-
-
-def _encoded(text: str) -> bytes:
-    """Return a command-line argument as the exact bytes that the shell passed."""
-    return text.encode("utf-8", "surrogateescape")
-
-
-def _as_json(value: bytes) -> dict[str, object]:
-    """Return the JSON field for a value: `value` if it is valid UTF-8, otherwise `value_base64`."""
-    try:
-        return {"value": value.decode()}
-    except UnicodeDecodeError:
-        return {"value_base64": base64.b64encode(value).decode()}
 
 
 def _as_line(key: str, value: bytes | None) -> str:

@@ -8,4 +8,4 @@ from tests.docs.reader import follow
 @pytest.mark.real
 @pytest.mark.slow
 def test_the_guide_prints_the_documented_output(tmp_path):
-    assert follow("docs/kv.md", tmp_path) == 5
+    assert follow("docs/kv.md", tmp_path) == 6

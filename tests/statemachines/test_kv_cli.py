@@ -1,5 +1,6 @@
 """`raftlog kv` on a real node: every command, its exit code, and texts that look like flags."""
 
+import io
 import json
 import signal
 import subprocess
@@ -82,6 +83,55 @@ def test_a_hyphen_stands_for_piped_input(node: str, tmp_path: Path, monkeypatch)
         assert kv(node, "get", "piped").out == expected
 
 
+def pipe(monkeypatch, content: bytes) -> None:
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(content)))
+
+
+@pytest.mark.medium
+def test_a_transaction_comes_from_flags_or_lines(node: str, monkeypatch) -> None:
+    flags = (
+        "--if",
+        "version(t/a) = 0",
+        "--then",
+        "put t/a 'x y'",
+        "--then",
+        "incr t/n -5",
+        "--else",
+        "get t/a",
+    )
+    assert kv(node, "txn", *flags).code == 0
+    assert kv(node, "txn", *flags) == CommandResult(FAILED, "failed\nt/a\tx y\n", "")
+    pipe(monkeypatch, 'value("t/a") = "x y"\r\n\r\nincr t/n\r\ndel --prefix t/a\r\n\r\n'.encode("utf-16"))
+    assert kv(node, "txn").out == "succeeded\n-4\ndeleted 1\n"
+    assert kv(node, "txn", "--then", "del --prefix ''").code == USAGE
+    assert "not an integer" in kv(node, "txn", "--then", "put t/n x", "--then", "incr t/n").error
+    assert kv(node, "incr", "t/n", "-6").out == "-10\n"
+
+
+@pytest.mark.medium
+def test_ttls_leases_and_folders(node: str) -> None:
+    lease = kv(node, "lease", "grant", "1h").out.strip()
+    assert kv(node, "put", "f/web/1", "up", "--lease", lease).code == kv(node, "put", "f/a", "1").code == 0
+    assert kv(node, "ttl", "f/web/1").out.endswith(f"(lease {lease})\n")
+    assert kv(node, "ttl", "f/a", "10min").out == "10 minutes\n"
+    assert kv(node, "ttl", "f/a", "--remove").out == kv(node, "ttl", "f/a").out == "permanent\n"
+    assert kv(node, "range", "f/", "--folders", "--reverse").out == "f/web/\nf/a\t1\n"
+    assert [kv(node, "lease", verb, lease).code for verb in ("renew", "revoke", "renew")] == [0, 0, FAILED]
+    assert kv(node, "range", "f/", "--keys-only").out == "f/a\n"
+    assert kv(node, "ttl", "f/web/1").code == FAILED
+
+
+@pytest.mark.medium
+def test_an_empty_prefix_needs_confirmation(node: str, monkeypatch) -> None:
+    kv(node, "put", "--prefix", "a key like a flag")
+    pipe(monkeypatch, b"")
+    assert kv(node, "delete", "--prefix", "").code == INTERRUPTED
+    assert kv(node, "delete", "--prefix").code == 0
+    kv(node, "put", "k", "v")
+    assert kv(node, "delete", "--prefix", "", "--yes").code == 0
+    assert kv(node, "count").out == "0\n"
+
+
 def test_what_the_store_refuses(node: str, tmp_path: Path) -> None:
     large = tmp_path / "large"
     large.write_bytes(bytes(2 << 20))
@@ -105,6 +155,13 @@ def test_what_the_store_refuses(node: str, tmp_path: Path) -> None:
         "put k --flie f",
         "put k v --level",
         "watch --from yesterday",
+        "delete",
+        "delete --prefix --yes",
+        "ttl k 5 --remove",
+        "incr k 1.5",
+        "txn --if value(k)>=1",
+        "txn --if create(k)=5",
+        "txn --then put",
     ],
 )
 def test_a_mistyped_command_is_not_sent(arguments: str) -> None:

@@ -15,7 +15,7 @@ import pytest_asyncio
 from raftlog import Client, Machine, MachineError, command, query
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.server import Address
-from statemachines.kv import KeyValue
+from statemachines.kv import KeyValue, Put
 from statemachines.lock import Locks
 from statemachines.queue import Queue
 from statemachines.sql import Sql, Statement
@@ -241,6 +241,32 @@ async def test_edit_keeps_the_key_and_its_expiry(console):
         assert (await client.call(KeyValue.get, "motd")).value == b"\n a\tb \n"
         moved = abs(await client.call(KeyValue.expires_at, "motd") - expires) / 1e6
         assert moved <= time.monotonic() - began + 1
+
+
+async def test_folders_are_browsed_and_deleted_and_edit_keeps_a_lease(console):
+    lease = await console[1].call(KeyValue.grant_lease, 3_600_000)
+    await console[1].call(
+        KeyValue.put_many, [Put("a/web/1", b"up", lease=lease), Put("a/b", b""), Put("ab", b"")]
+    )
+    async with opened(console, "kv") as (page, client, _):
+        await page.shows("a/ Folder with 2 keys")
+        assert "Delete this folder" not in await labels(page, "#view button")
+        for label, shown in (("a/", "Keys: 2 "), ("web/", f"with lease {lease}"), ("1", ", 2 bytes")):
+            await page.click(label, "#view")
+            await page.shows(shown)
+        await page.click("Edit", "#view")
+        await page.type("#view textarea", "döwn")
+        await page.click("Review", "#view")
+        await act(page, "Save", "It keeps its lease")
+        await page.shows(", 5 bytes")
+        entry = await client.call(KeyValue.get_entry, "a/web/1")
+        assert (entry.value, entry.lease) == ("döwn".encode(), lease)
+
+        await page.click("a/", "#view")
+        await page.shows("Keys: 2 ")
+        await act(page, "Delete this folder", "with its 2 keys")
+        await page.shows("Keys: 0 ")
+        assert await client.call(KeyValue.delete, "ab")
 
 
 async def test_values_that_a_browser_would_change_cannot_be_edited(console):

@@ -1,0 +1,380 @@
+"""The files of `raftlog kv export` and `raftlog kv import`: raftlog's own format, and those of etcd and Consul.
+
+An export is in JSON Lines: a header, one line per key in key order, and a last line whose count reveals truncation.
+
+    {"format":"raftlog-kv","version":1,"prefix":"app/","position":"17.0.0@8c1f0a52e9b7d634-0"}
+    {"key":"app/color","value":"red"}
+    {"key":"app/logo","value_base64":"/wAK","ttl_ms":60000}
+    {"key":"app/worker","value":"up","leased":true}
+    {"end":true,"keys":3}
+
+The file is pure ASCII, so that a shell which transcodes its pipes, as Windows PowerShell does, cannot damage it.
+`FileReader` ignores the layout of the JSON, and holds only one key in memory at a time.
+"""
+
+import gzip
+import json
+import re
+import zlib
+from binascii import a2b_base64, b2a_base64
+from collections.abc import Iterable, Iterator
+from typing import Annotated, Any, BinaryIO, TypeVar
+
+import msgspec
+
+from raftlog import NotText, Portable, read_lines
+from statemachines.kv import MAX_TTL
+
+T = TypeVar("T")
+
+FORMAT, VERSION = "raftlog-kv", 1
+MAX_RECORD_CHARACTERS = 64 << 20
+"""The max length of one key's JSON. This is far above the max value, so that a large value is reported by its key."""
+
+_EXPECTED = (
+    "import reads the output of `raftlog kv export`, `etcdctl get --prefix -w json` and `consul kv export`"
+)
+_CHUNK_CHARACTERS = 1 << 18
+_WHITESPACE = re.compile(r"[ \t\r\n\ufeff]*")
+"""Includes the byte-order mark, which concatenated files have in the middle."""
+_OTHER_FILE_TYPES = {
+    b"PK\3\4": "it is a zip archive: unpack it first",
+    b"\x28\xb5\x2f\xfd": "it is compressed with zstd: unpack it first",
+    b"\xfd7zXZ": "it is compressed with xz: unpack it first",
+    b"BZh": "it is compressed with bzip2: unpack it first",
+    bytes(8) + b"\4" + bytes(7) + b"\xed\xda\x0c\xed": f"it is a snapshot of etcd, but {_EXPECTED}",
+}
+
+
+class BadFile(Portable, Exception):
+    """A file cannot be imported. The message names the cause."""
+
+
+class Record(msgspec.Struct, array_like=True, gc=False):
+    """One key of an export."""
+
+    key: str
+    """Bytes that are not UTF-8 appear as lone surrogates."""
+    value: bytes
+    ttl: int | None = None
+    """The remaining time to live in milliseconds."""
+    leased: bool = False
+    """Whether the key ends with a lease or a session."""
+    flags: int = 0
+    """The number that Consul stores with a key."""
+
+
+def own_lines(records: Iterable[Record], prefix: str, position: str) -> Iterator[bytes]:
+    """Yield the lines of an export in raftlog's format."""
+    yield _json({"format": FORMAT, "version": VERSION, "prefix": prefix, "position": position}) + b"\n"
+    count = 0
+    for record in records:
+        line: dict[str, object] = {"key": record.key, **value_as_json(record.value)}
+        if record.ttl is not None:
+            line["ttl_ms"] = record.ttl
+        if record.leased:
+            line["leased"] = True
+        count += 1
+        yield _json(line) + b"\n"
+    yield _json({"end": True, "keys": count}) + b"\n"
+
+
+def consul_lines(records: Iterable[Record]) -> Iterator[bytes]:
+    """Yield the lines of a file for `consul kv import`, whose format has no TTLs."""
+    yield b"["
+    for number, record in enumerate(records):
+        yield (b",\n" if number else b"\n") + _json({"key": record.key, "flags": 0, "value": record.value})
+    yield b"\n]\n"
+
+
+def value_as_json(value: bytes) -> dict[str, object]:
+    """Return the JSON field for a value: `value` if it is valid UTF-8, otherwise `value_base64`."""
+    try:
+        return {"value": value.decode()}
+    except UnicodeDecodeError:
+        return {"value_base64": b2a_base64(value, newline=False).decode()}
+
+
+def _json(fields: dict[str, object]) -> bytes:
+    line = msgspec.json.encode(fields)
+    return line if line.isascii() else json.dumps(msgspec.to_builtins(fields), separators=(",", ":")).encode()
+
+
+# Unknown fields are rejected where people edit files: a misspelled `value` or `ttl_ms` must not be lost silently.
+class _OwnKey(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    key: str
+    value: str | None = None
+    value_base64: str | None = None
+    ttl_ms: Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL)] | None = None
+    leased: bool = False
+
+
+class _ConsulKey(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    key: str
+    value: str | None
+    flags: int | float = 0
+    """jq writes large numbers as floats."""
+    namespace: str = ""
+    partition: str = ""
+
+
+class _EtcdKey(msgspec.Struct, gc=False):
+    key: str
+    value: str | None = None
+    lease: int | float | str = 0
+    """A string in the output of etcd's HTTP gateway."""
+
+
+class FileReader:
+    """Iterates once over the records of a seekable file, whose format, encoding and compression it detects.
+
+    Iteration raises `BadFile`, possibly after the last record: only then is the file known to be complete.
+    """
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._json = _JsonStream(_text_chunks(file))
+        self.format = ""
+        """`raftlog`, `etcd` or `consul`, once the first record is read."""
+
+    def __iter__(self) -> Iterator[Record]:
+        stream = self._json
+        if not stream.peek():
+            raise BadFile("it is empty: check that the command which wrote it succeeded")
+        while start := stream.peek():  # several exports may follow one another
+            if start == "[":
+                yield from self._array(stream.elements())
+            elif start == "{":
+                yield from self._object()
+            else:
+                raise stream.error(f"this is not an export: {_EXPECTED}")
+
+    def _array(self, elements: Iterator[Any]) -> Iterator[Record]:
+        """Read Consul's format, or raftlog's after `jq --slurp`."""
+        self.format = "consul"
+        for element in elements:
+            if isinstance(element, dict) and element.get("format") == FORMAT:
+                yield from self._own(element, elements)
+                continue
+            if isinstance(element, dict) and element.keys() & {"Key", "create_revision", "kvs"}:
+                raise self._json.error(f"this is not an export as it was written: {_EXPECTED}")
+            entry = self._convert(element, _ConsulKey)
+            value = self._base64(entry.value, f"the value of {entry.key[:100]!r}")
+            yield Record(entry.key, value, flags=int(bool(entry.flags)))
+
+    def _object(self) -> Iterator[Record]:
+        """Read etcd's format, or raftlog's header and the lines that follow it."""
+        fields, keys, values = dict[str, Any](), 0, 0
+        for name in self._json.members():
+            if name != "kvs" or self._json.peek() != "[":
+                fields[name] = self._json.value()
+                if len(fields) > 20:
+                    raise self._json.error(f"this is not an export: {_EXPECTED}")
+                continue
+            self.format = "etcd"
+            for element in self._json.elements():
+                entry = self._convert(element, _EtcdKey)
+                key = self._base64(entry.key, "a key").decode(errors="surrogateescape")
+                keys, values = keys + 1, values + (entry.value is not None)
+                value = self._base64(entry.value, f"the value of {key[:100]!r}")
+                yield Record(key, value, leased=entry.lease not in (0, "0"))
+        if fields.get("format") == FORMAT:
+            yield from self._own(fields, self._json.values())
+        elif keys or ("header" in fields and fields.keys() <= {"header", "kvs", "more", "count"}):
+            self.format = "etcd"
+            _check_etcd_result(fields, keys, values)
+        elif "key" in fields:
+            raise self._json.error("this key is outside an export: the header line before it is missing")
+        else:
+            raise self._json.error(f"this is not an export: {_EXPECTED}")
+
+    def _own(self, header: dict[str, Any], lines: Iterator[Any]) -> Iterator[Record]:
+        self.format = "raftlog"
+        if header.get("version") != VERSION:
+            version = str(header.get("version"))[:20]
+            raise BadFile(
+                f"its format has version {version}, but this release reads version {VERSION}: upgrade raftlog"
+            )
+        for count, line in enumerate(lines):
+            if isinstance(line, dict) and "key" not in line:
+                if "format" in line:
+                    raise self._json.error("the export before this line is truncated: export again")
+                if line.get("end") is True and line.get("keys") == count:
+                    return
+                if "end" in line:
+                    raise self._json.error(
+                        f"the export has {count:,} keys, but this line says {str(line.get('keys'))[:20]}: "
+                        "export again, or correct the number if you added or removed keys"
+                    )
+            entry = self._convert(line, _OwnKey)
+            if (entry.value is None) == (entry.value_base64 is None):
+                raise self._json.error(f"{entry.key[:100]!r} needs either `value` or `value_base64`")
+            try:
+                value = (
+                    self._base64(entry.value_base64, "the value")
+                    if entry.value is None
+                    else entry.value.encode()
+                )
+            except UnicodeEncodeError:
+                raise self._json.error("the value is not valid Unicode: use `value_base64`") from None
+            yield Record(entry.key, value, entry.ttl_ms, entry.leased)
+        raise BadFile('it is truncated, because its last line {"end":true,...} is missing: export again')
+
+    def _convert(self, value: object, kind: type[T]) -> T:
+        try:
+            return msgspec.convert(value, kind)
+        except (msgspec.ValidationError, UnicodeError) as error:
+            raise self._json.error(
+                f"this is not a key in {self.format}'s format: {str(error)[:200]}"
+            ) from None
+
+    def _base64(self, text: str | None, what: str) -> bytes:
+        try:
+            return a2b_base64(text or "", strict_mode=True)
+        except ValueError:
+            raise self._json.error(f"{what} is not in base64, as {self.format}'s format requires") from None
+
+
+def _check_etcd_result(fields: dict[str, Any], keys: int, values: int) -> None:
+    """Raise `BadFile` if etcdctl's flags have left out keys or values. etcd omits every field that is empty."""
+    if fields.get("more"):
+        raise BadFile('it is incomplete ("more": true): run etcdctl get without --limit')
+    if not keys and fields.get("count", 0) not in (0, "0"):
+        raise BadFile("it has a count, but no keys: run etcdctl get without --count-only")
+    if keys and not values:
+        raise BadFile(
+            "it has no values: run etcdctl get without --keys-only, "
+            "or, if all values are empty, pass the file through jq '.kvs[].value = \"\"'"
+        )
+
+
+def _text_chunks(file: BinaryIO) -> Iterator[str]:
+    """Yield a file's text in chunks, after decompression."""
+    file.seek(0)
+    start = file.read(32)
+    for mark, advice in _OTHER_FILE_TYPES.items():
+        if start.startswith(mark):
+            raise BadFile(advice)
+    file.seek(0)
+    content: Any = gzip.GzipFile(fileobj=file, mode="rb") if start.startswith(b"\x1f\x8b") else file
+    lines, size = list[str](), 0
+    try:
+        for line in read_lines(content, longest=_CHUNK_CHARACTERS):
+            lines.append(line)
+            size += len(line)
+            if size >= _CHUNK_CHARACTERS:
+                yield "".join(lines)
+                lines, size = [], 0
+    except NotText as error:
+        raise BadFile(f"line {error.line} has {error.found}: {_EXPECTED}, in UTF-8 or UTF-16") from None
+    except (EOFError, zlib.error, gzip.BadGzipFile) as error:
+        raise BadFile(f"its gzip data is truncated or damaged ({error}): copy or export it again") from None
+    if lines:
+        yield "".join(lines)
+
+
+class _JsonStream:
+    """A pull parser that steps through the outer array or object of a JSON text, and decodes the inner values whole."""
+
+    def __init__(self, chunks: Iterator[str]) -> None:
+        self._chunks = chunks
+        self._decode = json.JSONDecoder().raw_decode
+        self._text = ""
+        self._at = self._start = 0
+        """Offsets in `_text`: of the next character, and of the last value or character that was looked at."""
+        self._line = self._column = 1
+        """The place of the start of `_text` in the file."""
+
+    def peek(self) -> str:
+        """Skip whitespace, and return the next character without consuming it, or "" at the end."""
+        while True:
+            self._at = self._start = _WHITESPACE.match(self._text, self._at).end()  # type: ignore[union-attr]
+            if self._at < len(self._text):
+                return self._text[self._at]
+            if not self._read_more():
+                return ""
+
+    def value(self) -> Any:
+        """Decode the next value."""
+        self.peek()
+        while True:
+            try:
+                value, end = self._decode(self._text, self._at)
+            except json.JSONDecodeError as error:
+                # The end of the buffer can cut a string anywhere, and any other token within a few characters.
+                is_cut = error.msg.startswith("Unterminated") or error.pos > len(self._text) - 8
+                if is_cut and self._read_more():
+                    continue
+                self._start = error.pos
+                raise self._syntax_error(error.msg.removesuffix(" at").lower(), is_cut=is_cut) from None
+            except (RecursionError, ValueError):
+                raise self.error(f"this is not an export: {_EXPECTED}") from None
+            # A number may continue in the next chunk.
+            if not isinstance(value, int | float) or end < len(self._text) - 2 or not self._read_more():
+                self._at = end
+                return value
+
+    def values(self) -> Iterator[Any]:
+        """Yield the values up to the end of the text."""
+        while self.peek():
+            yield self.value()
+
+    def elements(self) -> Iterator[Any]:
+        """Yield the elements of the array that begins at the next character."""
+        for _ in self._items("[", "]"):
+            yield self.value()
+
+    def members(self) -> Iterator[str]:
+        """Yield the names in the object that begins at the next character. The caller must consume each value."""
+        for _ in self._items("{", "}"):
+            name = self.value()
+            self._expect(":")
+            yield str(name)
+
+    def error(self, why: str) -> BadFile:
+        """Return an error that names the place of the last value."""
+        line, column = self._place(self._start)
+        return BadFile(f"line {line}, column {column}: {why}")
+
+    def _items(self, opening: str, closing: str) -> Iterator[None]:
+        self._expect(opening)
+        if self.peek() != closing:
+            yield
+            while self.peek() == ",":
+                self._at += 1
+                yield
+        self._expect(closing)
+
+    def _expect(self, character: str) -> None:
+        if (found := self.peek()) != character:
+            raise self._syntax_error(f"expecting {character!r}", is_cut=not found)
+        self._at += 1
+
+    def _syntax_error(self, why: str, *, is_cut: bool) -> BadFile:
+        if is_cut:
+            return self.error(
+                "the file ends in the middle of its JSON, so it is truncated: copy or export it again"
+            )
+        if self._text.startswith(("\r", "\n"), self._start):
+            why = "a string has a line break, so an editor or terminal may have wrapped the lines"
+        return self.error(f"this is not valid JSON: {why}")
+
+    def _read_more(self) -> bool:
+        """Drop the consumed text, and at least double the rest, so that a long value is parsed in linear time."""
+        rest = self._text[self._at :]
+        if len(rest) > MAX_RECORD_CHARACTERS:
+            raise self.error(
+                f"this JSON value has more than {MAX_RECORD_CHARACTERS:,} characters: {_EXPECTED}"
+            )
+        parts, size = list[str](), 0
+        while size <= len(rest) and (chunk := next(self._chunks, "")):
+            parts.append(chunk)
+            size += len(chunk)
+        if parts:
+            self._line, self._column = self._place(self._at)
+            self._text, self._at, self._start = "".join([rest, *parts]), 0, 0
+        return bool(parts)
+
+    def _place(self, offset: int) -> tuple[int, int]:
+        if breaks := self._text.count("\n", 0, offset):
+            return self._line + breaks, offset - self._text.rfind("\n", 0, offset)
+        return self._line, self._column + offset

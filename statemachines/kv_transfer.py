@@ -1,0 +1,313 @@
+"""Export and import of keys: `Export` reads one instant of a live store, and `Import` writes a validated file.
+
+Both keep the keys in a temporary file, so their memory does not grow with the store. `kv_file` has the formats.
+"""
+
+import asyncio
+import heapq
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import groupby
+from operator import attrgetter
+from typing import BinaryIO, Generic, TypeVar
+
+import msgspec
+
+from raftlog import BlockingCalls, Client, Compacted, Portable, Position, Subscription, encode_call
+from statemachines.kv import MAX_KEY, BulkDeleted, Changed, Entry, KeyValue, Put
+from statemachines.kv_file import BadFile, Record
+
+T = TypeVar("T")
+
+MAX_IMPORT_KEYS = 20_000_000
+MAX_IMPORT_BYTES = 8 << 30
+"""The max size of the keys and values of one import. This is etcd's largest recommended quota."""
+BATCH_KEYS = 1000
+"""The max keys in one request. A node serves no other client while it works on a batch, for a few milliseconds."""
+_BATCH_BYTES = 256 << 10
+_COMMAND_BYTES = 1 << 20
+_EXPORT_ATTEMPTS = 3
+
+
+class ExportFailed(Portable, Exception):
+    """The state of one instant could not be read. The message names the cause."""
+
+
+class _LeaseEnded(Exception):
+    """A large lease ended during an export. The events do not say yet which keys it had."""
+
+
+class _Spool(Generic[T]):
+    """A sequence of batches in a temporary file."""
+
+    def __init__(self, file: BinaryIO, kind: type[T]) -> None:
+        file.seek(0)
+        file.truncate()
+        self._file = file
+        self._decode = msgspec.msgpack.Decoder(list[kind]).decode  # type: ignore[valid-type]
+        self._sizes: list[int] = []
+
+    def append(self, batch: Sequence[T]) -> None:
+        if batch:
+            self._sizes.append(self._file.write(msgspec.msgpack.encode(batch)))
+
+    def batches(self) -> Iterator[list[T]]:
+        self._file.seek(0)
+        return (self._decode(self._file.read(size)) for size in self._sizes)
+
+    def __iter__(self) -> Iterator[T]:
+        return (item for batch in self.batches() for item in batch)
+
+
+class Export:
+    """The keys with a prefix as they were at one position of the log, although other clients write meanwhile.
+
+    Each page of a scan shows a later position than the page before. The export therefore follows the changes from the
+    first page's position to that of the last page, and lays them over the pages.
+
+    Events do not carry TTLs, so the TTL of a key that was written during the scan is read just after the scan.
+    """
+
+    def __init__(self, prefix: str, scratch: BinaryIO) -> None:
+        self._prefix = prefix
+        self._scratch = scratch
+        self._reset()
+
+    def _reset(self) -> None:
+        self.position = Position(0)
+        """The position that the export shows, once `read` has returned."""
+        self.unknown_ttls = 0
+        """The number of keys that were written during the scan, and removed before their TTL could be read."""
+        self._pages = _Spool(self._scratch, Entry)
+        self._pending: deque[tuple[Position, Changed | BulkDeleted]] = deque()
+        self._changed: dict[str, Entry] = {}
+        """The last change of each key before `position`. A removed key has the value None."""
+        self._deleted_prefixes: dict[str, int] = {}
+        """The version of the last bulk deletion of each prefix."""
+
+    async def read(self, client: Client, report: Callable[[int], None] = lambda keys: None) -> None:
+        """Read the keys from the cluster, and call `report` with their number so far.
+
+        Raises:
+            ExportFailed: changes that were made during the scan are unavailable.
+            CallError: a request failed.
+        """
+        for _ in range(_EXPORT_ATTEMPTS):
+            try:
+                await self._scan(client, report)
+            except _LeaseEnded:
+                self._reset()
+            except Compacted as error:
+                raise ExportFailed(
+                    "the nodes no longer have the changes that were made during the export: "
+                    "export again, or raise `raftlog serve --event-bytes`"
+                ) from error
+            else:
+                await self._read_ttls(client)
+                return
+        raise ExportFailed("leases with many keys kept ending during the export: export again")
+
+    def records(self) -> Iterator[Record]:
+        """Yield the keys in order."""
+        by_key = attrgetter("key")
+        changed = sorted(self._changed.values(), key=by_key)
+        for key, entries in groupby(heapq.merge(self._pages, changed, key=by_key), by_key):
+            entry = max(entries, key=attrgetter("version"))  # in a tie, the page wins with its exact TTL
+            is_deleted = self._deleted_prefixes and any(
+                key.startswith(prefix) and entry.version < version
+                for prefix, version in self._deleted_prefixes.items()
+            )
+            if entry.value is not None and not is_deleted:
+                leased = entry.lease is not None or entry.session
+                yield Record(key, entry.value, None if leased else entry.ttl, leased)
+
+    async def _scan(self, client: Client, report: Callable[[int], None]) -> None:
+        page, self.position = await client.call_with_position(
+            KeyValue.list_keys, self._prefix, limit=BATCH_KEYS
+        )
+        self._pages.append(page.entries)
+        if page.after is None:
+            return
+        first_version, keys = page.version, len(page.entries)
+        async with client.subscribe(
+            Changed, BulkDeleted, start=self.position, prefix=self._prefix
+        ) as changes:
+            # Receive the changes during the scan: the nodes retain only the newest events.
+            scanned = asyncio.Event()
+            receiver = asyncio.create_task(self._receive(changes, scanned))
+            try:
+                while page.after is not None and not receiver.done():
+                    history = self.position.history
+                    page, self.position = await client.call_with_position(
+                        KeyValue.list_keys, self._prefix, after=page.after, limit=BATCH_KEYS
+                    )
+                    if self.position.history != history:
+                        raise ExportFailed(
+                            "the store was restored or replaced during the export: export again"
+                        )
+                    self._pages.append(page.entries)
+                    self._apply_pending()
+                    report(keys := keys + len(page.entries))
+                scanned.set()
+                if page.after is not None or page.version != first_version:
+                    await self._catch_up(receiver, changes, client.deadline)
+            finally:
+                receiver.cancel()
+                await asyncio.gather(receiver, return_exceptions=True)
+        self._apply_pending()
+
+    async def _receive(self, changes: Subscription[Changed | BulkDeleted], scanned: asyncio.Event) -> None:
+        while not (scanned.is_set() and changes.position >= self.position):
+            batch = await changes.batch()
+            self._pending.extend(zip(batch.places, batch.events, strict=True))
+
+    async def _catch_up(
+        self, receiver: asyncio.Task[None], changes: Subscription[Changed | BulkDeleted], timeout: float
+    ) -> None:
+        """Wait until the changes up to `position` have arrived. A subscription has no deadline of its own."""
+        while not receiver.done():
+            if (before := changes.position) >= self.position:
+                return
+            await asyncio.wait([receiver], timeout=timeout + 5)  # an idle stream reports every few seconds
+            if not receiver.done() and changes.position == before:
+                raise ExportFailed("no node sends the changes that were made during the export: export again")
+        receiver.result()
+
+    def _apply_pending(self) -> None:
+        while self._pending and self._pending[0][0] < self.position:
+            match self._pending.popleft()[1]:
+                case Changed(key, value, version):
+                    self._changed[key] = Entry(key, value, version, len(value or b""))
+                case BulkDeleted(prefix, True, version):
+                    self._deleted_prefixes[prefix] = version
+                case _:
+                    raise _LeaseEnded
+
+    async def _read_ttls(self, client: Client) -> None:
+        written = [entry for entry in self._changed.values() if entry.value is not None]
+        for first in range(0, len(written), 100):
+            batch = written[first : first + 100]
+            found = await asyncio.gather(*(client.call(KeyValue.get_entry, entry.key) for entry in batch))
+            for entry, current in zip(batch, found, strict=True):
+                if current is None:
+                    self.unknown_ttls += 1
+                else:
+                    self._changed[entry.key] = msgspec.structs.replace(
+                        current, value=entry.value, version=entry.version
+                    )
+
+
+class Import:
+    """The validated keys of a file, ready to be written. Writing them again gives the same keys and values."""
+
+    def __init__(
+        self, records: Iterable[Record], scratch: BinaryIO, *, lease_ttl: float | None = None
+    ) -> None:
+        """Read and validate all records.
+
+        Args:
+            lease_ttl: the TTL in milliseconds for keys that had a lease. `inf` makes them permanent, and None skips
+                them.
+
+        Raises:
+            BadFile: the file is invalid, or over a limit.
+        """
+        self.keys = self.bytes = 0
+        self.written = 0
+        """The number of keys that the cluster has acknowledged."""
+        self.counts = Counter[str]()
+        """The number of keys of each kind in `INVALID` and `WARNINGS`."""
+        self.examples: dict[str, str] = {}
+        """The first key of each kind, quoted."""
+        self._puts = _Spool(scratch, Record)
+        batch, batch_bytes, previous, is_sorted, total_bytes = list[Record](), 0, None, True, 0
+        for number, record in enumerate(records, 1):
+            size = len(record.key.encode(errors="replace")) + len(record.value)
+            if (total_bytes := total_bytes + size) > MAX_IMPORT_BYTES or number > MAX_IMPORT_KEYS:
+                limits = f"{MAX_IMPORT_KEYS:,} keys and {MAX_IMPORT_BYTES >> 30} GiB"
+                raise BadFile(f"it is over the limit of {limits}: export and import one prefix at a time")
+            if not self._accept(record, size, lease_ttl):
+                continue
+            if len(batch) == BATCH_KEYS or batch_bytes + size > _BATCH_BYTES:
+                self._puts.append(batch)
+                batch, batch_bytes = [], 0
+            batch.append(record)
+            batch_bytes += size
+            self.keys, self.bytes = self.keys + 1, self.bytes + size
+            is_sorted, previous = is_sorted and (previous is None or previous < record.key), record.key
+        self._puts.append(batch)
+        if not is_sorted:
+            self._check_duplicates()
+
+    def write(self, client: BlockingCalls, report: Callable[[int], None] = lambda keys: None) -> None:
+        """Write one batch after the other, so that other clients wait for one batch at most."""
+        for batch in self._puts.batches():
+            if len(batch) > 1:
+                client.call(
+                    KeyValue.put_many, [Put(record.key, record.value, record.ttl) for record in batch]
+                )
+            elif (record := batch[0]).ttl is None:  # the largest values fit only into these shorter commands
+                client.call(KeyValue.put, record.key, record.value)
+            else:
+                client.call(KeyValue.put_with_ttl, record.key, record.value, record.ttl)
+            self.written += len(batch)
+            report(self.written)
+
+    def describe(self, kinds: dict[str, str]) -> list[str]:
+        """Return a phrase for each of these kinds of keys that the file has."""
+        return [
+            f"{text}: {self.counts[kind]:,}, such as {self.examples[kind]}"
+            for kind, text in kinds.items()
+            if self.counts[kind]
+        ]
+
+    def _accept(self, record: Record, size: int, lease_ttl: float | None) -> bool:
+        """Return whether to write a record, and count what cannot be carried over."""
+        if record.leased:
+            if lease_ttl is None:
+                return self._count("leased", record)
+            record.ttl = None if lease_ttl == float("inf") else int(lease_ttl)
+        try:
+            key_bytes = len(record.key.encode())
+        except UnicodeEncodeError:
+            return self._count("key_not_utf8", record)
+        if key_bytes > MAX_KEY:
+            return self._count("key_too_long", record)
+        if size > _BATCH_BYTES and _command_bytes(record) > _COMMAND_BYTES:
+            return self._count("value_too_large", record)
+        if record.flags:
+            self._count("flags", record)
+        if "\ufffd" in record.key:
+            self._count("key_replaced", record)
+        return True
+
+    def _count(self, kind: str, record: Record) -> bool:
+        self.counts[kind] += 1
+        self.examples.setdefault(kind, repr(record.key[:100]))
+        return False
+
+    def _check_duplicates(self) -> None:
+        """Raise `BadFile` if a key has two values. Only files that people have joined or edited are unsorted."""
+        hashes: dict[str, int] = {}
+        for record in self._puts:
+            if hashes.setdefault(record.key, hash(record.value)) != hash(record.value):
+                raise BadFile(f"it has the key {record.key[:100]!r} twice, with different values: remove one")
+
+
+INVALID = {
+    "key_not_utf8": "keys that are not UTF-8",
+    "key_too_long": f"keys of more than {MAX_KEY:,} bytes",
+    "value_too_large": "keys whose value does not fit into a command of 1 MiB",
+}
+"""The kinds of keys that the store cannot hold."""
+WARNINGS = {
+    "leased": "keys skipped because they had a lease or session (--lease-ttl imports them)",
+    "flags": "keys that lose their Consul flags",
+    "key_replaced": "keys with U+FFFD, which the exporting program may have put in the place of other bytes",
+}
+
+
+def _command_bytes(record: Record) -> int:
+    if record.ttl is None:
+        return len(encode_call(KeyValue.put, record.key, record.value))
+    return len(encode_call(KeyValue.put_with_ttl, record.key, record.value, record.ttl))

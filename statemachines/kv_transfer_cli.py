@@ -1,0 +1,206 @@
+"""The commands `raftlog kv export` and `raftlog kv import`."""
+
+import gzip
+import math
+import os
+import shutil
+import sys
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from tempfile import NamedTemporaryFile, TemporaryFile
+from typing import TYPE_CHECKING, Any, BinaryIO, cast
+
+import click
+
+from raftlog import Client, Invocation, Seconds, printable
+from statemachines.cli_arguments import KEY, TextCommand, milliseconds
+from statemachines.kv import MAX_TTL, KeyValue
+from statemachines.kv_file import BadFile, FileReader, Record, consul_lines, own_lines
+from statemachines.kv_transfer import INVALID, WARNINGS, Export, ExportFailed, Import
+
+if TYPE_CHECKING:
+    from rich.progress import Progress
+
+
+@click.command(cls=TextCommand)
+@click.argument("prefix", type=KEY, default="")
+@click.option(
+    "-o",
+    "--output",
+    type=click.Path(dir_okay=False, allow_dash=True),
+    default="-",
+    help="Replace this file atomically, readable only by you; compress it if it ends with .gz.",
+)
+@click.option(
+    "--format",
+    "format_",
+    type=click.Choice(["raftlog", "consul"]),
+    default="raftlog",
+    help="`consul` is for `consul kv import`, and has no TTLs.",
+)
+@click.pass_obj
+def export(raftlog: Invocation, prefix: str, output: str, format_: str) -> None:
+    """Print the keys that start with PREFIX as JSON Lines, as they were at one instant, with their remaining TTLs.
+
+    Other clients may write meanwhile. The keys pass through a file in TMPDIR.
+    """
+    if raftlog.json and output == "-":
+        raise click.UsageError("--json prints a summary, so name a file for the keys with --output")
+    counts = Counter[str]()
+    with TemporaryFile() as scratch, _output(raftlog, output) as file, _progress() as bar:
+        state = Export(prefix, scratch)
+        with raftlog.connect(KeyValue) as client:
+            total = client.call(KeyValue.count, prefix)
+            task = bar.add_task("reading", total=total)
+
+            async def read(client: Client) -> AsyncIterator[None]:
+                await state.read(client, lambda keys: bar.update(task, completed=keys))
+                yield
+
+            try:
+                list(client.follow(read))
+            except ExportFailed as error:
+                raise raftlog.refuse(f"{error}; nothing was written") from error
+
+        def records() -> Iterator[Record]:
+            for record in bar.track(state.records(), total, description="writing"):
+                counts["keys"] += 1
+                counts["expiring"] += record.leased or record.ttl is not None
+                yield record
+
+        if file.isatty():
+            bar.stop()  # the bar would overwrite the keys
+        is_own = format_ == "raftlog"
+        file.writelines(
+            own_lines(records(), prefix, str(state.position)) if is_own else consul_lines(records())
+        )
+    warnings = []
+    if state.unknown_ttls:
+        warnings.append(
+            f"keys removed just after the export, which may lack their TTL: {state.unknown_ttls:,}"
+        )
+    if not is_own and counts["expiring"]:
+        warnings.append(f"keys that lose their TTL or lease in Consul's format: {counts['expiring']:,}")
+    _warn(warnings)
+    if output != "-":
+        summary = {"file": printable(output), "keys": counts["keys"], "position": str(state.position)}
+        raftlog.answer({**summary, "warnings": warnings}, f"exported {_keys(counts['keys'])}")
+
+
+@click.command("import", cls=TextCommand)
+@click.argument("file", type=click.File("rb"))
+@click.option(
+    "--lease-ttl",
+    type=Seconds(0.001, allow_inf=True, destructive=True),
+    metavar="TIME",
+    help="Import the keys that had a lease or session, with this TTL; `inf` makes them permanent.",
+)
+@click.option("--skip-invalid", is_flag=True, help="Skip the keys that the store cannot hold.")
+@click.option("--dry-run", is_flag=True, help="Only validate the file.")
+@click.pass_obj
+def import_(
+    raftlog: Invocation, file: BinaryIO, lease_ttl: float | None, skip_invalid: bool, dry_run: bool
+) -> None:
+    """Write the keys of FILE, overwriting existing keys and keeping all others. `-` is standard input.
+
+    FILE is the output of `raftlog kv export`, `etcdctl get --prefix -w json` or `consul kv export`, in UTF-8 or UTF-16,
+    and may be gzipped. It may have up to 20 million keys and 8 GiB, which pass through a file in TMPDIR.
+
+    The whole file is validated before the first write. Keys are then written in batches, so readers see them arrive.
+    If the import is interrupted, run it again.
+
+    Keys get new versions, and TTLs count from the import. Revisions, history, leases, sessions, locks, and Consul's
+    flags, namespaces and partitions are not carried over. A key that is not UTF-8, has more than 1,024 bytes, or
+    exceeds 1 MiB together with its value rejects the file.
+    """
+    if lease_ttl is not None and math.isfinite(lease_ttl):
+        lease_ttl = milliseconds(lease_ttl)
+        if lease_ttl > MAX_TTL:
+            raise click.UsageError("--lease-ttl may be up to 10 years, or `inf`")
+    with ExitStack() as stack:
+        client = None if dry_run else stack.enter_context(raftlog.connect(KeyValue))
+        name = getattr(file, "name", "<stdin>")
+        with _progress() as bar:
+            if not file.seekable():
+                task = bar.add_task("receiving", total=None)
+                pipe, file = file, stack.enter_context(TemporaryFile())
+                shutil.copyfileobj(pipe, file)
+                bar.remove_task(task)
+            reader = FileReader(bar.wrap_file(file, file.seek(0, os.SEEK_END), description="checking"))
+            try:
+                keys = Import(reader, stack.enter_context(TemporaryFile()), lease_ttl=lease_ttl)
+            except BadFile as error:
+                raise raftlog.refuse(f"{name}: {error}; nothing was changed") from error
+        invalid = keys.describe(INVALID)
+        if invalid and not skip_invalid:
+            advice = "--skip-invalid imports the other keys; nothing was changed"
+            raise raftlog.refuse(f"{name}: the store cannot hold {'; '.join(invalid)}; {advice}")
+        _warn(warnings := [*(f"skipped {text}" for text in invalid), *keys.describe(WARNINGS)])
+        if client is not None:
+            try:
+                with _progress() as bar:
+                    task = bar.add_task("writing", total=keys.keys)
+                    keys.write(client, lambda written: bar.update(task, completed=written))
+            except BaseException:
+                progress = f"{keys.written:,} of {_keys(keys.keys)} are confirmed"
+                click.echo(f"{progress}; you can safely run the same import again", err=True)
+                raise
+    summary = {"format": reader.format, "keys": keys.keys, "bytes": keys.bytes, "dry_run": dry_run}
+    raftlog.answer(
+        {**summary, "counts": keys.counts, "warnings": warnings},
+        f"{'would import' if dry_run else 'imported'} {_keys(keys.keys)}",
+    )
+
+
+@contextmanager
+def _output(raftlog: Invocation, name: str) -> Iterator[BinaryIO]:
+    """Open the target of an export. A regular file is replaced only if the block succeeds."""
+    if name == "-":
+        yield sys.stdout.buffer
+        sys.stdout.buffer.flush()
+        return
+    path = Path(name).expanduser()
+    if path.exists() and not path.is_file():  # a pipe or a device
+        with path.open("wb") as device:
+            yield device
+        return
+    path = path.resolve()
+    if not path.parent.is_dir():
+        raise raftlog.refuse(f"there is no directory {path.parent}; nothing was written")
+    with NamedTemporaryFile(dir=path.parent, prefix=".raftlog-export-", delete=False) as temporary:
+        try:
+            file: Any = temporary.file
+            if name.endswith(".gz"):
+                with gzip.GzipFile("", "wb", 6, file) as compressed:
+                    yield cast(BinaryIO, compressed)
+            else:
+                yield file
+            file.flush()
+            os.fsync(file.fileno())
+            Path(temporary.name).replace(path)
+        except OSError as error:
+            raise raftlog.refuse(
+                f"{error.strerror}, in {path.parent} or TMPDIR; {name} is unchanged"
+            ) from error
+        finally:
+            Path(temporary.name).unlink(missing_ok=True)
+
+
+def _progress() -> "Progress":
+    # Imported lazily: importing `rich` takes longer than `raftlog kv get`.
+    from rich.console import Console
+    from rich.progress import Progress
+
+    console = Console(stderr=True)
+    return Progress(console=console, transient=True, redirect_stdout=False, disable=not console.is_terminal)
+
+
+def _warn(warnings: list[str]) -> None:
+    for warning in warnings:
+        click.echo(f"warning: {printable(warning)}", err=True)
+
+
+def _keys(count: int) -> str:
+    return f"{count:,} key{'s' * (count != 1)}"
