@@ -56,7 +56,7 @@ def test_an_empty_result_has_no_keys() -> None:
 
 
 @pytest.mark.parametrize(
-    ("content", "cause"),
+    "content, cause",
     [
         (ETCD.replace('"count"', '"more":true,"count"'), "without --limit"),
         ('{"header":{},"count":5}', "without --count-only"),

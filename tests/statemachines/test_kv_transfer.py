@@ -1,5 +1,6 @@
 """An export shows one instant, although the store changes between its pages."""
 
+import asyncio
 import io
 from random import Random
 
@@ -22,6 +23,7 @@ def export_while_writing(seed: int) -> None:
         return random.choices([put, Delete(key), DeletePrefix(key[:4])], [12, 3, 1])[0]
 
     async def scenario(world: SimulatedCluster) -> None:
+        await asyncio.sleep(1)  # virtual time, in which the cluster reaches its feature level
         async with client_of(world, "reader") as reader, client_of(world, "writer") as writer:
             await writer.call(KeyValue.put_many, [Put(key, b"old") for key in keys])
             read_page = reader.call_with_position
