@@ -65,7 +65,7 @@ def topics(
     """Run a local cluster for Apache Kafka clients until Ctrl-C.
 
     This is `raftlog cluster` with the topics state machine and its Kafka port. With a COMMAND, nothing is started:
-    the commands list the topics of a running cluster, link them to tables and events, or show open transactions.
+    the commands list the topics of a running cluster, connect them to tables and events, or show open transactions.
     """
     if context.invoked_subcommand is not None:
         if any(context.get_parameter_source(name) is not ParameterSource.DEFAULT for name in context.params):
