@@ -9,11 +9,11 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
-from typing import BinaryIO, Generic, TypeVar
+from typing import BinaryIO, Generic, TypeVar, cast
 
 import msgspec
 
-from raftlog import BlockingCalls, Client, Compacted, Portable, Position, Subscription, encode_call
+from raftlog import BlockingCalls, Client, Compacted, Event, Portable, Position, Subscription, encode_call
 from statemachines.kv import MAX_KEY, BulkDeleted, Changed, Entry, KeyValue, Put
 from statemachines.kv_file import BadFile, Record
 
@@ -79,7 +79,7 @@ class Export:
         self.unknown_ttls = 0
         """The number of keys that were written during the scan, and removed before their TTL could be read."""
         self._pages = _Spool(self._scratch, Entry)
-        self._pending: deque[tuple[Position, Changed | BulkDeleted]] = deque()
+        self._pending: deque[tuple[Position, Event]] = deque()
         self._changed: dict[str, Entry] = {}
         """The last change of each key before `position`. A removed key has the value None."""
         self._deleted_prefixes: dict[str, int] = {}
@@ -128,6 +128,7 @@ class Export:
         self._pages.append(page.entries)
         if page.after is None:
             return
+        after = cast("str | None", page.after)
         first_version, keys = page.version, len(page.entries)
         async with client.subscribe(
             Changed, BulkDeleted, start=self.position, prefix=self._prefix
@@ -136,10 +137,10 @@ class Export:
             scanned = asyncio.Event()
             receiver = asyncio.create_task(self._receive(changes, scanned))
             try:
-                while page.after is not None and not receiver.done():
+                while after is not None and not receiver.done():
                     history = self.position.history
                     page, self.position = await client.call_with_position(
-                        KeyValue.list_keys, self._prefix, after=page.after, limit=BATCH_KEYS
+                        KeyValue.list_keys, self._prefix, after=after, limit=BATCH_KEYS
                     )
                     if self.position.history != history:
                         raise ExportFailed(
@@ -147,22 +148,23 @@ class Export:
                         )
                     self._pages.append(page.entries)
                     self._apply_pending()
+                    after = page.after
                     report(keys := keys + len(page.entries))
                 scanned.set()
-                if page.after is not None or page.version != first_version:
+                if after is not None or page.version != first_version:
                     await self._catch_up(receiver, changes, client.deadline)
             finally:
                 receiver.cancel()
                 await asyncio.gather(receiver, return_exceptions=True)
         self._apply_pending()
 
-    async def _receive(self, changes: Subscription[Changed | BulkDeleted], scanned: asyncio.Event) -> None:
+    async def _receive(self, changes: Subscription[Event], scanned: asyncio.Event) -> None:
         while not (scanned.is_set() and changes.position >= self.position):
             batch = await changes.batch()
             self._pending.extend(zip(batch.places, batch.events, strict=True))
 
     async def _catch_up(
-        self, receiver: asyncio.Task[None], changes: Subscription[Changed | BulkDeleted], timeout: float
+        self, receiver: asyncio.Task[None], changes: Subscription[Event], timeout: float
     ) -> None:
         """Wait until the changes up to `position` have arrived. A subscription has no deadline of its own."""
         while not receiver.done():

@@ -75,8 +75,11 @@ def parse_operation(line: str) -> Operation:
             return Increment(checked_key(key))
         case "incr", key, amount:
             return Increment(checked_key(key), _integer(amount, line))
-    forms = "put KEY VALUE [--ttl TIME | --lease ID], get [--prefix] KEY, del [--prefix] KEY or incr KEY [BY]"
-    raise ValueError(f"{line!r} is not an operation: write {forms}, and quote words with spaces")
+        case _:
+            raise ValueError(
+                f"{line!r} is not an operation: write put KEY VALUE [--ttl TIME | --lease ID], get [--prefix] KEY, "
+                "del [--prefix] KEY or incr KEY [BY], and quote words with spaces"
+            )
 
 
 def parse_script(text: str) -> tuple[list[Condition], list[Operation], list[Operation]]:
