@@ -190,7 +190,7 @@ class FileReader:
     def _own(self, header: dict[str, Any], lines: Iterator[Any]) -> Iterator[Record]:
         self.format = "raftlog"
         if header.get("version") != VERSION:
-            version = str(header.get("version"))[:20]
+            version = repr(header.get("version"))[:20]
             raise BadFile(
                 f"its format has version {version}, but this release reads version {VERSION}: upgrade raftlog"
             )
@@ -305,6 +305,9 @@ class _JsonStream:
                 if is_cut and self._read_more():
                     continue
                 self._start = error.pos
+                is_cut = is_cut and (
+                    error.msg.startswith("Unterminated") or not self._text.startswith(("}", "]"), error.pos)
+                )
                 raise self._syntax_error(error.msg.removesuffix(" at").lower(), is_cut=is_cut) from None
             except (RecursionError, ValueError):
                 raise self.error(f"this is not an export: {_EXPECTED}") from None
