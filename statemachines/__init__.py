@@ -3,6 +3,7 @@
 - `kv`, `lock`, `queue`, `sql`, `topics`: a key-value store, locks, a job queue, SQLite and Kafka-compatible topics.
 - `counter`, `register`, `bank`, `lists`, `sets`: small state machines for learning and for consistency tests.
 - `held`, `kv_watch`, `kv_copy`: client-side helpers for holding a lock, watching keys and keeping a live copy of keys.
+- `kv_http`: the REST routes of `kv`.
 - `kv_index`: bulk deletion for `kv`.
 - `kv_cli`, `cli_arguments`, `console`: command-line plugins and web console pages.
 """

@@ -362,14 +362,20 @@ def _json(description: str, kind: type, **more: Mapping[str, Any]) -> dict[str, 
 
 
 _KEY_PATH = r"/kv/{key:[\s\S]*}"
+_TAGS = r'^(\*|(W/)?"[0-9]+"(, ?(W/)?"[0-9]+")*)$'
 _KEY_PARAMETERS = (
     {
         **_parameter("key", "The key, percent-encoded. Slashes may stay.", "path", minLength=1),
         "required": True,
     },
-    _parameter("If-Match", "Only if the key has one of these ETags, or exists if this is *.", "header"),
     _parameter(
-        "If-None-Match", "Only if the key has none of these ETags, or is absent if this is *.", "header"
+        "If-Match", "Only if the key has one of these ETags, or exists if this is *.", "header", pattern=_TAGS
+    ),
+    _parameter(
+        "If-None-Match",
+        "Only if the key has none of these ETags, or is absent if this is *.",
+        "header",
+        pattern=_TAGS,
     ),
 )
 _PREFIX = _parameter("prefix", "Only the keys that start with this text.")
@@ -404,7 +410,11 @@ ROUTES = (
         name="kv.put",
         parameters=[
             *_KEY_PARAMETERS,
-            _parameter("ttl", "The time after which the key expires, such as 30s.", examples=["30s"]),
+            _parameter(
+                "ttl",
+                "The time after which the key expires, such as 30s.",
+                pattern="^[1-9][0-9]*(ms|s|min|h|d)?$",
+            ),
             _parameter("lease", "The lease with which the key ends.", pattern=f"^{_VERSION.pattern}$"),
         ],
         body={"content": _RAW},

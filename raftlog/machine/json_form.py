@@ -159,10 +159,8 @@ def form_of(annotation: Any) -> Form:
     return _form(shapes.type_info(annotation))
 
 
-@cache
-def class_form(cls: type) -> Form:
-    """Return the JSON form of a class, such as an event's, from a cache."""
-    return form_of(cls)
+class_form: Callable[[type], Form] = cache(form_of)
+"""Returns the JSON form of a class, such as an event's, from a cache."""
 
 
 @cache

@@ -6,6 +6,7 @@ The routes `/v1/METHOD` and the routes of front ends share this module, so they 
 import inspect
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Literal
 
 import msgspec
@@ -29,7 +30,7 @@ from raftlog.server.access import AccessRole
 from raftlog.server.http.access_guard import caller_of
 from raftlog.server.http.routing import PERMIT, HttpRefused, TargetMachine, raise_if_denied
 from raftlog.server.services.limits import ServiceLimits
-from raftlog.transport.client.consistency import Level
+from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.util.event_loop import thread_if_large
 from raftlog.util.text import describe_error
 from raftlog.util.units import parse_duration
@@ -42,6 +43,7 @@ IDEMPOTENCY_KEY = "Idempotency-Key"
 MAX_IDEMPOTENCY_KEY = 255
 INDEX_HEADER = "Raftlog-Index"
 _MAX_CALL_BYTES = ServiceLimits().command_bytes
+_CATCH_UP_SECONDS = 0.25
 _QUOTED = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
 
 
@@ -64,8 +66,15 @@ async def run_call(
     authorize_call(request, machine, method, arguments)
     applied: Literal["yes", "no"] = "no" if is_query(method) else "yes"
     try:
+        level = _level(request)
+        if (
+            is_query(method)
+            and level.promise is LevelKind.AT_LEAST
+            and (level.bound or 0) > machine.client.reflected
+        ):
+            return await _read_ahead(machine, calls, level.bound or 0, method, arguments)
         return await calls.call(method, *arguments)
-    except MachineError:
+    except (MachineError, HttpRefused):
         raise
     except CallError as error:
         raise _call_error(error, applied, has_key=IDEMPOTENCY_KEY in request.headers) from None
@@ -84,7 +93,7 @@ def call_options(request: web.Request, machine: TargetMachine) -> Calls:
     seconds = parse_duration(request.query.get("timeout", "10"))
     if not 0 < seconds <= MAX_DEADLINE:
         raise ValueError(f"timeout is {seconds:g}: give seconds, up to {MAX_DEADLINE:g}")
-    level = Level.parse(request.query.get("level", "linearizable"))
+    level = _level(request)
     return machine.client.options(deadline=seconds, level=level, idempotency_key=_idempotency_key(request))
 
 
@@ -133,6 +142,31 @@ async def form_response(machine: TargetMachine, form: Form, value: object, *, wr
         reason = f"the call ran, but its result does not match its annotation: {describe_error(error)}"
         raise HttpRefused(500, reason, applied="unknown") from None
     return web.Response(body=body, content_type="application/json", headers=headers)
+
+
+async def _read_ahead(
+    machine: TargetMachine,
+    calls: Calls,
+    index: int,
+    query: Method[..., ..., Any],
+    arguments: Sequence[object],
+) -> Any:
+    """Run a query at an index that this node may not have reached, and reject an index that no node has reached."""
+    patience = min(_CATCH_UP_SECONDS, calls.deadline / 2)
+    with suppress(CallFailed):
+        return await calls.options(deadline=patience).call(query, *arguments)
+    # A linearizable read is at least as recent as every index that a response has had.
+    result = await calls.options(deadline=calls.deadline - patience, level=Level.LINEARIZABLE).call(
+        query, *arguments
+    )
+    if machine.client.reflected < index:
+        reason = f"the log of {machine.name} has no index {index}: pass a {INDEX_HEADER} of this state machine and cluster"
+        raise HttpRefused(400, reason, fields={"path": "level"})
+    return result
+
+
+def _level(request: web.Request) -> Level:
+    return Level.parse(request.query.get("level", "linearizable"))
 
 
 def _call_error(error: CallError, applied: Literal["yes", "no"], *, has_key: bool) -> HttpRefused:

@@ -134,7 +134,12 @@ async def _call(
         return _error_response(504, "unknown", str(error))
     except CallError as error:
         return _error_response(500, "fault", str(error))
-    response = json_response(plain_value(method, value))
+    try:
+        response = json_response(plain_value(method, value))
+    except TypeError as error:  # such as a dict whose keys are tuples
+        return _error_response(
+            500, "fault", f"the call ran, but /call/ cannot show its result; use /v1/: {error}"
+        )
     response.headers[INDEX_HEADER] = str(machine.client.reflected)
     return response
 

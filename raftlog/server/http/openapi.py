@@ -36,7 +36,7 @@ from raftlog.util.text import describe_error
 
 _PROBLEM = {
     "type": "object",
-    "required": ["outcome", "error"],
+    "required": ["error"],
     "properties": {
         "outcome": {"enum": ["error", "failed", "fault", "unknown"]},
         "error": {"type": "string", "description": "A declared error's name, or a sentence."},

@@ -33,8 +33,8 @@ _STRING = {"type": "string"}
 _TIMEOUT = {
     "name": "timeout",
     "in": "query",
-    "description": f"The deadline, up to {MAX_DEADLINE:g} seconds, such as 30s or 500ms. The default is 10s.",
-    "schema": {"type": "string", "pattern": "^[0-9.]+ ?[a-z]*$", "examples": ["30s"]},
+    "description": "The deadline in seconds. The default is 10.",
+    "schema": {"type": "number", "minimum": 1, "maximum": MAX_DEADLINE},
 }
 _LEVEL = {
     "name": "level",
@@ -42,7 +42,7 @@ _LEVEL = {
     "description": "The read consistency. The default is linearizable.",
     "schema": {
         "type": "string",
-        "pattern": "^(linearizable|lease|local|own-writes|at-least:[0-9]+|bounded:.+)$",
+        "pattern": "^(linearizable|lease|local|own-writes|at-least:[0-9]+|bounded:[0-9]+([.][0-9]+)?)$",
     },
 }
 _KEY = {
@@ -190,7 +190,7 @@ def _errors(declared: Iterable[type[MachineError]], components: Components, *, i
 
 
 def _declared_error(error: type[MachineError], components: Components) -> Schema:
-    fields = error_form(error).inline_schema(components, is_input=False)
+    fields = error_form(error).inline_schema(components, is_input=False)  # type: ignore[arg-type]
     return components.refer((error, "error"), error.__name__, lambda: _error_schema([error.__name__], fields))
 
 

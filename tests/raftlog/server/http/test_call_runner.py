@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import aiohttp
 import pytest
 
-from raftlog import command
+from raftlog import command, query
 from raftlog.core.versions import LEVEL
 from tests.support.polling import until
 from tests.support.servers import HERE, member
@@ -22,6 +22,10 @@ class Faulty(Store):
     @command
     def fail(self) -> None:
         raise ZeroDivisionError
+
+    @query
+    def places(self) -> dict[tuple[int, int], str]:
+        return {(1, 2): "here"}
 
 
 @asynccontextmanager
@@ -50,6 +54,7 @@ async def test_calls_have_names_and_errors_have_one_shape(tmp_path):
             ("POST", "/v1/add", {"json": {"amout": 1}}, 400, "invalid_request", "no"),
             ("POST", "/v1/add?timeot=3", {"json": {"amount": 1}}, 400, "invalid_request", "no"),
             ("POST", "/v1/add", {"headers": {"Origin": "http://other.example"}}, 403, "forbidden", "no"),
+            ("POST", "/v1/order?level=at-least:99999", {"json": {"number": 1}}, 400, "invalid_request", "no"),
             ("POST", "/v1/no/such", {}, 404, "not_found", "no"),
             ("POST", "/machines/other/v1/add", {}, 404, "not_found", "no"),
             ("PUT", "/v1/add", {}, 405, "method_not_allowed", "no"),
@@ -69,6 +74,8 @@ async def test_calls_have_names_and_errors_have_one_shape(tmp_path):
             assert error.keys() == {"type", "message", "fields", "applied"}
             assert (response.status, error["type"], error["applied"]) == (status, kind, applied), path
         assert await (await http.post("/v1/add", json={"amount": 0})).json() == {"result": 0}
+        assert (await http.post("/call/places")).status == 500
+        assert await (await http.post("/v1/places")).json() == {"result": [{"key": [1, 2], "value": "here"}]}
         assert (await (await http.post("/call/none")).json()).keys() == {"error"}
 
         async with http.get("/v1/events?prefix=order/") as events:
