@@ -160,7 +160,7 @@ async def _read_ahead(
         query, *arguments
     )
     if machine.client.reflected < index:
-        reason = f"the log of {machine.name} has no index {index}: pass a {INDEX_HEADER} of this state machine and cluster"
+        reason = f"the log of {machine.name} has no index {index}: pass one of its {INDEX_HEADER} headers"
         raise HttpRefused(400, reason, fields={"path": "level"})
     return result
 
