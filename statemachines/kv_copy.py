@@ -257,7 +257,10 @@ class LiveCopy(_Copy):
 
     A read is a dict lookup, is safe from any thread, and never shows half a transaction. Two reads may lie on either
     side of a transaction, so read related keys from one `snapshot()`. While the cluster is unreachable, the copy keeps
-    its contents and `staleness` grows. After a gap in the events or a restore of the cluster, the copy loads again.
+    its contents and `staleness` grows. After a gap in the events, the copy loads again.
+
+    A client stays bound to its cluster. So after a restore from a backup, `error` says why the copy cannot follow, and
+    you must open a new client and a new copy.
 
     Entering loads the keys, and raises the errors of `Client.call`.
 

@@ -177,7 +177,9 @@ def why_not_ready(status: NodeStatus) -> str | None:
     if status.start is not None:
         return f"the node is starting, and {status.start}"
     if not status.serving:
-        return "the node knows no leader, or has not yet applied the entries that were committed when it started"
+        return (
+            "the node knows no leader, or has not yet applied the entries that were committed when it started"
+        )
     return None
 
 

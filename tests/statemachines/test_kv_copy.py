@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from raftlog import NOW, LocalCluster
+from raftlog import NOW, Compacted, LocalCluster
+from raftlog.node.snapshots.retention import Retention
 from statemachines.kv import BulkDeleted, Changed, Delete, KeyValue, Put
 from statemachines.kv_copy import LiveCopy
 from statemachines.kv_watch import Watch, load_prefix
@@ -52,6 +53,27 @@ async def test_staleness_is_low_on_a_quiet_prefix_and_grows_without_a_majority(
         world.network.heal()
         await asyncio.sleep(15)
         assert (copy.staleness < 2.5, copy.error) == (True, None)
+
+
+@pytest.mark.medium
+@cluster_test(machine=KeyValue, retention=Retention(event_bytes=20_000))
+async def test_a_copy_keeps_its_contents_while_cut_off_and_loads_again_after_a_gap(
+    world: SimulatedCluster,
+) -> None:
+    async with client_of(world, "writer") as writer, client_of(world, "reader") as reader:
+        await writer.call(KeyValue.put, "a/old", b"")
+        async with LiveCopy(reader, "a/") as copy:
+            world.network.isolate("reader", [host.name for host in world.hosts])
+            await writer.call(KeyValue.txn, then=[Delete("a/old"), Put("a/new", b"")])
+            for _ in range(100):
+                version = await writer.call(KeyValue.put, "a/large", bytes(5_000))
+            await asyncio.sleep(10)
+            with pytest.raises(Compacted):
+                await anext(writer.subscribe(Changed))
+            assert list(copy) == ["a/old"]
+            world.network.heal()
+            await copy.wait_for(version, timeout=60)
+            assert sorted(copy) == ["a/large", "a/new"]
 
 
 @cluster_test(machine=KeyValue)

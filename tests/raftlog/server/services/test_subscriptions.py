@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 
@@ -49,6 +50,9 @@ class EmittingNode:
 
     def members(self, group: GroupId) -> tuple[str, ...]:
         return ("h1:1", "h2:1")
+
+    def replica(self, group: GroupId) -> SimpleNamespace:
+        return SimpleNamespace(applier=SimpleNamespace(class_versions=SimpleNamespace(emits=())))
 
     def events(self, group: GroupId) -> EventStream | None:
         return self.emitted
