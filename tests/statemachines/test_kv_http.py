@@ -108,6 +108,7 @@ def model(verb, exists, if_match, if_none_match):
     return {"GET": 200, "PUT": 201 if if_none_match == "*" else 200, "DELETE": 204}[verb]
 
 
+@pytest.mark.slow
 async def test_preconditions_follow_the_rfc(tmp_path):
     tags = [None, "*", '"V"', 'W/"V"', '"0"', '"a,b", "99999", "V"', '"99998", "99999"']
     async with served(tmp_path, KeyValue) as http:
@@ -173,6 +174,7 @@ async def test_a_watch_has_current_values_then_whole_transactions_and_resumes(tm
         assert (await http.get("/kv-watch?from=then")).status == 400
 
 
+@pytest.mark.slow
 async def test_a_role_for_a_prefix_covers_only_its_keys(tmp_path):
     async with guarded(tmp_path) as server, http_of(server, tmp_path, "app") as http:
         assert (await (await http.get("/kv/app/a")).json())["type"] == "unauthenticated"
