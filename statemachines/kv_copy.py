@@ -1,4 +1,4 @@
-"""`LiveCopy` and `BlockingLiveCopy`: a read-only mapping of the keys under a prefix, which follows the cluster's log."""
+"""`LiveCopy` and `BlockingLiveCopy`: a read-only mapping of the keys under a prefix, which follows the log."""
 
 import asyncio
 import math
@@ -57,7 +57,9 @@ class _Copy(Mapping[str, bytes]):
         self._needs_start = True
 
     def __getitem__(self, key: str) -> bytes:
-        if (value := self.get(key)) is None:
+        if self._needs_start:
+            self._start_on_read()
+        if (value := self._values.get(key)) is None:
             raise KeyError(key)
         return value
 

@@ -8,14 +8,12 @@ process, with `raftlog.Worker` and `raftlog.ParentProcess`.
 """
 
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeAlias, runtime_checkable
+from typing import Any, Literal, Protocol, TypeAlias, runtime_checkable
 
 from raftlog.core.ids import Micros
 from raftlog.machine.saving.shared_file import SharedFile
-
-if TYPE_CHECKING:
-    from raftlog.machine.state_machine import Context
 
 
 @runtime_checkable
@@ -106,14 +104,15 @@ class KeepsTimes(Protocol):
         ...
 
 
+@dataclass(slots=True)
 class LogClock:
-    """The time of the last applied entry, in microseconds. The fields mean the same as those of `Context`."""
+    """The time of the last applied entry, in microseconds. The fields mean the same as those of `Context`.
 
-    __slots__ = ("log_time", "monotonic")
+    All clocks compare equal, so that a clock does not make two equal states differ.
+    """
 
-    def __init__(self) -> None:
-        self.log_time = 0
-        self.monotonic = 0
+    log_time: Micros = field(default=0, compare=False)
+    monotonic: Micros = field(default=0, compare=False)
 
 
 @runtime_checkable
@@ -129,6 +128,6 @@ class ReadsLogClock(Protocol):
 class BindsToSessions(Protocol):
     """A base class that must learn of ended sessions, whatever its subclasses do in their `session_ended`."""
 
-    def release_session_bindings(self, session: int, context: "Context") -> bool:
+    def release_session_bindings(self, session: int, context: Any) -> bool:
         """Release what was bound to a session, and return whether there was anything. Runs before `session_ended`."""
         ...
