@@ -68,9 +68,9 @@ class Calls:
         """
         if deadline <= 0:
             raise ValueError(f"the deadline must be more than 0 s, not {deadline} s")
-        if idempotency_key is not None and not (isinstance(idempotency_key, str) and idempotency_key):
-            raise ValueError(f"the idempotency key is {idempotency_key!r}: give a non-empty string")
-        self._key = idempotency_key
+        if idempotency_key == "":
+            raise ValueError("the idempotency key is empty: give a non-empty string")
+        self._key = None if idempotency_key is None else str(idempotency_key)  # a UUID or a number works too
         self._routes = routes
         self._deadline = deadline
         self._level = level

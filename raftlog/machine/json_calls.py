@@ -106,7 +106,8 @@ def read_words(method: Method[..., ..., Any], words: Sequence[bytes]) -> tuple[A
 
 def error_fields(error: MachineError) -> dict[str, Any]:
     """Return the fields of a declared error in the JSON form."""
-    return error_form(type(error)).write(fields_of(error))
+    kind: type = type(error)
+    return error_form(kind).write(fields_of(error))
 
 
 def signature_of(method: Method[..., ..., Any]) -> str:

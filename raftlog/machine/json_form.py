@@ -189,7 +189,7 @@ class RecordForm(Form):
     """An object with named fields: a struct, dataclass, attrs class, `NamedTuple` or `TypedDict`."""
 
     expected = "an object"
-    kinds = (dict,)
+    kinds: tuple[type, ...] = (dict,)
 
     def __init__(
         self,
@@ -506,7 +506,7 @@ class _Collection(Form):
 
 class _Array(_Collection):
     expected = "an array"
-    kinds = (list,)
+    kinds: tuple[type, ...] = (list,)
 
     def __init__(self, node: shapes.CollectionType) -> None:
         super().__init__(node)
@@ -527,8 +527,8 @@ class _Array(_Collection):
 
 
 class _Tuple(_Collection):
-    kinds = (list,)
-    classes = (tuple,)
+    kinds: tuple[type, ...] = (list,)
+    classes: tuple[type, ...] = (tuple,)
 
     def __init__(self, node: shapes.TupleType) -> None:
         self._items = [_form(item) for item in node.item_types]
@@ -549,7 +549,7 @@ class _Tuple(_Collection):
 
 
 class _Dict(_Collection):
-    classes = (dict,)
+    classes: tuple[type, ...] = (dict,)
 
     def __init__(self, node: shapes.DictType) -> None:
         super().__init__(node)
@@ -759,7 +759,7 @@ def _record(
 
 def _build_dataclass(node: shapes.DataclassType, fields: dict[str, Any]) -> object:
     """Build a dataclass or attrs instance as the nodes do, without its `__init__`."""
-    value = msgspec.convert(fields, node.cls)
+    value: Any = msgspec.convert(fields, node.cls)
     # msgspec would not encode a default that only the class has, and replicas may differ in their classes' defaults.
     for field in node.fields if hasattr(value, "__dict__") else ():
         if field.default is not msgspec.NODEFAULT:

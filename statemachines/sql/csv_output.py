@@ -33,7 +33,8 @@ class CsvPrinter:
         if self._has_printed:
             output.write(b"\r\n")
         self._has_printed = True
-        for row in (rows.columns, *rows.rows):
+        lines: list[Sequence[Value]] = [rows.columns, *rows.rows]
+        for row in lines:
             line = self._line(row)
             output.write(f"{printable(line) if is_terminal else line}\r\n".encode())
         output.flush()

@@ -224,9 +224,7 @@ class _Calls(BlockingCalls):
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
 
-    def options(
-        self, *, deadline: float | None = None, level: Level | None = None, machine: int | None = None
-    ) -> "_Calls":
+    def options(self, *, level: Level | None = None, **others: object) -> "_Calls":
         """Return an adapter with the given consistency level. The other options are ignored."""
         return self if level is None else _Calls(self._caller.at(level))
 
