@@ -1,4 +1,4 @@
-"""`LiveCopy` and `BlockingLiveCopy`: a read-only mapping of the keys under a prefix, which follows the cluster's log."""
+"""`LiveCopy` and `BlockingLiveCopy`: a read-only mapping of the keys under a prefix, which follows the log."""
 
 import asyncio
 import math
@@ -57,7 +57,9 @@ class _Copy(Mapping[str, bytes]):
         self._needs_start = True
 
     def __getitem__(self, key: str) -> bytes:
-        if (value := self.get(key)) is None:
+        if self._needs_start:
+            self._start_on_read()
+        if (value := self._values.get(key)) is None:
             raise KeyError(key)
         return value
 
@@ -255,7 +257,10 @@ class LiveCopy(_Copy):
 
     A read is a dict lookup, is safe from any thread, and never shows half a transaction. Two reads may lie on either
     side of a transaction, so read related keys from one `snapshot()`. While the cluster is unreachable, the copy keeps
-    its contents and `staleness` grows. After a gap in the events or a restore of the cluster, the copy loads again.
+    its contents and `staleness` grows. After a gap in the events, the copy loads again.
+
+    A client stays bound to its cluster. So after a restore from a backup, `error` says why the copy cannot follow, and
+    you must open a new client and a new copy.
 
     Entering loads the keys, and raises the errors of `Client.call`.
 
