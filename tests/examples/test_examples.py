@@ -67,9 +67,11 @@ def test_its_own_test_passes(example: str, tmp_path: Path) -> None:
             done := subprocess.run(install, cwd=folder, capture_output=True, text=True, check=False)
         ).returncode:
             pytest.skip(f"needs a package index: {done.stderr[-300:]}")
-    command = [sys.executable, "-m", "pytest", "-q", "--tb=short", f"--basetemp={tmp_path / 'run'}"]
+    command = [sys.executable, "-m", "pytest", "-q", "-rs", "--tb=short", f"--basetemp={tmp_path / 'run'}"]
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+    if "needs Node.js" in done.stdout:
+        pytest.skip("a part of the example needs Node.js")
     assert "skipped" not in done.stdout
 
 
@@ -115,6 +117,8 @@ def test_its_readme_works_from_a_wheel_in_an_empty_environment(
     example: str, wheel: Path, tmp_path: Path
 ) -> None:
     """On the ports that the README names, which must be free."""
+    if any((ROOT / "examples" / example).glob("*.mjs")) and shutil.which("node") is None:
+        pytest.skip("needs Node.js")
     folder = copy_of(example, tmp_path)
     blocks = re.findall(r"^```sh\n(.*?)^```$", (folder / "README.md").read_text(), re.MULTILINE | re.DOTALL)
     first, *lines = "".join(blocks).replace("pip install ../..", f"pip install {wheel}").splitlines()
