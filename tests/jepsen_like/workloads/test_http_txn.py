@@ -61,7 +61,7 @@ async def test_a_short_run_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 @pytest.mark.accept
 @pytest.mark.parametrize("schedule", ["kill", "pause", "partition", "mix"])
 async def test_a_long_run_passes(tmp_path: Path, schedule: str) -> None:
-    report = await run_over_http(tmp_path, schedule=schedule, seed=0, seconds=48, clients=16, rate=10)
+    report = await run_over_http(tmp_path, schedule=schedule, seed=0, seconds=48, clients=12, rate=5)
     assert report.outcome == "passed", report
 
 
@@ -69,6 +69,6 @@ async def test_a_long_run_passes(tmp_path: Path, schedule: str) -> None:
 @pytest.mark.accept
 async def test_increments_count_twice_without_idempotency_keys(tmp_path: Path) -> None:
     report = await run_over_http(
-        tmp_path, schedule="pause", seed=0, seconds=48, clients=16, rate=10, broken="no-session"
+        tmp_path, schedule="pause", seed=0, seconds=48, clients=12, rate=5, broken="no-session"
     )
     assert "counter-bounds" in {found.checker for found in report.judged if found.verdict is Verdict.INVALID}

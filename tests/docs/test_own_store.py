@@ -1,0 +1,11 @@
+"""Follows docs/own-store.md on a real cluster."""
+
+import pytest
+
+from tests.docs.reader import follow
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_the_guide_prints_the_documented_output(tmp_path):
+    assert follow("docs/own-store.md", tmp_path) == 3
