@@ -3,10 +3,7 @@
 - `kv`, `lock`, `queue`, `sql`, `topics`: a key-value store, locks, a job queue, SQLite and Kafka-compatible topics.
 - `counter`, `register`, `bank`, `lists`, `sets`: small state machines for learning and for consistency tests.
 - `held`, `kv_watch`, `kv_copy`: client-side helpers for holding a lock, watching keys and keeping a live copy of keys.
-- `kv_http`: the REST routes of `kv`.
-- `kv_index`: bulk deletion for `kv`.
-- `kv_transfer`, `kv_file`: export and import of keys, and their file formats.
-- `kv_transfer_cli`, `kv_txn_syntax`: parts of `raftlog kv`.
+- `kv_http`, `kv_roles`, `kv_index`: the REST routes of `kv`, its roles for a key prefix, and its bulk deletion.
 - `kv_cli`, `cli_arguments`, `console`: command-line plugins and web console pages.
 """
 

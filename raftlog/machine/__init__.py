@@ -18,6 +18,7 @@ Encoding calls:
 Running a state machine:
 
 - `sessions`, `timer_table`, `groups`: the built-in state machines that run next to the user's.
+- `idempotency`: the session table's cache of results by idempotency key.
 - `applying`: applies committed entries and answers queries.
 - `saving`: serializes the state into snapshots.
 """

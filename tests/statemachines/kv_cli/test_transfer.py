@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from raftlog import Compacted, Position, Subscription
-from statemachines import kv_transfer
 from statemachines.kv import Delete, DeletePrefix, KeyValue, Put
-from statemachines.kv_transfer import Export, ExportFailed
+from statemachines.kv_cli import transfer
+from statemachines.kv_cli.transfer import Export, ExportFailed
 from tests.support.cluster import SimulatedCluster, client_of, run_cluster
 
 
@@ -45,7 +45,7 @@ def export_while_writing(seed: int) -> None:
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch) -> None:
-    monkeypatch.setattr(kv_transfer, "BATCH_KEYS", 3)
+    monkeypatch.setattr(transfer, "BATCH_KEYS", 3)
     monkeypatch.setattr(KeyValue, "_reclaimed_per_command", 2)
 
 

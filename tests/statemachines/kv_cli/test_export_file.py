@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from statemachines import kv_file
-from statemachines.kv_file import BadFile, FileReader, Record, consul_lines, own_lines
+from statemachines.kv_cli import export_file
+from statemachines.kv_cli.export_file import BadFile, FileReader, Record, consul_lines, own_lines
 
 RECORDS = [Record("app/", b""), Record("bin", b"\xff\0\n"), Record("größe", "wörld".encode())]
 OWN = b"".join(own_lines(RECORDS, "", "1.0.0")).decode()
@@ -25,7 +25,7 @@ def read(content: str | bytes) -> list[Record]:
 @pytest.mark.parametrize("chunk", [1, 7, 1 << 18])
 @pytest.mark.parametrize("text", [OWN, ETCD, CONSUL], ids=["own", "etcd", "consul"])
 def test_layout_encoding_and_compression_do_not_matter(text: str, chunk: int, monkeypatch) -> None:
-    monkeypatch.setattr(kv_file, "_CHUNK_CHARACTERS", chunk)
+    monkeypatch.setattr(export_file, "_CHUNK_CHARACTERS", chunk)
     documents = text.splitlines() if text is OWN else [text]
     pretty = "\n".join(
         json.dumps(json.loads(each), indent=2, sort_keys=True, ensure_ascii=False) for each in documents

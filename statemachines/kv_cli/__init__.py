@@ -3,6 +3,9 @@
 Each plugin command receives an `Invocation` as click's `obj`. Its `connect` method returns a client for the nodes
 that the user named, and its `answer` method prints a result as text or JSON. `raftlog` adds the flags for both,
 prints errors as one sentence, and maps them to exit codes.
+
+- `txn_syntax`: the conditions and operations of `kv txn`.
+- `transfer_commands`, `transfer`, `export_file`: `kv export` and `kv import`, their work, and their file formats.
 """
 
 import sys
@@ -55,9 +58,9 @@ from statemachines.kv import (
     Unsupported,
     Written,
 )
-from statemachines.kv_file import value_as_json
-from statemachines.kv_transfer_cli import export, import_
-from statemachines.kv_txn_syntax import parse_condition, parse_operation, parse_script
+from statemachines.kv_cli.export_file import value_as_json
+from statemachines.kv_cli.transfer_commands import export, import_
+from statemachines.kv_cli.txn_syntax import parse_condition, parse_operation, parse_script
 from statemachines.kv_watch import Watch
 
 

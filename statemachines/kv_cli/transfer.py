@@ -1,6 +1,6 @@
 """Export and import of keys: `Export` reads one instant of a live store, and `Import` writes a validated file.
 
-Both keep the keys in a temporary file, so their memory does not grow with the store. `kv_file` has the formats.
+Both keep the keys in a temporary file, so their memory does not grow with the store. `export_file` has the formats.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ import msgspec
 
 from raftlog import BlockingCalls, Client, Compacted, Event, Portable, Position, Subscription, encode_call
 from statemachines.kv import MAX_KEY, BulkDeleted, Changed, Entry, KeyValue, Put
-from statemachines.kv_file import BadFile, Record
+from statemachines.kv_cli.export_file import BadFile, Record
 
 T = TypeVar("T")
 

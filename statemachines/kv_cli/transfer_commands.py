@@ -17,8 +17,8 @@ import click
 from raftlog import Client, Invocation, Seconds, printable
 from statemachines.cli_arguments import KEY, TextCommand, milliseconds
 from statemachines.kv import MAX_TTL, KeyValue
-from statemachines.kv_file import BadFile, FileReader, Record, consul_lines, own_lines
-from statemachines.kv_transfer import INVALID, WARNINGS, Export, ExportFailed, Import
+from statemachines.kv_cli.export_file import BadFile, FileReader, Record, consul_lines, own_lines
+from statemachines.kv_cli.transfer import INVALID, WARNINGS, Export, ExportFailed, Import
 
 if TYPE_CHECKING:
     from rich.progress import Progress
