@@ -820,7 +820,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             raise ConflictingExpiry(put.key)
         if put.lease is not None:
             self.__require_lease(put.lease)
-        elif put.session and not context.session:
+        elif put.session and not context.has_own_session:
             raise NoSession(put.key)
 
     # Leases

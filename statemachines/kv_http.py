@@ -182,7 +182,7 @@ async def list_keys(node: FrontEndNode, request: web.Request) -> web.Response:
         KeyValue.list_keys,
         request.query.get("prefix", ""),
         separator=request.query.get("separator", ""),
-        after=request.query.get("after"),
+        after=request.query.get("after") or None,
         limit=_integer(request, "limit", 10_000) or 1000,
         reverse=_flag(request, "reverse"),
         keys_only=_flag(request, "keys_only"),

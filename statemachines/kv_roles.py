@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from statemachines.kv import DeletePrefix, Get, KeyValue, Operation, Scan
+from statemachines.kv import DeletePrefix, Get, KeyValue, Operation, Put, Scan
 
 _ARGUMENTS: Mapping[object, tuple[str, str]] = {
     **dict.fromkeys((KeyValue.get, KeyValue.get_entry, KeyValue.expires_at), ("read", "key")),
@@ -30,7 +30,7 @@ _ARGUMENTS: Mapping[object, tuple[str, str]] = {
 def part_roles(method: object, arguments: Mapping[str, Any]) -> Sequence[tuple[str, str]] | None:
     """Return the roles that a call requires, or None if it needs a role for the whole store.
 
-    A lease may hold anyone's keys, so the methods of leases get None. So do the methods that a subclass adds or
+    A lease may hold anyone's keys, so every use of a lease gets None. So do the methods that a subclass adds or
     overrides. See `Machine.part_roles`.
     """
     if method in _ARGUMENTS:
@@ -38,11 +38,12 @@ def part_roles(method: object, arguments: Mapping[str, Any]) -> Sequence[tuple[s
         needed = [(role, arguments[argument])]
     elif method is KeyValue.get_many:
         needed = [("read", key) for key in arguments["keys"]]
-    elif method is KeyValue.put_many:
-        needed = [("write", put.key) for put in arguments["puts"]]
-    elif method is KeyValue.txn:
-        needed = [("read", condition.key) for condition in arguments["conditions"]]
-        needed += _roles_of_operations([*arguments["then"], *arguments["otherwise"]])
+    elif method in (KeyValue.put_many, KeyValue.txn):
+        operations = [each for name in ("puts", "then", "otherwise") for each in arguments.get(name, ())]
+        if any(isinstance(operation, Put) and operation.lease is not None for operation in operations):
+            return None
+        needed = [("read", condition.key) for condition in arguments.get("conditions", ())]
+        needed += _roles_of_operations(operations)
     else:
         return None
     # A role for a prefix covers a key exactly if it covers all keys that start with that key.

@@ -17,6 +17,9 @@ from raftlog.core.ids import EntryId, GroupId, Index, Micros, Term
 MAX_COMMANDS = 1 << 16
 """The max number of commands in one entry. An ordinal fits into 16 bits, so (index, ordinal) fits into a u64."""
 
+OWN_NODE = 1
+"""The `Command.caller` of the clients inside a node, such as the one that passes on all HTTP requests."""
+
 COMPARE = b"compare states"
 """The payload of a no-op that tells all replicas to digest their whole states."""
 COMPARE_PARTS = b"compare parts of states"

@@ -281,7 +281,7 @@ class Sessions(Machine):
         """Admit the longest prefix of `commands[start:end]` that is certainly new. Return its end and its session.
 
         This is the fast path for a client that numbers its commands consecutively and retries nothing. The commands
-        of a batch share their session, state machine and version. Each sequence number is above all stored ones,
+        of a batch share their sender, session, state machine and version. Each sequence number is above all stored ones,
         and not below what its command confirms.
 
         Storing one result cannot affect the admission of the next command, because eviction only removes lower
@@ -300,14 +300,16 @@ class Sessions(Machine):
             else sequence <= session.top or sequence < session.floor
         ):
             return start, None
-        number, owner = sequence, session.owner
+        if session.owner not in (0, caller := first.caller):
+            return start, None
+        number = sequence
         for queued in commands[start:end]:
             if (
                 queued.sequence != number
                 or queued.client_id != client
                 or queued.machine_version != version
                 or queued.machine != machine
-                or (owner and queued.caller != owner)
+                or queued.caller != caller
             ):
                 break
             if queued.answered_below != below:
@@ -315,7 +317,7 @@ class Sessions(Machine):
                     break
                 below = queued.answered_below
             number += 1
-        if number > sequence and session.used != index:
+        if session.used != index:
             self._mark_used(session, index)
         return start + number - sequence, session
 

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, TypeAlias
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
-from raftlog.core.versions import HAS_TIMERS, KEEPS_TIME, LEVEL, SEEDS_BY_TIME
+from raftlog.core.versions import HAS_TIMERS, KEEPS_TIME, KNOWS_CALLERS, LEVEL, SEEDS_BY_TIME
 from raftlog.machine.event import MAX_BYTES_PER_COMMAND, Event, EventBuffer, check_events
 from raftlog.machine.protocols import Detail
 from raftlog.machine.result import Result
@@ -61,6 +61,7 @@ class Context:
         "_random",
         "_seeded_for",
         "_session",
+        "by_own_node",
         "emitted",
         "group",
         "index",
@@ -110,6 +111,8 @@ class Context:
         """
         self._session = session
         self._bind = bind
+        self.by_own_node = False
+        """Whether a node sent the command for someone else. Set by the node; commands read `has_own_session`."""
         self.level = level
         """The feature level of raftlog that is in force at this place in the log."""
         self._random: Random | None = None
@@ -134,6 +137,14 @@ class Context:
     @session.setter
     def session(self, session: int) -> None:
         self._session = session
+
+    @property
+    def has_own_session(self) -> bool:
+        """Whether the command came in a session that ends with its sender.
+
+        False without a session, and over HTTP, where all requests share the session of the node that received them.
+        """
+        return bool(self._session) and not (self.by_own_node and self.level >= KNOWS_CALLERS)
 
     @property
     def monotonic(self) -> Micros:

@@ -225,12 +225,14 @@ def txn(
     """Check conditions and run operations atomically. Exit code 1: a condition did not hold, so --else ran.
 
     Repeat each flag up to 1,024 times. Without flags, the command reads standard input like `etcdctl txn`: the
-    conditions, an empty line, the operations of --then, an empty line, and those of --else. Quote words as in a shell.
+    conditions, an empty line, the operations of --then, an empty line, and those of --else.
+
+    Quote a word with spaces. Double quotes take escapes such as \\n; all other text is stored as typed.
 
     \b
     Conditions, with one of = != < >:
       value(KEY) = VALUE      compares bytes, so 10 < 9
-      version(KEY) = NUMBER   as `get --json` prints it; 0 if KEY is absent
+      version(KEY) = NUMBER   as `get --json` prints it, like etcd's mod(); 0 if KEY is absent
     Operations:
       put KEY VALUE [--ttl TIME | --lease ID]
       get [--prefix] KEY      with --prefix, the first 1,000 keys

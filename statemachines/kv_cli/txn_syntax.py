@@ -1,10 +1,11 @@
 """The text form of the conditions and operations of `raftlog kv txn`, which follows `etcdctl txn`.
 
-Words are split and quoted as in a shell. The parsers raise `ValueError` with the line and the expected form.
+A word in double quotes has the escapes of a JSON string. A word in single quotes, or without quotes, is taken as it
+is, so that JSON and Windows paths stay whole. The parsers raise `ValueError` with the line and the expected form.
 """
 
+import json
 import re
-import shlex
 
 from raftlog import parse_duration
 from statemachines.cli_arguments import checked_key, encoded, milliseconds
@@ -26,6 +27,7 @@ _CONDITION = re.compile(
     r"""\s*(value|val|version|ver|mod|create)\s*\(((?:"(?:[^"\\]|\\.)*"|'[^']*'|[^"')])*)\)\s*(==?|!=|<|>)(?!=)(.*)""",
     re.DOTALL | re.IGNORECASE,
 )
+_WORD = re.compile(r"""("(?:[^"\\]|\\.)*")(?!\S)|'([^']*)'(?!\S)|([^\s"']\S*)|(\S+)""", re.DOTALL)
 
 
 def parse_condition(line: str) -> Condition:
@@ -105,10 +107,17 @@ def parse_script(text: str) -> tuple[list[Condition], list[Operation], list[Oper
 
 
 def _words(text: str) -> list[str]:
-    try:
-        return shlex.split(text)
-    except ValueError:
-        raise ValueError(f"{text!r} has an unclosed quote") from None
+    words = []
+    for double_quoted, single_quoted, plain, malformed in _WORD.findall(text):
+        if malformed:
+            raise ValueError(f"{text!r} has an unclosed quote, or no space after a closing quote")
+        try:
+            words.append(json.loads(double_quoted, strict=False) if double_quoted else single_quoted or plain)
+        except ValueError:
+            raise ValueError(
+                f"{double_quoted} has an unknown escape: double the backslash, or use single quotes"
+            ) from None
+    return words
 
 
 def _integer(word: str, line: str) -> int:

@@ -239,3 +239,27 @@ def test_a_class_has_the_routes_of_both_bases_unless_it_opts_out():
         both = type("Both", bases, {})
         assert {("POST", "/v1/count"), ("GET", "/kv")} <= _load(both).keys()
     assert not _load(Closed)
+
+
+async def test_a_key_cannot_be_bound_to_the_session_that_all_http_requests_share(tmp_path):
+    async with served(tmp_path, KeyValue) as http:
+        response = await http.post(
+            "/v1/put_many", json={"puts": [{"key": "a", "value": "", "session": True}]}
+        )
+        assert (response.status, (await response.json())["type"]) == (409, "NoSession")
+
+
+async def test_an_empty_after_starts_a_listing_in_both_directions(tmp_path):
+    async with served(tmp_path, KeyValue) as http:
+        await http.put("/kv/a")
+        for reverse in ("true", "false"):
+            assert '"a"' in await (await http.get(f"/kv?reverse={reverse}&after=")).text()
+
+
+async def test_a_watch_ends_when_its_node_has_lost_the_leader(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftlog.server.http.events.ISOLATED_SECONDS", 0.0)
+    async with served(tmp_path, KeyValue) as http, http.get("/kv-watch") as stream:
+        await stream.content.readuntil(b"event: ready")
+        monkeypatch.setattr("raftlog.node.Node.is_group_serving", lambda node, group: False)
+        await stream.read()
+        assert stream.content.at_eof()

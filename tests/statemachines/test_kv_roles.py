@@ -66,6 +66,8 @@ def test_leases_overrides_and_other_state_machines_are_not_covered(allows):
     assert not any(
         allows(method, 1) for method in (KeyValue.revoke_lease, KeyValue.renew_lease, KeyValue.lease_info)
     )
+    assert not allows(KeyValue.put_many, [Put("shop/a", b"", lease=1)])
+    assert not allows(KeyValue.txn, [], [], [Put("shop/a", b"", lease=1)])
     assert not allows(machine_methods(Audited)["delete"], "shop/a", kind=Audited)
     assert allows(KeyValue.get, "shop/a", kind=Audited)
     assert not allows(KeyValue.get, "shop/a", name="other")

@@ -8,7 +8,7 @@ node's metrics.
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from raftlog.core.entry import Command
+from raftlog.core.entry import OWN_NODE, Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 from raftlog.core.versions import KNOWS_CALLERS, MANY_GROUPS
 from raftlog.machine.applying.class_versions import ClassVersions
@@ -200,6 +200,7 @@ class CommandRunner:
         """Run an admitted batch up to `end`. After a command raises, continue with the next command."""
         self.context.version = commands[len(results)].machine_version
         self.context.session = commands[len(results)].client_id
+        self.context.by_own_node = commands[len(results)].caller == OWN_NODE
         run = self.machine.apply_run
         while (ordinal := len(results)) < end:
             try:
@@ -211,6 +212,7 @@ class CommandRunner:
     def _run_one(self, command: Command, ordinal: int, index: Index, results: list[Result]) -> None:
         """Filter one command through the session table, dispatch it to its state machine, and append its result."""
         self.context.ordinal = ordinal
+        self.context.by_own_node = command.caller == OWN_NODE
         admitted: Session | Result | None
         has_key = command.client_id >= FIRST_KEY_ID and self.context.level >= KNOWS_CALLERS
         if has_key:

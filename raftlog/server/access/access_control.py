@@ -13,14 +13,14 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from raftlog.core.entry import AuthenticatedCommand, Command
+from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
 from raftlog.machine.calls import method_named
 from raftlog.machine.method import Method
 from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS, TIMERS, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.access.access_list import AccessList, BadAccessList, read_access_list
-from raftlog.server.access.caller import OWN_NODE, Caller, fingerprint
+from raftlog.server.access.caller import Caller, fingerprint
 from raftlog.server.access.roles import ANY_SUFFIX, CLUSTER, AccessRole, Rights, Scope
 from raftlog.util.text import printable
 

@@ -9,9 +9,6 @@ import msgspec
 
 from raftlog.transport.address import normalize_host
 
-OWN_NODE = 1
-"""The owner of the sessions that a node opens for itself, such as that of its HTTP port."""
-
 
 class Caller(msgspec.Struct, frozen=True):
     """The credentials that the sender of a request has presented."""

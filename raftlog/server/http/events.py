@@ -1,5 +1,6 @@
 """The routes `GET /v1/events` and `GET /events`, which stream a state machine's events as server-sent events."""
 
+import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
@@ -25,6 +26,7 @@ from raftlog.server.http.routing import (
     raise_if_denied,
     with_named_variant,
 )
+from raftlog.server.services.subscriptions import ISOLATED_SECONDS
 from raftlog.util.event_loop import thread_if_large
 from raftlog.util.text import describe_error
 
@@ -116,9 +118,16 @@ async def stream_events(
             response.headers["X-Accel-Buffering"] = "no"  # else nginx holds events back
         await response.prepare(request)
         # On a later error just end the stream: the client reconnects, and then gets the reason.
-        with suppress(SubscriptionRefused, HttpRefused, CallFailed):
+        clock = asyncio.get_running_loop().time
+        serving_at = clock()
+        with suppress(SubscriptionRefused, HttpRefused, CallFailed, ConnectionResetError):
             while text:
                 check_role()
+                # A node that is cut off misses events. The older route stays open, as in earlier releases.
+                if machine.is_serving() or TYPED_ERRORS not in request:
+                    serving_at = clock()
+                elif clock() - serving_at > ISOLATED_SECONDS:
+                    break
                 await response.write(text)
                 text = await anext(chunks, b"")
     return response

@@ -141,6 +141,8 @@ class TargetMachine(NamedTuple):
     kind: type[StateMachine]
     client: Client
     """A client bound to this state machine, which calls through the local node."""
+    is_serving: Callable[[], bool] = lambda: True
+    """Returns whether the local node is in contact with the state machine's leader."""
 
 
 class HttpMachines:
@@ -186,7 +188,12 @@ class HttpMachines:
             raise HttpRefused(400, f"{error}, as in {PREFIX}NAME{request.path}") from None
         except NoSuchMachine as error:
             raise HttpRefused(404, str(error)) from None
-        return TargetMachine(machine.name, machine.kind, self._client().machine(machine.name))
+        return TargetMachine(
+            machine.name,
+            machine.kind,
+            self._client().machine(machine.name),
+            lambda: node.serves(machine.group) and node.is_group_serving(machine.group),
+        )
 
 
 def machine_named_in(request: web.Request) -> str:
