@@ -281,8 +281,8 @@ class Sessions(Machine):
         """Admit the longest prefix of `commands[start:end]` that is certainly new. Return its end and its session.
 
         This is the fast path for a client that numbers its commands consecutively and retries nothing. The commands
-        of a batch share their sender, session, state machine and version. Each sequence number is above all stored ones,
-        and not below what its command confirms.
+        of a batch share their sender, session, state machine and version. Each sequence number is above all stored
+        ones, and not below what its command confirms.
 
         Storing one result cannot affect the admission of the next command, because eviction only removes lower
         numbers. So the caller may admit the batch, run it, and then call `store_new_answers`. The commands must not
