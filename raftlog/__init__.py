@@ -13,6 +13,7 @@ The public API, by task:
 - Subscribe to events: `Event`, `Subscription`, `Position`, `NOW`, `Compacted`, `HistoryChanged` (`raftlog docs
   events`).
 - Print untrusted text: `printable`. Read users' text files: `decode_text`, `read_lines`, `SqlScript`.
+- Make a written file durable: `sync_file`.
 - Parse and print durations and sizes like the command line does: `parse_duration`, `parse_size`, `format_duration`,
   `format_size`, the flag type `Seconds`.
 - Define exceptions that can be pickled: `Portable`.
@@ -64,6 +65,7 @@ from raftlog.transport import fork_safety as _forks  # noqa: F401 - fork hooks m
 from raftlog.util.aliases import keep_old_paths
 from raftlog.util.lazy_import import lazy_getattr
 from raftlog.util.picklable_error import Portable
+from raftlog.util.fsync import sync_file
 from raftlog.util.text import NotText, decode_text, printable, read_lines
 
 keep_old_paths()
@@ -241,6 +243,7 @@ __all__ = [
     "printable",
     "query",
     "read_lines",
+    "sync_file",
 ]
 
 __version__ = "0.3.0"

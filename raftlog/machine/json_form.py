@@ -60,7 +60,7 @@ class BadJson(Portable, ValueError):
     """A text is not JSON, or a JSON value does not match its annotation."""
 
     def __init__(self, reason: str, path: str = "") -> None:
-        super().__init__(reason)
+        super().__init__(f"{path}: {reason}" if path else reason)
         self.reason = reason
         self.path = path
         """The place of the offending value, such as `order.lines[2].count`; empty for the whole value."""
@@ -69,9 +69,6 @@ class BadJson(Portable, ValueError):
         """Return this error as the enclosing value reports it. `step` is a field name, a key or an index."""
         head = f"[{step}]" if isinstance(step, int) else _shorten(step)
         return BadJson(self.reason, head + ("." if self.path[:1] not in ("", "[") else "") + self.path)
-
-    def __str__(self) -> str:
-        return f"{self.path}: {self.reason}" if self.path else self.reason
 
 
 class Components:

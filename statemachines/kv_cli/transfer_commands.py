@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 import click
 
-from raftlog import Client, Invocation, Seconds, printable
+from raftlog import Client, Invocation, Seconds, printable, sync_file
 from statemachines.cli_arguments import KEY, TextCommand, milliseconds
 from statemachines.kv import MAX_TTL, KeyValue
 from statemachines.kv_cli.export_file import BadFile, FileReader, Record, consul_lines, own_lines
@@ -178,7 +178,7 @@ def _output(raftlog: Invocation, name: str) -> Iterator[BinaryIO]:
             else:
                 yield file
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
             Path(temporary.name).replace(path)
         except OSError as error:
             raise raftlog.refuse(

@@ -15,7 +15,7 @@ def test_the_access_lists_grant_the_described_roles(tmp_path: Path) -> None:
     assert granted == [
         {"ops": "admin", "shop": "write", "*": "read"},
         {
-            "shop": "write:shop, write:topics/orders, write:topics/transaction:shop",
+            "shop": "write:kv/shop/*, write:shop, write:topics/orders, write:topics/transaction:shop",
             "billing": "write:topics/group:billing, read:topics/orders",
         },
     ]

@@ -137,8 +137,8 @@ class ErrorReplies:
             else "every member to run it"
         )
         reason = (
-            f"{subject} runs version {version} of the state machine, the cluster {group_version}: it waits "
-            f"for {missing}"
+            f"{subject} speaks version {version} of the state machine, the cluster {group_version}: "
+            f"it waits for {missing}"
         )
         if known is None:
             return OutdatedReply.of(self.rejected(reason, self._retry_after))

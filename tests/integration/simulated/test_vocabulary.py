@@ -54,7 +54,7 @@ async def test_a_new_command_is_refused_until_every_node_has_it(world: Simulated
     for at in (0, 1):
         refused = refusal_of_new_command(world, at)
         assert refused.kind is Kind.FAILED
-        assert b"'drop' speaks version 2 of the machine, the cluster 1" in refused.body
+        assert b"'drop' speaks version 2 of the state machine, the cluster 1" in refused.body
         assert kinds(await submit(node_of(world.hosts[at]), [*additions(), OLD]).wait()) == {Kind.OK}
     await asyncio.sleep(3)
     assert refusal_of_new_command(world, 0) is not None, "one node does not know it"
