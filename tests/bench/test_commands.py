@@ -42,8 +42,8 @@ def test_other_systems_are_measured_where_they_are_installed(system: str, tmp_pa
     report = run_for_json(tmp_path, main, f"--only {system} --rounds 1 --seconds 0.5 --no-floor")
     if any("cannot be compiled" in sentence for sentence in report["missing"]):
         pytest.skip(f"the load generator for {system} needs packages that are not here")
-    reads = ["sequential reads", "64 readers"] if system == "etcd" else []
-    assert [row["workload"] for row in report["rows"]] == ["sequential", "64 callers", "512 callers", *reads]
+    more = ["sequential reads", "64 readers", "64 transactions"] if system == "etcd" else []
+    assert [row["workload"] for row in report["rows"]] == ["sequential", "64 callers", "512 callers", *more]
     assert report["missing"] == []
 
 
