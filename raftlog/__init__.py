@@ -63,9 +63,9 @@ from raftlog.machine.state_machine import AnswerBeside, AnswerLater, Context, St
 from raftlog.machine.typed_machine import Machine
 from raftlog.transport import fork_safety as _forks  # noqa: F401 - fork hooks must precede gRPC
 from raftlog.util.aliases import keep_old_paths
+from raftlog.util.fsync import sync_file
 from raftlog.util.lazy_import import lazy_getattr
 from raftlog.util.picklable_error import Portable
-from raftlog.util.fsync import sync_file
 from raftlog.util.text import NotText, decode_text, printable, read_lines
 
 keep_old_paths()

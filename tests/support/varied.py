@@ -56,7 +56,7 @@ class Mixed(msgspec.Struct):
     id: UUID
     at: dt.datetime
     span: dt.timedelta
-    mode: Literal["a", "b", 3]
+    mode: Literal["a", "b"]
     cell: int | float | str | None
     pair: tuple[bool, bytes]
     by_number: dict[int, float]

@@ -5,6 +5,7 @@ import json
 import math
 from dataclasses import dataclass
 from decimal import Decimal
+from typing import Literal
 
 import jsonschema
 import msgspec
@@ -50,6 +51,7 @@ FORMS = [
     (dict[int, str], {2: "a", 10: "b"}, {"2": "a", "10": "b"}),
     (dict[Size, int], {Size.LARGE: 1}, {"large": 1}),
     (dict[bytes, int], {b"\xff": 1}, [{"key": {"base64": "/w=="}, "value": 1}]),
+    (Literal["a", 3], 3, 3),
     (int | str, "12", "12"),
     (int | str, 2**60, {"$type": "int", "value": str(2**60)}),
     (int | float, 2.0, 2.0),
@@ -91,7 +93,7 @@ def test_dates_and_nested_keys_return_unchanged():
         "id": "00000000-0000-0000-0000-000000000001",
         "at": "2030-01-31T12:00:00Z",
         "span": "PT90S",
-        "mode": 3,
+        "mode": "b",
         "cell": "NaN",
         "pair": [True, "x"],
         "by_number": {"-1": "NaN"},
