@@ -243,7 +243,8 @@ class RecordForm(Form):
 
     def schema(self, components: Components, *, is_input: bool) -> Schema:
         def build() -> Schema:
-            text = vars(get_origin(self._cls) or self._cls).get("__doc__") or ""
+            # Not through `vars`: in Python 3.15, a dataclass's generated docstring is a descriptor.
+            text = (get_origin(self._cls) or self._cls).__doc__ or ""
             is_generated = text.startswith(f"{self.name}(")  # by `dataclass` or `NamedTuple`
             about = {"description": inspect.cleandoc(text)} if text and not is_generated else {}
             return about | self.inline_schema(components, is_input=is_input)
