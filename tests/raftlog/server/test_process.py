@@ -97,7 +97,9 @@ def test_a_failed_sync_ends_the_process_with_one_error_sentence(tmp_path: Path) 
         assert "the sync failed (EIO)" in refused.error
         (tmp_path / "n1" / "break").unlink()
         initialise_cluster(server)
-        (tmp_path / "n1" / "break").write_bytes(b"unlucky")  # what the node writes of itself may pass
+        # An empty file would fail the node's own writes too, so the file appears with its contents.
+        (tmp_path / "break").write_bytes(b"unlucky")
+        (tmp_path / "break").rename(tmp_path / "n1" / "break")
         reply = asyncio.run(call(address, "put", "key", "dW5sdWNreQ=="))
         assert reply.outcome == client_pb2.OUTCOME_UNKNOWN
         assert server.end() == 6
