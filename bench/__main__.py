@@ -15,7 +15,7 @@ from bench.host import describe_host
 from bench.processes import ChildFailed
 from bench.profiling import profile_tables
 from bench.report import Report, tables
-from bench.systems import DEFAULT_SYSTEMS, PROFILED_SYSTEMS, SYSTEMS, YARDSTICK
+from bench.systems import DEFAULT_SYSTEMS, DIRECT, PROFILED_SYSTEMS, SYSTEMS, YARDSTICK
 from bench.workload import READS, STANDARD, TRANSACTIONS, Span, Workload
 
 T = TypeVar("T")
@@ -67,7 +67,7 @@ def measure(choice: Selection, directory: pathlib.Path) -> Report:
         rounds=choice.rounds,
         seconds=choice.span.seconds,
         floor=tuple(costs),
-        rows=tuple(rows(measures, YARDSTICK)),
+        rows=tuple(rows(measures, YARDSTICK, DIRECT if DIRECT in choice.systems else "raftlog")),
         missing=tuple(missing.values()),
     )
 
@@ -118,7 +118,8 @@ def main(
 ) -> None:
     """Compare raftlog with etcd, PySyncObj and a pipeline without Raft (the yardstick).
 
-    Each system runs three nodes on loopback, with real syncs and 128-byte values.
+    Each system runs three nodes on loopback, with real syncs and 128-byte values. The system `direct` is raftlog
+    with direct connections; if it is measured, the ratios are its own.
     """
     standard = PROFILED_SYSTEMS[:2] if profile else DEFAULT_SYSTEMS
     if profile and (strange := set(only) & set(SYSTEMS) - set(PROFILED_SYSTEMS)):

@@ -51,7 +51,7 @@ async def connect(plan: Plan) -> Target:
     match plan.system:
         case "yardstick":
             target: Target = YardstickClient(plan.addresses[0])
-        case "raftlog":
+        case "raftlog" | "direct":
             client = RaftlogTarget(plan.addresses)
             await client.open()
             target = client

@@ -3,6 +3,7 @@
 import pathlib
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 
@@ -41,9 +42,14 @@ class System:
 
 
 YARDSTICK = "yardstick"
+DIRECT = "direct"
+"""raftlog with direct connections."""
 SYSTEMS = {
     YARDSTICK: System(YardstickNodes, loads=(Callers, Bulk)),
     "raftlog": System(RaftlogNodes, loads=(Callers, Bulk, Readers, Transactions)),
+    DIRECT: System(
+        partial(RaftlogNodes, flags=("--direct-port", "0")), loads=(Callers, Bulk, Readers, Transactions)
+    ),
     "etcd": System(
         etcd.EtcdNodes, _etcd_load, loads=(Callers, Readers, Transactions), missing=etcd.missing_packages
     ),
@@ -54,7 +60,7 @@ SYSTEMS = {
     "wire": System(RaftlogNodes, loads=(Callers, Bulk)),
 }
 """The systems by name, in the order of measurement."""
-DEFAULT_SYSTEMS = tuple(name for name in SYSTEMS if name not in ("embedded", "wire"))
+DEFAULT_SYSTEMS = tuple(name for name in SYSTEMS if name not in (DIRECT, "embedded", "wire"))
 """The systems that are measured when `--only` is not given."""
-PROFILED_SYSTEMS = (YARDSTICK, "raftlog", "wire")
+PROFILED_SYSTEMS = (YARDSTICK, "raftlog", "wire", DIRECT)
 """The systems that `--profile` supports."""

@@ -74,6 +74,7 @@ ALL = "all"
     show_default=True,
     help="What the network between nodes delays or loses; `packets` needs root.",
 )
+@click.option("--direct", is_flag=True, help="Give each node a direct port; needs --network packets.")
 @click.option(
     "--compose",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
@@ -106,6 +107,7 @@ def real(
     clients: int,
     rate: float,
     network: Literal["streams", "packets"],
+    direct: bool,
     compose: Path | None,
     at_once: int,
     directory: Path,
@@ -120,6 +122,10 @@ def real(
     because too few requests succeeded or no fault was injected.
     """
     known_schedules = list(SCHEDULES)
+    if direct and network != "packets":
+        raise click.UsageError(
+            "direct connections would bypass the proxies that inject faults: add --network packets"
+        )
     if network == "packets":
         try:
             check_namespace_support()
@@ -145,6 +151,7 @@ def real(
             disk="volatile" if schedule == "power" else "local",
             broken=broken or "",
             network=network,
+            direct=direct,
             compose="" if compose is None else str(compose),
         )
         for workload in _expand_all(workloads, [name for name in WORKLOADS if name not in OVER_HTTP])

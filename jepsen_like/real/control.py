@@ -54,6 +54,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     """The address of the HTTP listener, or an empty string for no listener."""
     front_end: str = ""
     """The address of the state machine's TCP front end, or an empty string for no front end."""
+    direct: bool = False
+    """Whether the node has a direct port."""
     disk: str = "local"
     """`local`, `volatile` (a kill loses unsynced writes) or `unsynced` (the same, and syncs do nothing)."""
     routes: dict[str, str] = {}

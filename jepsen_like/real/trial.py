@@ -27,6 +27,8 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
     """The name of a build with a planted bug that the run should catch."""
     network: Literal["streams", "packets"] = "streams"
     """How the network between nodes is emulated: TCP proxies (`streams`) or a packet switch (`packets`)."""
+    direct: bool = False
+    """Whether each node has a direct port. Needs the network `packets`."""
     compose: str = ""
     """The Compose file that defines the nodes' containers, or an empty string to run nodes as local processes."""
 

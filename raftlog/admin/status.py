@@ -337,6 +337,7 @@ def node_values(answers: NodeStatuses) -> Iterator[dict[str, object]]:
     members = {
         member.client_address: member for group in _meta_group_statuses(answers) for member in group.members
     }
+    names = {member.id: member.name for member in members.values()}
     for address, answer in answers.items():
         if not isinstance(answer, StatusReply):
             member = members.get(address)
@@ -351,6 +352,7 @@ def node_values(answers: NodeStatuses) -> Iterator[dict[str, object]]:
             "pid": answer.pid,
             "address": address,
             "http": answer.http_url or None,
+            "direct": _direct_links(answer, names) if answer.HasField("direct") else None,
             "serving": answer.serving,
             "start": None if (start := read_start(answer)) is None else msgspec.structs.asdict(start),
             "version": answer.version,
@@ -374,6 +376,17 @@ def node_values(answers: NodeStatuses) -> Iterator[dict[str, object]]:
                 if view.group in groups
             ]
         yield row
+
+
+def _direct_links(node: StatusReply, names: Mapping[int, str]) -> dict[str, object]:
+    """Return a node's direct port, its number of direct clients, and the transport on which it sends to each member."""
+    links = node.direct
+    peers = {
+        name: "direct" if peer in links.peers else "gRPC"
+        for peer, name in names.items()
+        if peer != node.node_id
+    }
+    return {"port": links.port or None, "peers": dict(sorted(peers.items())), "clients": links.clients}
 
 
 def _replica_values(node: StatusReply, views: Sequence[GroupView]) -> dict[int, dict[str, object]]:

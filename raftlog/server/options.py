@@ -63,6 +63,8 @@ class ServeOptions:
     """The address of the gRPC port. Port 0 picks a free port."""
     advertise: Address | None = None
     """The address at which clients and peers reach the node. Defaults to `listen`."""
+    direct_port: int | None = None
+    """A second port on the host of `listen`, to which peers and clients move their frames. 0 picks a free port."""
     http: Address | None = None
     """The HTTP address for probes, status, metrics and calls (`raftlog docs metrics`). None disables HTTP."""
     http_on_demand: bool = False
@@ -146,6 +148,8 @@ class ServeOptions:
                     f"listening {purpose}at {address} without TLS would let anyone on the network read and write: give "
                     "--tls-ca, --tls-cert and --tls-key, or --insecure if the network is trusted"
                 )
+        if self.direct_port is not None and not 0 <= self.direct_port <= 65_535:
+            raise BadOptions(f"the direct port is {self.direct_port}: give a number from 0 to 65535")
         if self.single_node and (self.join is not None or self.initial is not None):
             raise BadOptions(
                 "single_node makes a cluster of this node alone, and `join` and `initial` make it one of several: give "

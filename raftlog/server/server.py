@@ -313,7 +313,14 @@ class Server:
     def status(self) -> NodeStatus:
         """Return the current status of the node and its groups."""
         http_url = "" if self._http is None else self._http.url
-        return node_status(self._context, self.node, self.advertised, self._enrollment.problem, http_url)
+        return node_status(
+            self._context,
+            self.node,
+            self.advertised,
+            self._enrollment.problem,
+            http_url,
+            self._port.direct_links,
+        )
 
 
 def refuse_optimised() -> None:

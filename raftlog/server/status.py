@@ -29,6 +29,17 @@ from raftlog.transport.struct_codec import StructCodec
 _LATE_RENEWAL_SECONDS = 7 * 86_400
 
 
+class DirectLinks(msgspec.Struct, frozen=True):
+    """A node's use of direct connections. All other links use gRPC."""
+
+    port: int
+    """The node's direct port; 0 if it has none."""
+    peers: tuple[NodeId, ...]
+    """The peers to which the node sends directly."""
+    clients: int
+    """The number of clients that are connected directly."""
+
+
 class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The status of a node and its groups."""
 
@@ -73,10 +84,16 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     free_bytes: int | None
     """Free disk space; None until it has been measured."""
     archives: tuple[ArchiveStatus, ...] = ()
+    direct: DirectLinks | None = None
 
 
 def node_status(
-    context: ServerContext, node: Node | None, advertised: str, not_joined: str, http_url: str = ""
+    context: ServerContext,
+    node: Node | None,
+    advertised: str,
+    not_joined: str,
+    http_url: str = "",
+    direct: DirectLinks | None = None,
 ) -> NodeStatus:
     """Collect the current status of a server's node.
 
@@ -86,6 +103,7 @@ def node_status(
         advertised: the address at which clients and peers reach the node.
         not_joined: why a waiting node has not joined a cluster yet; empty if no attempt has failed.
         http_url: the URL of the HTTP port, if any.
+        direct: the node's direct connections, if any.
     """
     options, directory, space = context.options, context.directory, context.space.recent()
     start = None if directory.waiting else context.start.progress(node)
@@ -117,6 +135,7 @@ def node_status(
         measures=None if node is None else node.measures(),
         free_bytes=None if space is None else space.free,
         archives=tuple(directory.archives.statuses()),
+        direct=direct,
     )
 
 

@@ -3,6 +3,7 @@
 - `peer`: the node-to-node protocol (Raft messages and snapshot transfer).
 - `client`: the client-to-node protocol (calls and event subscriptions).
 - `address`, `backoff`, `limits`: address parsing, reconnect delays, queue sizes and timeouts.
+- `direct`: TCP connections that take over the frames of gRPC streams.
 - `struct_codec`: conversion between structs and protobuf messages.
 - `tls`, `tls_reload`: TLS credentials, and reloading them without a restart.
 - `grpc_options`, `grpc_errors`, `fork_safety`: gRPC's channel options, its errors, and the processes that cannot

@@ -39,6 +39,8 @@ class TransportLimits:
     """Seconds allowed for connecting to a peer and completing the handshake."""
     stall_timeout: float = 10.0
     """Seconds that a write to a peer may block before the connection is closed and reopened."""
+    direct_timeout: float = 3.0
+    """Seconds of silence after which a direct connection between nodes is closed and its stream reopened."""
     bulk_rate: int = 64 << 20
     """Max snapshot bytes sent to peers per second, which leaves disk and network bandwidth for the log."""
     bulk_answers: int = 4

@@ -101,7 +101,7 @@ class TlsFiles:
         return grpc.ssl_server_certificate_configuration([pair], ca if self.mutual else None)
 
     def http_context(self) -> ssl.SSLContext:
-        """Build the SSL context for a node's HTTP port.
+        """Build the SSL context for a node's HTTP port and direct port.
 
         A client certificate is optional, because browsers and health probes have none. A certificate that is
         presented must be signed by `ca`.
@@ -148,6 +148,18 @@ class TlsFiles:
         if not self.token:
             return tls
         return grpc.composite_channel_credentials(tls, grpc.access_token_call_credentials(self.token))
+
+    def client_context(self) -> ssl.SSLContext:
+        """Build the SSL context for an outgoing direct connection.
+
+        Raises:
+            BadTlsFiles: a file is missing or invalid.
+        """
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(cadata=_certificates(self._read_ca()))
+        if self._read_key_pair() is not None and self.cert is not None:
+            context.load_cert_chain(self.cert, self.key, password="")
+        return context
 
     def channel_options(self) -> list[tuple[str, str]]:
         """Return the gRPC channel options to use with `channel_credentials`."""

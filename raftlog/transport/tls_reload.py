@@ -16,6 +16,8 @@ class DialerTls:
         self._files = files
         self._watched = WatchedFiles(files.paths)
         self._credentials: grpc.ChannelCredentials | None = None
+        self._context: ssl.SSLContext | None = None
+        self.name_override = files.name_override
         self.options = files.channel_options()
         """The gRPC channel options to use with the credentials."""
 
@@ -30,12 +32,21 @@ class DialerTls:
         elif self._watched.have_changed():
             # The files may be only partly replaced. If they stay invalid, the server side reports it.
             with suppress(BadTlsFiles):
-                self._credentials = self._files.channel_credentials()
+                self._credentials, self._context = self._files.channel_credentials(), None
         return self._credentials
+
+    def ssl_context(self) -> ssl.SSLContext:
+        """Return the context for a direct connection, which is rebuilt after `credentials` has reloaded the files.
+
+        Raises:
+            BadTlsFiles: a file is missing or invalid.
+        """
+        self._context = self._context or self._files.client_context()
+        return self._context
 
 
 class ServerTls:
-    """The reloadable credentials of a server's gRPC and HTTP ports. Open connections keep their old credentials.
+    """The reloadable credentials of a server's ports. Open connections keep their old credentials.
 
     Invariant: invalid files change nothing, and the last valid files stay in use.
     """
@@ -50,7 +61,7 @@ class ServerTls:
         )
         """The credentials for the gRPC port."""
         self.http_context = files.http_context()
-        """The SSL context for the HTTP port."""
+        """The SSL context for the HTTP port and the direct port."""
         self.http_context.sni_callback = self._use_latest_context
         self.expires_at = files.certificate_ends()
         """The expiry of the current certificate, in seconds since the Unix epoch."""

@@ -42,13 +42,14 @@ class ProcessCluster(RaftlogCluster[Host]):
         nodes: int = 3,
         disk: str = "local",
         packets: bool = False,
+        direct: bool = False,
         environment: Mapping[str, str] | None = None,
         broken: str = "",
     ) -> None:
         """Describe a cluster without starting it.
 
-        `machine`, `disk` and `broken` go into each node's `Setting`, and `environment` is the environment of the
-        node processes. The network is a `Switch` if `packets` is true, and `Proxies` otherwise.
+        `machine`, `disk`, `direct` and `broken` go into each node's `Setting`, and `environment` is the environment
+        of the node processes. The network is a `Switch` if `packets` is true, and `Proxies` otherwise.
         """
         super().__init__()
         names = [f"n{number}" for number in range(1, nodes + 1)]
@@ -62,6 +63,7 @@ class ProcessCluster(RaftlogCluster[Host]):
                     listen=address,
                     machine=machine,
                     disk=disk,
+                    direct=direct,
                     broken=broken,
                 ),
                 environment=environment,

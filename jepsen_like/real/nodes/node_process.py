@@ -66,6 +66,7 @@ class NodeProcess:
             data_dir=Path(setting.directory),
             name=setting.name,
             listen=Address.parse(setting.listen),
+            direct_port=0 if setting.direct else None,
             http=Address.parse(setting.http) if setting.http else None,
             front_end=Address.parse(setting.front_end) if setting.front_end else None,
             insecure=True,  # loopback, or a network namespace that only this host reaches

@@ -24,6 +24,7 @@ class Raftlog:
             nodes=trial.nodes,
             disk=DISKS.get(trial.broken, trial.disk),
             packets=trial.network == "packets",
+            direct=trial.direct,
             broken=trial.broken if trial.broken in NODES else "",
         )
 

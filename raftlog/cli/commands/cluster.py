@@ -68,6 +68,9 @@ _EXAMPLES = {
     default=0,
     help="The first node's loopback port for the console and the HTTP API.  [default: free ports]",
 )
+@click.option(
+    "--direct", is_flag=True, help="Give each node a port for direct connections, which are faster than gRPC."
+)
 @json_option
 @click.pass_obj
 def command(
@@ -79,6 +82,7 @@ def command(
     heartbeat: int | None,
     front_end_port: int,
     http_port: int,
+    direct: bool,
 ) -> None:
     """Run several nodes on this host until Ctrl-C, restarting any node that exits.
 
@@ -90,7 +94,7 @@ def command(
     """
     classes = find_machines(machine)  # as the nodes do
     with_front_end = [name for name, kind in classes.items() if has_front_end(kind)]
-    flags: list[str] = []
+    flags = ["--direct-port", "0"] if direct else []
     for flag, value in (("--election-timeout", election_timeout), ("--heartbeat", heartbeat)):
         if value is not None:
             flags += [flag, str(value)]

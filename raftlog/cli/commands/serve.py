@@ -137,6 +137,12 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
     "--advertise", type=ADDRESS, help="Address at which others reach this node.  [default: --listen]"
 )
 @click.option(
+    "--direct-port",
+    type=click.IntRange(0, 65_535),
+    help="Also listen on this port for direct connections, which are faster than gRPC. Peers and clients move "
+    "there by themselves. 0 picks a free port.",
+)
+@click.option(
     "--http",
     type=ADDRESS,
     help="Address for HTTP: the console, probes, status, metrics and calls. Port 0 picks a free port.",

@@ -192,8 +192,17 @@ def as_table(answers: NodeStatuses) -> RenderableType:
         if machines
         else [_table(_COLUMNS, nodes)]
     )
-    lines = [*map(describe_archive, known_archives(answers)), *_problems(answers)]
+    lines = [*_direct_links(nodes), *map(describe_archive, known_archives(answers)), *_problems(answers)]
     return Group(*tables, *(Text(printable(line)) for line in dict.fromkeys(lines)))
+
+
+def _direct_links(nodes: Iterable[Mapping[str, Any]]) -> Iterator[str]:
+    """Yield a line for each node that has a direct port or uses a peer's."""
+    for node in nodes:
+        if links := node.get("direct"):
+            port = f"direct port {links['port']}" if links["port"] else "no direct port"
+            peers = "".join(f"; to {name}: {transport}" for name, transport in links["peers"].items())
+            yield f"{node['node']}: {port}; direct clients: {links['clients']}{peers}"
 
 
 def _problems(answers: NodeStatuses) -> Iterator[str]:

@@ -19,6 +19,7 @@ from raftlog.server.connection_limit import ConnectionLimit
 from raftlog.server.services import CallRefused, Code, EventService, Service
 from raftlog.storage import DiskError, DiskFull
 from raftlog.transport.client.link import Link, LinkBroken, Purpose
+from raftlog.transport.direct import SWITCH, DirectConnection, DirectPort, Offer
 from raftlog.transport.grpc_errors import GRPC_ERRORS, raise_if_cancelled
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.resource_errors import describe_shortage
@@ -34,6 +35,7 @@ _CODES = {
 }
 LOG = "raftlog.pb.Log"
 _CLOSE_SECONDS = 1.0
+_LINK_ERRORS = (*GRPC_ERRORS, ConnectionError)
 
 
 class LogService:
@@ -66,6 +68,8 @@ class LogService:
         self._access = access
         self._connections = connections or ConnectionLimit()
         self._streams: dict[asyncio.Task[object], ServedLink] = {}
+        self.direct_port: DirectPort | None = None
+        """The port that is offered to streams of calls."""
         self._connections.add_port(lambda: len(self._streams))
 
     def open(self, service: Service, events: EventService) -> None:
@@ -93,6 +97,11 @@ class LogService:
     def subscribers(self) -> int:
         """The number of open event streams."""
         return 0 if self._events is None else self._events.subscribers
+
+    @property
+    def direct_clients(self) -> int:
+        """The number of streams that have moved to a direct connection."""
+        return sum(link.is_direct for link in self._streams.values())
 
     async def serve_local(self, link: Link, purpose: Purpose) -> None:
         """Serve an in-process client until its link ends.
@@ -122,21 +131,28 @@ class LogService:
 
     async def _stream(self, _: object, context: _Context) -> None:
         service = self._service or await context.abort(*self._refusal)
-        await self._serve(partial(service.serve_link, permit=permit_of(self._access, context)), context)
+        serve_link = partial(service.serve_link, permit=permit_of(self._access, context))
+        await self._serve(serve_link, context, self.direct_port)
 
     async def _subscribe(self, _: object, context: _Context) -> None:
         events = self._events or await context.abort(*self._refusal)
         await self._serve(partial(events.serve_link, permit=permit_of(self._access, context)), context)
 
-    async def _serve(self, serve_link: Callable[[Link], Awaitable[None]], context: _Context) -> None:
+    async def _serve(
+        self,
+        serve_link: Callable[[Link], Awaitable[None]],
+        context: _Context,
+        direct_port: DirectPort | None = None,
+    ) -> None:
         if (reason := self._connections.why_full()) is not None:
             await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, reason)
         serving = asyncio.current_task()
         assert serving is not None, "a stream is served by a task"
-        link = self._streams[serving] = ServedLink(context)
+        offer = None if direct_port is None else direct_port.offer(context.invocation_metadata())
+        link = self._streams[serving] = ServedLink(context, offer)
         try:
             # Tells the client that it is connected, before either side has sent a frame.
-            await context.send_initial_metadata(())
+            await context.send_initial_metadata(() if offer is None else offer.metadata)
             raise_if_cancelled()
             await serve_link(link)
         except BadFrame as bad:
@@ -150,6 +166,8 @@ class LogService:
             await context.abort(grpc.StatusCode.INTERNAL, "the node failed; its log says why")
         finally:
             del self._streams[serving]
+            if offer is not None:
+                offer.close()
         if link.draining:
             await context.abort(*self._refusal)
 
@@ -161,8 +179,13 @@ class ServedLink:
     even if gRPC has swallowed it (see `raise_if_cancelled`).
     """
 
-    def __init__(self, context: _Context) -> None:
+    def __init__(self, context: _Context, offer: Offer | None = None) -> None:
         self._context = context
+        self._offer = offer
+        self._direct: DirectConnection | None = None
+        """The direct connection, once the client has switched to it."""
+        self.is_direct = False
+        """Whether this side has followed the client to the direct connection."""
         self._receiving: asyncio.Task[object] | None = None
         self._interrupted = False
         """Whether `drain` has cancelled the receiving task and the cancellation is still to be undone."""
@@ -183,8 +206,14 @@ class ServedLink:
     async def send(self, frame: bytes) -> None:
         """Send a frame, or raise `LinkBroken` if the client is gone."""
         try:
-            await self._context.write(frame)
-        except GRPC_ERRORS as error:
+            if self._direct is None:
+                await self._context.write(frame)
+            else:
+                if not self.is_direct:
+                    await self._context.write(SWITCH)
+                    self.is_direct = True
+                await self._direct.send(frame)
+        except _LINK_ERRORS as error:
             raise_if_cancelled()
             raise LinkBroken(f"the client is gone: {error}") from None
         raise_if_cancelled()
@@ -198,8 +227,14 @@ class ServedLink:
             return None
         self._receiving = asyncio.current_task()
         try:
-            frame: object = await self._context.read()
-        except GRPC_ERRORS as error:
+            frame: object = None
+            if self._direct is None:
+                frame = await self._context.read()
+                if frame == SWITCH and self._offer is not None:
+                    self._direct = self._offer.connection
+            if self._direct is not None:
+                frame = await self._direct.receive()
+        except _LINK_ERRORS as error:
             self._undo_cancellation()
             raise LinkBroken(f"the client is gone: {error}") from None
         except asyncio.CancelledError:

@@ -20,6 +20,8 @@ from raftlog.server.admin_service import CALLS, Administration, OperatorService,
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.log_service import LOG, LogService, answer_unary
+from raftlog.server.status import DirectLinks
+from raftlog.transport.direct import DirectPort
 from raftlog.transport.grpc_options import server_options
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.peer.grpc_bulk import GrpcBulk
@@ -67,6 +69,7 @@ class GrpcPort:
             routes=options.routes,
             fail=self.transport.fail,
         )
+        self.direct: DirectPort | None = None
         self._guard = GrpcGuard(context.access)
         context.access.nodes = self._node_hosts
         if context.access.path is not None:
@@ -88,7 +91,7 @@ class GrpcPort:
         return str(self._options.advertise or self.address)
 
     def bind(self) -> None:
-        """Bind the listening address.
+        """Bind the listening address, and the direct port if there is one.
 
         Raises:
             CannotServe: the address cannot be bound.
@@ -104,6 +107,33 @@ class GrpcPort:
             raise CannotServe(f"cannot listen at {listen}: {reason}; choose another --listen") from None
         self.address = Address(listen.host, port)
         self.transport.admission.address = self.advertised
+        if self._options.direct_port is not None:
+            self._bind_direct(Address(listen.host, self._options.direct_port))
+
+    def _bind_direct(self, listen: Address) -> None:
+        connections, files = self._context.connections, self._options.tls
+        try:
+            direct = self.direct = self.log.direct_port = DirectPort(
+                listen,
+                TransportLimits(),
+                tls=None if self._tls is None else self._tls.http_context,
+                mutual=files is not None and files.mutual,
+                # A direct connection is a client's second connection, so a busy node keeps new clients on gRPC.
+                has_room=lambda: connections.count < connections.max_served // 2,
+            )
+        except OSError:
+            reason = why_not_bound(listen)
+            raise CannotServe(f"cannot listen at {listen}: {reason}; choose another --direct-port") from None
+        connections.add_port(lambda: direct.offers)
+        self.transport.offer_direct(direct)
+
+    @property
+    def direct_links(self) -> DirectLinks | None:
+        """The links that use direct connections, or None if this node has no direct port and uses no peer's."""
+        peers = tuple(sorted(self.transport.direct_peers))
+        if self.direct is None and not peers:
+            return None
+        return DirectLinks(0 if self.direct is None else self.direct.port, peers, self.log.direct_clients)
 
     async def start(self) -> None:
         """Start serving. pb.Admin responds at once; pb.Log and pb.Peer respond once the node runs."""
@@ -124,6 +154,8 @@ class GrpcPort:
 
     async def close(self) -> None:
         """Abort the requests still in flight after a short grace period, and release the port."""
+        if self.direct is not None:
+            await self.direct.close()
         await self._server.stop(_STOP_SECONDS)
 
 

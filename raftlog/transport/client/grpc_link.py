@@ -1,15 +1,18 @@
 """The gRPC implementation of `Link` and `Dialer`: streams of calls, streams of events, and unary calls.
 
-A `Client` creates its own `GrpcDialer` unless it is given a dialer.
+A `Client` creates its own `GrpcDialer` unless it is given a dialer. A stream of calls moves to a direct
+connection if the node offers one (`raftlog.transport.direct`).
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
+from contextlib import suppress
 from typing import Any
 
 import grpc
 import grpc.aio
 
+from raftlog.transport import direct
 from raftlog.transport.address import check_ports
 from raftlog.transport.client.link import Link, LinkBroken, LinkDenied, LinkFull, Purpose
 from raftlog.transport.fork_safety import check_grpc
@@ -81,13 +84,15 @@ class GrpcDialer:
         # gRPC does not expose the task that waits for the end of a call, but `abandon` must await it. That task is
         # created in the call's first step, and callbacks run in FIFO order, so the recorder catches it.
         recorder = _TaskRecorder(asyncio.get_running_loop())
-        call: grpc.aio.StreamStreamCall[bytes, bytes] = channel.stream_stream(method)()
+        call: grpc.aio.StreamStreamCall[bytes, bytes] = channel.stream_stream(method)(
+            metadata=direct.REQUEST_OFFER
+        )
         recorder.end_soon()
         link = DialedLink(channel, call, recorder.tasks)
         try:
             async with asyncio.timeout(self._timeout):
                 # The node sends its metadata at once, which confirms the connection before any frame is sent.
-                await call.initial_metadata()
+                offer = direct.offer_in(await call.initial_metadata())
             raise_if_cancelled()
             if call.done():
                 raise _link_error(
@@ -104,6 +109,8 @@ class GrpcDialer:
         except LinkBroken:
             await link.abandon()
             raise
+        if offer:
+            link.move_to(direct.connect(address, offer, self._tls, self._limits))
         self._links = [old_link for old_link in self._links if not old_link.has_ended]
         self._links.append(link)
         return link
@@ -156,21 +163,60 @@ class DialedLink:
         self._writing = asyncio.Lock()
         self._reading = False
         self._closed = False
+        self._connecting: asyncio.Task[direct.DirectConnection] | None = None
+        self._direct: direct.DirectConnection | None = None
+        self._direct_out: direct.DirectConnection | None = None
+        """The direct connection, once this side has switched to it."""
+        self._direct_in: direct.DirectConnection | None = None
+        """The direct connection, between the node's switch to it and the node's last frame."""
+
+    def move_to(self, connecting: Coroutine[Any, Any, direct.DirectConnection]) -> None:
+        """Open a direct connection in the background, and use it once it is open. If that fails, stay on gRPC."""
+        self._connecting = asyncio.create_task(connecting, name="direct connection")
+        self._connecting.add_done_callback(self._on_connected)
+
+    def _on_connected(self, connecting: asyncio.Task[direct.DirectConnection]) -> None:
+        with suppress(ConnectionError, asyncio.CancelledError):
+            connection = self._direct = connecting.result()
+            if self._closed or self._call.done():
+                connection.abort()
+            else:  # the node's last frames may arrive after the stream's status
+                self._call.add_done_callback(lambda _: connection.abort_after(_CLOSE_TIMEOUT))
 
     async def send(self, frame: bytes) -> None:
         if self._closed:
             raise LinkBroken("the connection was closed")
         try:
-            async with self._writing:
-                await self._call.write(frame)
+            if self._direct_out is None:
+                async with self._writing:
+                    if self._direct is None or self._direct.close_reason:
+                        return await self._call.write(frame)
+                    await self._call.write(direct.SWITCH)
+                    self._direct_out = self._direct
+            await self._direct_out.send(frame)
+        except ConnectionError as error:
+            raise LinkBroken(str(error)) from None
         except GRPC_FAILURES as error:
             raise LinkBroken(await end_reason(error, self._call)) from None
 
     async def receive(self) -> bytes | None:
         self._reading = True
         try:
-            frame: object = await self._call.read()
+            frame: object = None
+            if self._direct_in is None:
+                frame = await self._call.read()
+                if frame == direct.SWITCH:
+                    self._direct_in = self._direct
+            if self._direct_in is not None and (frame := await self._direct_in.receive()) is None:
+                # The node has sent its last frame. The gRPC stream's status says why.
+                self._direct_in.abort()
+                self._direct_in = None
+                frame = await self._call.read()
+        except ConnectionError as error:
+            raise LinkBroken(str(error)) from None
         except GRPC_FAILURES as error:
+            if self._direct_in is not None:  # cancelled: break the link, as gRPC does
+                self._direct_in.abort()
             raise LinkBroken(await end_reason(error, self._call)) from None
         finally:
             self._reading = False
@@ -184,12 +230,16 @@ class DialedLink:
         try:
             async with asyncio.timeout(_CLOSE_TIMEOUT):
                 async with self._writing:
+                    if self._direct_out is not None:
+                        self._direct_out.end()
                     await self._call.done_writing()
                 # gRPC delivers the status only after the last frame has been read.
-                while not self._reading and isinstance(await self._call.read(), bytes):
+                while not self._reading and await self.receive() is not None:
                     pass
                 await self._call.code()
-        except (TimeoutError, *GRPC_FAILURES):
+                if self._direct_out is not None:
+                    await self._direct_out.wait_closed()
+        except (TimeoutError, LinkBroken, *GRPC_FAILURES):
             raise_if_cancelled()
         finally:
             await self.abandon()
@@ -197,6 +247,10 @@ class DialedLink:
     async def abandon(self) -> None:
         """Cancel the stream and close the connection without a graceful shutdown."""
         self._closed = True
+        if self._connecting is not None:
+            self._connecting.cancel()
+        if self._direct is not None:
+            self._direct.abort()
         self._call.cancel()
         await self._channel.close()
         if self._waiting:

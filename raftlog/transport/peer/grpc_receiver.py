@@ -5,13 +5,14 @@ no longer admitted. `GrpcTransport` owns the service, and the node's gRPC server
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 import grpc
 import grpc.aio
 
 from raftlog.core.ids import NodeId
+from raftlog.transport.direct import SWITCH, DirectPort, Offer
 from raftlog.transport.grpc_errors import GRPC_ERRORS
 from raftlog.transport.limits import Lane, TransportLimits
 from raftlog.transport.peer.codec import decode_packet, encode_welcome
@@ -44,6 +45,7 @@ class IncomingStream:
     """Whether the welcome was written. Cancelling the task during that write would keep gRPC from sending a status."""
     used: bool = False
     """Whether the peer has sent frames on this stream."""
+    offer: Offer | None = None
 
     def end(self, code: grpc.StatusCode, reason: str) -> None:
         """Make the stream's task end the stream with a status. No further frames are delivered."""
@@ -66,6 +68,7 @@ class PeerService:
     fail: Callable[[BaseException], None]
     """A callback that receives an unexpected exception and shuts down the node."""
     inbox: Inbox | None = None
+    direct_port: DirectPort | None = None
     _streams: dict[tuple[NodeId, Lane], IncomingStream] = field(default_factory=dict)
     _closing: bool = False
     _serving: int = 0
@@ -153,6 +156,10 @@ class PeerService:
             return AbortStream(grpc.StatusCode.FAILED_PRECONDITION, verdict.reason)
         stream = self._register(hello)
         try:
+            if self.direct_port is not None:
+                stream.offer = self.direct_port.offer(context.invocation_metadata())
+            if stream.offer is not None:
+                await context.send_initial_metadata(stream.offer.metadata)
             await context.write(encode_welcome(verdict))
             stream.welcomed = True
             if stream.ended is None:
@@ -165,6 +172,9 @@ class PeerService:
             stream.task.uncancel()
             return stream.ended
         finally:
+            stream.ended = stream.ended or AbortStream(grpc.StatusCode.CANCELLED, "the stream has ended")
+            if stream.offer is not None:
+                stream.offer.close()
             if self._streams.get((hello.sender, hello.lane)) is stream:
                 del self._streams[hello.sender, hello.lane]
 
@@ -180,21 +190,48 @@ class PeerService:
         return stream
 
     async def _receive_frames(self, stream: IncomingStream, context: CallContext) -> None:
-        hello, inbox = stream.hello, self.inbox
-        assert inbox is not None, "frames arrived before `bind`"
         # Check `ended` as well, because gRPC occasionally swallows the cancellation that comes with it.
         while (packet := await _read(context)) is not None and stream.ended is None:
+            if packet == SWITCH and stream.offer is not None:
+                await self._receive_directly(stream, stream.offer)
+                return
             frames = decode_packet(packet)
             if isinstance(frames, Hello):
-                raise BadFrame(f"node {hello.sender:016x} said hello twice on one stream")
-            if not stream.used:
-                # The first frames prove that the sender is alive, so the streams of its earlier processes must end.
-                stream.used = True
-                if self.admission.confirm(hello):
-                    self.end_rejected_streams()
-            for frame in frames:
-                if stream.ended is None:  # handling an earlier frame may have ended the stream
-                    inbox.receive(hello.sender, hello.lane, frame)
+                raise BadFrame(f"node {stream.hello.sender:016x} said hello twice on one stream")
+            self._deliver_frames(stream, frames)
+
+    async def _receive_directly(self, stream: IncomingStream, offer: Offer) -> None:
+        """Deliver the frames of a stream's direct connection until the connection closes."""
+        if (connection := offer.connection) is None:
+            raise BadFrame(
+                f"node {stream.hello.sender:016x} switched to a direct connection that it has not opened"
+            )
+
+        def deliver(frame: bytes) -> None:
+            try:
+                if frame != SWITCH and stream.ended is None:
+                    self._deliver_frames(stream, (frame,))
+            except Exception as error:  # noqa: BLE001 - our own bug, which the event loop would only log
+                connection.abort()
+                self.fail(error)
+
+        connection.deliver_to(deliver)
+        connection.keep_alive()
+        await connection.wait_closed()
+        if stream.ended is None:
+            raise AbortStream(grpc.StatusCode.UNAVAILABLE, str(connection.close_reason))
+
+    def _deliver_frames(self, stream: IncomingStream, frames: Iterable[bytes]) -> None:
+        hello, inbox = stream.hello, self.inbox
+        assert inbox is not None, "frames arrived before `bind`"
+        if not stream.used:
+            # The first frames prove that the sender is alive, so the streams of its earlier processes must end.
+            stream.used = True
+            if self.admission.confirm(hello):
+                self.end_rejected_streams()
+        for frame in frames:
+            if stream.ended is None:  # handling an earlier frame may have ended the stream
+                inbox.receive(hello.sender, hello.lane, frame)
 
     def _closing_status(self) -> tuple[grpc.StatusCode, str]:
         return grpc.StatusCode.UNAVAILABLE, f"node {self.admission.identity.node:016x} is closing"

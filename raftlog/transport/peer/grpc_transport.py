@@ -2,7 +2,8 @@
 
 `GrpcTransport` runs one `Sender` per peer and lane, so each node has two outgoing streams to every peer. A `Sender`
 dials, performs the handshake, writes the frames from its bounded `SendQueue`, and reconnects when the stream
-breaks. `grpc_receiver` serves the incoming streams.
+breaks. If the peer offers a direct connection (`raftlog.transport.direct`), the frames move there. `grpc_receiver`
+serves the incoming streams.
 """
 
 import asyncio
@@ -17,6 +18,7 @@ import grpc
 import grpc.aio
 
 from raftlog.core.ids import Boot, ClusterId, NodeId
+from raftlog.transport import direct
 from raftlog.transport.address import host_of, normalize_host
 from raftlog.transport.backoff import Backoff
 from raftlog.transport.grpc_errors import (
@@ -39,6 +41,7 @@ from raftlog.transport.tls_reload import DialerTls
 from raftlog.util.event_loop import LazyTimer
 
 DELIVER = "/raftlog.pb.Peer/Deliver"
+_DIRECT_RETRY_SECONDS = 10.0
 
 
 class GrpcTransport:
@@ -105,6 +108,10 @@ class GrpcTransport:
         """Set the cluster id once the node has been initialised. No peer is admitted before that."""
         self.admission.join(cluster)
 
+    def offer_direct(self, port: direct.DirectPort) -> None:
+        """Offer `port` to the peers that open a stream from now on."""
+        self._receiver.direct_port = port
+
     def bind(self, inbox: Inbox) -> None:
         assert self._receiver.inbox is None, "a transport delivers to one inbox"
         self._receiver.inbox = inbox
@@ -145,11 +152,18 @@ class GrpcTransport:
             if all(sender.queue.is_open for sender in connection.senders.values())
         )
 
+    @property
+    def direct_peers(self) -> frozenset[NodeId]:
+        """The peers to which both streams run on direct connections."""
+        return frozenset(
+            peer
+            for peer, connection in self._peers.items()
+            if all(sender.direct is not None for sender in connection.senders.values())
+        )
+
     def queued_bytes(self) -> int:
         """Return the total size of all send queues."""
-        return sum(
-            sender.queue.queued_bytes for peer in self._peers.values() for sender in peer.senders.values()
-        )
+        return sum(sender.queued_bytes for peer in self._peers.values() for sender in peer.senders.values())
 
     async def close(self) -> None:
         """Close the outgoing and incoming streams, so that the server can stop. Idempotent."""
@@ -180,6 +194,8 @@ class GrpcTransport:
                 tls=self._tls,
                 limits=self._limits,
                 reporter=self._reporter,
+                # A direct connection would bypass the tunnel or proxy that a route names.
+                wants_direct=address not in self._routes,
             )
             for lane in Lane
         }
@@ -237,6 +253,7 @@ class Sender:
         tls: DialerTls | None,
         limits: TransportLimits,
         reporter: ConnectionLog,
+        wants_direct: bool = True,
     ) -> None:
         self._peer = peer
         self._address = address
@@ -247,7 +264,16 @@ class Sender:
         self._max_frame_bytes = limits.frame_bytes
         self._reporter = reporter
         self._backoff = Backoff()
-        self.queue = SendQueue(limits.queue_bytes(lane))
+        self._metadata = direct.REQUEST_OFFER if wants_direct else None
+        self._max_queued_bytes = limits.queue_bytes(lane)
+        self.queue = SendQueue(self._max_queued_bytes)
+        self.direct: direct.DirectConnection | None = None
+        """The direct connection, once the frames have moved there. Its write buffer then replaces `queue`."""
+
+    @property
+    def queued_bytes(self) -> int:
+        """The size of the frames that wait to be sent."""
+        return self.queue.queued_bytes if self.direct is None else self.direct.unsent_bytes
 
     def send(self, frame: bytes) -> bool:
         """Queue a frame. Return False if the stream is down, the queue is full or the frame is too large."""
@@ -256,7 +282,10 @@ class Sender:
                 f"a frame of {len(frame)} bytes for node {self._peer:016x} exceeds the max message size"
             )
             return False
-        return self.queue.queue_frame(frame)
+        if (connection := self.direct) is None:
+            return self.queue.queue_frame(frame)
+        has_space = connection.unsent_bytes + len(frame) + FRAME_OVERHEAD <= self._max_queued_bytes
+        return has_space and self.queue.is_open and connection.write(frame)
 
     async def run(self) -> None:
         """Connect, send frames, and reconnect with backoff, until cancelled."""
@@ -271,12 +300,17 @@ class Sender:
 
     async def _run_stream(self, channel: grpc.aio.Channel) -> None:
         """Open one stream, send frames until it fails, and log the reason."""
-        call: grpc.aio.StreamStreamCall[bytes, bytes] = channel.stream_stream(DELIVER)()
+        call: grpc.aio.StreamStreamCall[bytes, bytes] = channel.stream_stream(DELIVER)(
+            metadata=self._metadata
+        )
         try:
             boot = await self._handshake(call)
             self._admission.outgoing_opened(self._peer, boot)
             try:
-                await self._send_frames(call)
+                if offer := direct.offer_in(await call.initial_metadata()):
+                    await self._send_with_offer(call, offer)
+                else:
+                    await self._send_frames(call)
             finally:
                 self._admission.outgoing_closed(self._peer, boot)
         except StreamLost as lost:
@@ -319,7 +353,39 @@ class Sender:
         self._report(f"connected to node {self._peer:016x} at {self._address}")
         return welcome.boot
 
+    async def _send_with_offer(self, call: grpc.aio.StreamStreamCall[bytes, bytes], offer: str) -> None:
+        """Send frames over gRPC until the offered direct connection is open, and then directly until either ends."""
+        connecting = asyncio.create_task(self._connect_direct(offer), name=f"direct to {self._address}")
+        try:
+            await self._send_frames(call)
+            # The queue is empty, and nothing is awaited before the switch, so no frame is left behind.
+            connection = self.direct = connecting.result()
+            call.add_done_callback(lambda _: connection.abort("its gRPC stream has ended"))
+            await call.write(direct.SWITCH)
+            connection.deliver_to(lambda keepalive: None)
+            connection.keep_alive()
+            self._report(f"connected directly to node {self._peer:016x} at {self._address}")
+            await connection.wait_closed()
+            raise StreamLost(f"node {self._peer:016x} at {self._address} hung up: {connection.close_reason}")
+        finally:
+            self.direct = None
+            if not connecting.cancel() and not connecting.cancelled():
+                connecting.result().abort()
+
+    async def _connect_direct(self, offer: str) -> direct.DirectConnection:
+        """Try to open the direct connection until that succeeds, and then make `_send_frames` return."""
+        while True:
+            try:
+                connection = await direct.connect(self._address, offer, self._tls, self._limits)
+            except ConnectionError as error:
+                self._report(f"staying on gRPC with node {self._peer:016x}: {error}", "no direct connection")
+                await asyncio.sleep(_DIRECT_RETRY_SECONDS)
+            else:
+                self.queue.finish()
+                return connection
+
     async def _send_frames(self, call: grpc.aio.StreamStreamCall[bytes, bytes]) -> None:
+        """Write the queued frames to the gRPC stream. Return once the queue is finished and empty."""
         try:
             async with asyncio.timeout(None) as stalled:
                 # The timer covers only the write, which blocks only while the peer's buffers are full.
@@ -327,6 +393,8 @@ class Sender:
                     while True:
                         raise_if_cancelled()
                         frames = await self.queue.next_batch(self._limits.packet_bytes)
+                        if not frames:
+                            return
                         stall.restart()
                         await call.write(encode_packet(frames))
                         stall.stop()
@@ -361,7 +429,7 @@ class SendQueue:
         self._limit = limit
         self._frames: deque[bytes] = deque()
         self._bytes = 0
-        self._open = False
+        self._open = self._finished = False
         self._changed = asyncio.Event()
 
     @property
@@ -377,8 +445,13 @@ class SendQueue:
     def open(self) -> None:
         """Start accepting frames for a newly connected stream."""
         assert not self._frames, f"{len(self._frames)} frames outlived their stream"
-        self._open = True
+        self._open, self._finished = True, False
         self._changed.clear()
+
+    def finish(self) -> None:
+        """Make `next_batch` return an empty batch instead of waiting, for the rest of this stream."""
+        self._finished = True
+        self._changed.set()
 
     def close(self) -> None:
         """Drop all queued frames and make `next_batch` raise. Idempotent."""
@@ -400,18 +473,22 @@ class SendQueue:
     async def next_batch(self, max_bytes: int) -> list[bytes]:
         """Wait for frames, then remove and return as many as fit into `max_bytes`, but at least one.
 
+        After `finish`, an empty queue returns an empty batch.
+
         Raises:
             SendQueueClosed: the stream has ended.
         """
         await self._changed.wait()
         if not self._open:
             raise SendQueueClosed
+        if not self._frames:
+            return []
         batch = [self._frames.popleft()]
         size = len(batch[0])
         while self._frames and size + len(self._frames[0]) <= max_bytes:
             batch.append(self._frames.popleft())
             size += len(batch[-1])
         self._bytes -= size + len(batch) * FRAME_OVERHEAD
-        if not self._frames:
+        if not self._frames and not self._finished:
             self._changed.clear()
         return batch

@@ -8,7 +8,7 @@ from raftlog.core.status import ClockOffset, PeerStatus, Status
 from raftlog.core.versions import Versions
 from raftlog.machine.directory import ServedMachine
 from raftlog.node.snapshots.retention import Retention
-from raftlog.server.status import NodeStatus, status_reply
+from raftlog.server.status import DirectLinks, NodeStatus, status_reply
 
 A, B, C = NodeId(1), NodeId(2), NodeId(3)
 MEMBERS = (
@@ -72,6 +72,7 @@ NODE = NodeStatus(
     calls=b"c",
     measures=None,
     free_bytes=None,
+    direct=DirectLinks(7002, (B,), 1),
     archives=(
         ArchiveStatus(
             archive=1,
@@ -100,6 +101,7 @@ def test_every_field_of_a_status_is_written() -> None:
         *reply.machines,
         *reply.archives,
         reply.start,
+        reply.direct,
         reply.retention,
     ):
         written = {field.name for field, _ in message.ListFields()}

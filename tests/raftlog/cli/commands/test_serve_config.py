@@ -12,6 +12,7 @@ SETTINGS = """
 data-dir = "~/n1"
 listen = "127.0.0.1:7003"
 advertise = "[fe80::1]:7003"
+direct-port = 7002
 http = "127.0.0.1:8003"
 front-end = "127.0.0.1:9092"
 advertise-front-end = "localhost:9092"

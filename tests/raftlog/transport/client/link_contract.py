@@ -136,6 +136,7 @@ async def a_client_that_vanishes_is_noticed(world: LinkEnvironment) -> None:
     async def wait(link: Link) -> None:
         await link.receive()
         try:
+            await link.send(b"welcome")
             outcome.set_result(await link.receive())
         except LinkBroken as broken:
             outcome.set_result(str(broken))
@@ -147,6 +148,7 @@ async def a_client_that_vanishes_is_noticed(world: LinkEnvironment) -> None:
     dialer = world.dialer()
     link = await dialer.dial(await world.serve(wait))
     await link.send(b"hello")
+    assert await within_timeout(link.receive()) == b"welcome"
     await dialer.close()
     async with asyncio.timeout(TIMEOUT):
         assert not isinstance(await outcome, bytes)

@@ -1,4 +1,4 @@
-"""Runs the scenarios of `link_contract` over gRPC, through a relay process and in a simulated network."""
+"""Runs the scenarios of `link_contract` over gRPC, directly, through a relay process and in a simulated network."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -17,9 +17,11 @@ from raftlog.server.services import EventService, Service
 from raftlog.testing.client_link import SimDialer, SimLinkServer
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.network import NetworkConditions, SimNetwork
-from raftlog.transport.client.grpc_link import GrpcDialer, UnaryCallFailed
-from raftlog.transport.client.link import Dialer, Link, LinkBroken
+from raftlog.transport.address import Address
+from raftlog.transport.client.grpc_link import DialedLink, GrpcDialer, UnaryCallFailed
+from raftlog.transport.client.link import Dialer, Link, LinkBroken, Purpose
 from raftlog.transport.client.relay import RelayDialer
+from raftlog.transport.direct import DirectPort
 from raftlog.transport.grpc_options import server_options
 from tests.raftlog.transport.client.link_contract import SCENARIOS, LinkScenario, Serve, echo, within_timeout
 from tests.raftlog.transport.peer.contract_environments import check_no_tasks_left
@@ -47,10 +49,12 @@ class GrpcLinkEnvironment:
         self._stack = stack
         self._server = grpc.aio.server(options=server_options(LIMITS))
         self.defects: list[BaseException] = []
+        self.direct_port: DirectPort | None = None
 
     async def serve(self, serve: Serve) -> str:
         rpc = LogService(lambda: "waiting", self.defects.append, Access())
         rpc.open(cast("Service", _Serving(serve)), cast("EventService", _Serving(serve)))
+        rpc.direct_port = self.direct_port
         self._server.add_generic_rpc_handlers((rpc.handlers(),))
         port = self._server.add_insecure_port("127.0.0.1:0")
         await self._server.start()
@@ -106,6 +110,48 @@ async def test_grpc(scenario: LinkScenario) -> None:
         await scenario(world)
     assert world.defects == []
     await check_no_tasks_left()
+
+
+class PatientDialer(GrpcDialer):
+    """Returns a link only when its direct connection is open, so that no frame travels over gRPC."""
+
+    async def dial(self, address: str, purpose: Purpose = Purpose.CALLS) -> Link:
+        link = await super().dial(address, purpose)
+        assert isinstance(link, DialedLink)
+        await asyncio.wait([link._connecting])
+        return link
+
+
+class DirectLinkEnvironment(GrpcLinkEnvironment):
+    """A node that offers a direct port."""
+
+    def __init__(self, stack: AsyncExitStack, dialer: type[GrpcDialer]) -> None:
+        super().__init__(stack)
+        self._dialer = dialer
+        self.direct_port = DirectPort(Address("127.0.0.1", 0), LIMITS)
+        stack.push_async_callback(self.direct_port.close)
+
+    def dialer(self) -> Dialer:
+        dialer = self._dialer(limits=LIMITS)
+        self._stack.push_async_callback(dialer.close)
+        return dialer
+
+
+@pytest.mark.medium
+@pytest.mark.real
+@for_each_scenario
+@pytest.mark.parametrize("dialer", [PatientDialer, GrpcDialer], ids=["from the start", "switching midway"])
+@pytest.mark.parametrize("loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+def test_direct(scenario: LinkScenario, dialer: type[GrpcDialer], loop: Any) -> None:
+    async def main() -> None:
+        async with AsyncExitStack() as stack:
+            world = DirectLinkEnvironment(stack, dialer)
+            await scenario(world)
+        assert world.defects == []
+        await check_no_tasks_left()
+
+    with asyncio.Runner(loop_factory=loop) as runner:
+        runner.run(main())
 
 
 class RelayedLinkEnvironment(GrpcLinkEnvironment):

@@ -12,6 +12,8 @@ from raftlog.core.ids import Boot, NodeId
 from raftlog.testing.loop import SimLoop, run
 from raftlog.testing.network import NetworkConditions, SimNetwork, host_of
 from raftlog.testing.transport import SimTransport
+from raftlog.transport.address import Address
+from raftlog.transport.direct import DirectPort
 from raftlog.transport.grpc_options import server_options
 from raftlog.transport.peer.codec import encode_welcome
 from raftlog.transport.peer.grpc_transport import GrpcTransport
@@ -32,8 +34,9 @@ from tests.raftlog.transport.peer.transport_contract import (
 class GrpcEnvironment:
     """Nodes on loopback, each with a server of its own."""
 
-    def __init__(self, stack: AsyncExitStack, tls: TlsFiles | None = None) -> None:
+    def __init__(self, stack: AsyncExitStack, tls: TlsFiles | None = None, *, direct: bool = False) -> None:
         self._stack = stack
+        self._direct = direct
         self._tls = tls
         self.limits = LIMITS
 
@@ -46,6 +49,12 @@ class GrpcEnvironment:
         transport.admission.address = f"127.0.0.1:{port}"
         await self._stack.enter_async_context(transport)
         transport.bind(inbox)
+        if self._direct:
+            direct_port = DirectPort(
+                Address("127.0.0.1", 0), LIMITS, tls=self._tls and self._tls.http_context()
+            )
+            self._stack.push_async_callback(direct_port.close)
+            transport.offer_direct(direct_port)
         await server.start()
 
         async def stop() -> None:
@@ -114,10 +123,10 @@ class SimEnvironment:
         return HangingPeer(party.address, lambda: self.network.hang(host), end)
 
 
-async def run_over_grpc(scenario: Scenario, *, tls: TlsFiles | None = None) -> None:
+async def run_over_grpc(scenario: Scenario, *, tls: TlsFiles | None = None, direct: bool = False) -> None:
     """Run a scenario with the gRPC transport."""
     async with AsyncExitStack() as stack:
-        await scenario(GrpcEnvironment(stack, tls))
+        await scenario(GrpcEnvironment(stack, tls, direct=direct))
     await check_no_tasks_left()
 
 

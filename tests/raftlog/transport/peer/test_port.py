@@ -1,4 +1,4 @@
-"""Runs the scenarios of `contract` with the gRPC transport and with the simulated one."""
+"""Runs the scenarios of `contract` over gRPC, over direct connections and in a simulated network."""
 
 import pytest
 
@@ -16,6 +16,13 @@ for_each_scenario = pytest.mark.parametrize(
 @for_each_scenario
 async def test_grpc(scenario: Scenario) -> None:
     await run_over_grpc(scenario)
+
+
+@pytest.mark.medium
+@pytest.mark.real
+@for_each_scenario
+async def test_direct(scenario: Scenario) -> None:
+    await run_over_grpc(scenario, direct=True)
 
 
 @pytest.mark.medium
