@@ -16,6 +16,7 @@ import msgspec
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import Micros
+from raftlog.core.versions import KNOWS_CALLERS
 from raftlog.machine.result import Kind, Result, refusal
 
 FIRST_KEY_ID: Final = 1 << 63
@@ -24,6 +25,11 @@ RETENTION: Final[Micros] = 24 * 3_600_000_000
 """How long a key is kept while the table has room."""
 MIN_RETENTION: Final[Micros] = 120_000_000
 """How long a key is kept in any case. A full table rejects new keys rather than forget a key that is this recent."""
+
+NO_KEYS_YET: Final = refusal(
+    Kind.FAILED,
+    f"idempotency keys need feature level {KNOWS_CALLERS}, so nothing was changed: upgrade every node first",
+)
 
 # These results are replicated and hashed, so their texts must never change.
 KEY_REUSED: Final = refusal(

@@ -29,7 +29,7 @@ from raftlog.client.engine.timer_wheel import TimerWheel
 from raftlog.client.options import EngineOptions
 from raftlog.core.ids import META_GROUP, ClusterId, Index
 from raftlog.machine.event import BEGINNING, Position, history_of
-from raftlog.machine.idempotency import FIRST_KEY_ID, key_fields
+from raftlog.machine.idempotency import FIRST_KEY_ID, NO_KEYS_YET, key_fields
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.state_machine import SESSIONS
@@ -407,7 +407,7 @@ class Engine:
         if call.client_id >= FIRST_KEY_ID:
             # A group below feature level 7 takes the key for the id of an unknown session.
             has_no_keys = result.kind is Kind.SESSION_EXPIRED and not call.uncertain
-            self._resolve(call, pending_calls.NO_KEYS_YET if has_no_keys else result)
+            self._resolve(call, NO_KEYS_YET if has_no_keys else result)
             return
         if (
             result.kind is Kind.SESSION_EXPIRED

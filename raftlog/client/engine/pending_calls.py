@@ -7,7 +7,6 @@ from typing import Final
 
 import msgspec
 
-from raftlog.core.versions import KNOWS_CALLERS
 from raftlog.machine.calls import DEADLINE_PASSED, SESSION_LOST
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
@@ -126,10 +125,6 @@ MACHINE_REMOVED = refusal(
 SENT_TO_FIRST = refusal(
     Kind.UNKNOWN,
     f"it went to the first state machine before others were known, and got no response: {MAY_HAVE_HAPPENED}",
-)
-NO_KEYS_YET = refusal(
-    Kind.FAILED,
-    f"idempotency keys need feature level {KNOWS_CALLERS}, so nothing was changed: upgrade every node first",
 )
 CLOSED = refusal(Kind.FAILED, "the client is closed, so nothing was sent: open a new one")
 

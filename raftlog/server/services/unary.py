@@ -24,10 +24,10 @@ from raftlog.machine.calls import (
     result_json,
 )
 from raftlog.machine.directory import NoSuchMachine
-from raftlog.machine.idempotency import FIRST_KEY_ID, key_fields
+from raftlog.machine.idempotency import FIRST_KEY_ID, NO_KEYS_YET, key_fields
 from raftlog.machine.json_calls import error_fields, read_arguments, read_words, result_form, signature_of
 from raftlog.machine.method import Method
-from raftlog.machine.result import Kind, Result, refusal, result_too_large
+from raftlog.machine.result import Kind, Result, result_too_large
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.node import Node
 from raftlog.pb import client_pb2 as pb
@@ -48,9 +48,6 @@ from raftlog.util.picklable_error import Portable
 from raftlog.util.text import describe_error
 
 _USER_MACHINE = 1
-_NO_KEYS_YET = refusal(
-    Kind.FAILED, "idempotency keys work once every node is upgraded, so nothing was changed"
-)
 
 
 class Code(Enum):
@@ -121,7 +118,7 @@ async def answer_call(
     result = await (_query(node, request, body) if query else _execute(node, request, version, body, permit))
     may_retry = result.kind is Kind.FAILED
     if key and result.kind is Kind.SESSION_EXPIRED:  # the group took the key for the id of a session
-        result = _NO_KEYS_YET
+        result = NO_KEYS_YET
     size = len(result.body) if request.HasField("json") else 0
     reply = await thread_if_large(size, partial(_reply, machine, request, result))
     reply.may_retry = may_retry
