@@ -92,6 +92,7 @@ class RunMatrix:
 def folder_name(trial: Trial) -> str:
     """Return the directory name for a trial, such as `register-kill-1`."""
     kind = "-containers" if trial.compose else f"-{trial.network}" if trial.network != "streams" else ""
+    kind += "-direct" if trial.direct else ""
     return f"{trial.workload}-{trial.schedule}{kind}-{trial.seed}"
 
 

@@ -79,6 +79,8 @@ def repeat_command(trial: Trial) -> str:
         words += ["--broken", trial.broken]
     if trial.network != "streams":
         words += ["--network", trial.network]
+    if trial.direct:
+        words.append("--direct")
     if trial.compose:
         words += ["--compose", trial.compose]
     return shlex.join(["python", "-m", "jepsen_like", "real", *words, "--dir", "runs-again"])
