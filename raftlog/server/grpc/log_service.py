@@ -157,6 +157,8 @@ class LogService:
             await serve_link(link)
         except BadFrame as bad:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(bad))
+        except LinkBroken as broken:  # a direct connection can break while its gRPC stream is still open
+            await context.abort(grpc.StatusCode.UNAVAILABLE, str(broken))
         except GRPC_ERRORS:
             raise
         except Exception as error:  # noqa: BLE001 - a defect must stop the node, not end as a line in gRPC's log
