@@ -140,6 +140,9 @@ async def put_key(node: FrontEndNode, request: web.Request) -> web.Response:
         raise HttpRefused(
             400, "a value cannot be written in parts: send the whole value, without Content-Range"
         )
+    # aiohttp decodes a truncated gzip stream without an error, and passes unknown encodings through.
+    if any(name.lower() not in ("", "identity") for name in request.headers.getall("Content-Encoding", ())):
+        raise HttpRefused(400, "a value is stored byte for byte: send the value without Content-Encoding")
     value, expected = await request.read(), precondition.single
     try:
         if lease is not None or (expected is None and precondition != Precondition()):
@@ -215,6 +218,8 @@ async def watch(node: FrontEndNode, request: web.Request) -> web.StreamResponse:
         start = parse_start(text) if text else None
     except ValueError as error:
         raise HttpRefused(400, str(error)) from None
+    if isinstance(start, Position) and max(start.index, start.ordinal, start.n) >= 1 << 64:
+        raise HttpRefused(400, f"{text!r} is no position: its numbers must fit into 64 bits")
     return await node.stream(prefix, _watch_events(node.client, prefix, start))
 
 

@@ -191,6 +191,8 @@ class FileReader:
         self.format = "raftlog"
         if header.get("version") != VERSION:
             version = repr(header.get("version"))[:20]
+            if not isinstance(header.get("version"), int):
+                raise BadFile(f'the "version" in its first line must be an integer, not {version}')
             raise BadFile(
                 f"its format has version {version}, but this release reads version {VERSION}: upgrade raftlog"
             )

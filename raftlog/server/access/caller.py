@@ -1,7 +1,6 @@
 """Identifies the sender of a request by its TLS certificate and its token."""
 
 import base64
-import binascii
 import hashlib
 from collections.abc import Iterable, Mapping
 
@@ -54,7 +53,7 @@ def names_in(certificate: Mapping[str, object]) -> frozenset[str]:
 
 def fingerprint(token: str) -> str:
     """Return the SHA-256 of a token. Access lists store only this hash, so reading one reveals no token."""
-    return hashlib.sha256(token.encode()).hexdigest()
+    return hashlib.sha256(token.encode(errors="surrogateescape")).hexdigest()
 
 
 def _token(authorization: str) -> str:
@@ -64,6 +63,6 @@ def _token(authorization: str) -> str:
     if scheme.lower() == "basic":
         try:
             return base64.b64decode(value.strip(), validate=True).decode().partition(":")[2]
-        except (binascii.Error, UnicodeDecodeError):
+        except ValueError:  # not ASCII, not base64, or not UTF-8
             return ""
     return ""

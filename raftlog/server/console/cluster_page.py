@@ -147,8 +147,9 @@ class ClusterPage:
 async def _read_target(request: web.Request) -> ActionTarget:
     try:
         target = msgspec.json.decode(await request.read(), type=ActionTarget)
-        int(target.node, 16)
-    except ValueError as error:
+        if not 0 <= int(target.node, 16) < 1 << 64:
+            raise ValueError("a node id has up to 16 hexadecimal digits")
+    except (ValueError, RecursionError) as error:
         raise HttpRefused(400, f"name a node and its address: {error}") from None
     return target
 

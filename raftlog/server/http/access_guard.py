@@ -38,13 +38,18 @@ class HttpGuard:
         """
         if role is AccessRole.NONE:
             return role
-        if not self._access.restricted and not self._is_own(request.host):
+        try:
+            is_known_host = self._access.restricted or self._is_own(request.host)
+            is_cross_site = request.method not in _READING and not _same_origin(request)
+        except ValueError:
+            raise HttpRefused(400, "the request's Host or Origin header is malformed") from None
+        if not is_known_host:
             raise HttpRefused(
                 421,
                 f"this node is not known as {request.host}: ask by its address, or start it with that name in "
                 "--advertise, or with --access",
             )
-        if request.method not in _READING and not _same_origin(request):
+        if is_cross_site:
             raise HttpRefused(403, "a page of another site sent this request")
         caller = caller_of(request)
         rights = self._access.rights(caller)

@@ -45,6 +45,7 @@ from raftlog.server.http.routing import (
 )
 from raftlog.server.services.routing import has_method, methods_of
 from raftlog.util.event_loop import thread_if_large
+from raftlog.util.text import describe_error
 
 
 def v1_call_routes(machines: HttpMachines) -> Sequence[Route]:
@@ -115,14 +116,19 @@ async def _call(
     raise_if_denied(request[PERMIT].why_denied_within(role_for(method), machine.name))
     try:
         arguments = decode_arguments(method, content)
+        method.call.encode(
+            *arguments
+        )  # JSON holds values that a call cannot, such as integers beyond 64 bits
         options = call_options(request, machine)
-    except ValueError as error:
+    except (TypeError, ValueError) as error:
         return _error_response(400, "failed", str(error))
+    except Exception as error:  # noqa: BLE001 - the user's classes validate themselves, with any exception
+        return _error_response(400, "failed", f"{method.call.where}: {describe_error(error)}")
     authorize_call(request, machine, method, arguments)
     try:
         value = await options.call(method, *arguments)
     except MachineError as error:
-        return _error_response(409, "error", type(error).__name__, fields=fields_of(error))
+        return _declared_error_response(error)
     except IdempotencyKeyReused as error:
         return _error_response(422, "failed", str(error))
     except CallFailed as error:
@@ -134,14 +140,24 @@ async def _call(
         return _error_response(504, "unknown", str(error))
     except CallError as error:
         return _error_response(500, "fault", str(error))
+    except Exception as error:  # noqa: BLE001 - decoding a result runs the user's code, which must not stop the node
+        return _error_response(500, "fault", describe_error(error))
     try:
         response = json_response(plain_value(method, value))
-    except TypeError as error:  # such as a dict whose keys are tuples
+    except Exception as error:  # noqa: BLE001 - such as a dict whose keys are tuples
         return _error_response(
             500, "fault", f"the call ran, but /call/ cannot show its result; use /v1/: {error}"
         )
     response.headers[INDEX_HEADER] = str(machine.client.reflected)
     return response
+
+
+def _declared_error_response(error: MachineError) -> web.Response:
+    name = type(error).__name__
+    try:
+        return _error_response(409, "error", name, fields=fields_of(error))
+    except Exception:  # noqa: BLE001 - only /v1/ can show some fields, such as a dict whose keys are tuples
+        return _error_response(409, "error", name)
 
 
 def _error_response(status: int, outcome: str, error: str, **more: object) -> web.Response:

@@ -79,11 +79,9 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
                 yield b"event: gone\ndata: %b\n\n" % msgspec.json.encode(
                     data if v1 else {**first, "error": str(gone)}
                 )
-            except (
-                TypeError,
-                ValueError,
-                AttributeError,
-            ) as error:  # a reconnecting client would stop every node
+            except (CallFailed, SubscriptionRefused):
+                raise
+            except Exception as error:  # noqa: BLE001 - user code: a reconnecting client would stop every node
                 raise HttpRefused(
                     500, f"an event does not match its class: {describe_error(error)}"
                 ) from None
@@ -176,6 +174,9 @@ def _kinds(request: web.Request, kinds: dict[str, type[Event]]) -> Sequence[type
 def _start(request: web.Request) -> Position | Now:
     text = request.headers.get("Last-Event-ID") or request.query.get("from")
     try:
-        return parse_start(text) if text else BEGINNING
+        start = parse_start(text) if text else BEGINNING
     except ValueError as error:
         raise HttpRefused(400, str(error)) from None
+    if isinstance(start, Position) and max(start.index, start.ordinal, start.n) >= 1 << 64:
+        raise HttpRefused(400, f"{text!r} is no position: its numbers must fit into 64 bits")
+    return start

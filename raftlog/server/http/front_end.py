@@ -8,6 +8,7 @@
   keeps them, unless the name is empty.
 """
 
+import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, partial
@@ -36,6 +37,7 @@ from raftlog.server.http.port import with_head_and_options
 from raftlog.server.http.routing import (
     PERMIT,
     TYPED_ERRORS,
+    UNREADABLE_BODY,
     HttpMachines,
     HttpRefused,
     Route,
@@ -51,6 +53,8 @@ from raftlog.util.text import describe_error
 P = ParamSpec("P")
 R = TypeVar("R")
 Members = Callable[[], Awaitable[Sequence[Mapping[str, Any]]]]
+_PLACEHOLDER = re.compile(r"\{(\w+):[^{}]*\}")
+"""A part of a path with a pattern, such as `{key:.*}`. Messages show only its name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,9 +255,10 @@ class FrontEndRoutes:
             self._routers_of(kind)
             return key in self._handlers.get(kind, ())
 
-        machine = self._machines.find(request, fits, f"the route {key[1]}")
+        path = _PLACEHOLDER.sub(r"{\1}", key[1])
+        machine = self._machines.find(request, fits, f"the route {path}")
         if not fits(machine.kind):
-            raise HttpRefused(404, f"the machine {machine.name} has nothing at {key[1]}")
+            raise HttpRefused(404, f"the machine {machine.name} has nothing at {path}")
         entry = self._handlers[machine.kind][key]
         if isinstance(entry, FrontEndRoute):
             raise_if_denied(request[PERMIT].why_denied_within(_role(entry), machine.name))
@@ -261,14 +266,14 @@ class FrontEndRoutes:
             check_query(request, names if entry.streams else [*names, *CALL_PARAMETERS])
             handler = entry.handler
             if entry.streams:
-                machine = self._streams.find(request, fits, f"the route {key[1]}")
+                machine = self._streams.find(request, fits, f"the route {path}")
         else:
             role, handler = entry
             raise_if_denied(request[PERMIT].why_denied(role, Scope(machine.name)))
         node = FrontEndNode(machine.client, partial(self._members_of, machine.name), (request, machine))
         try:
             response = await handler(node, request)
-        except (web.HTTPException, HttpRefused, ConnectionError):
+        except (web.HTTPException, HttpRefused, ConnectionError, *UNREADABLE_BODY):
             raise
         except Exception as error:  # a retried request would crash one node after another
             if isinstance(error, MachineError) and isinstance(entry, FrontEndRoute):

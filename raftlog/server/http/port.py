@@ -28,6 +28,7 @@ from raftlog.server.http.routing import (
     PERMIT,
     STILL_ALLOWED,
     TYPED_ERRORS,
+    UNREADABLE_BODY,
     Handler,
     HttpRefused,
     Route,
@@ -162,6 +163,9 @@ class HttpPort:
                 return await route.handler(request)
             except (HttpRefused, web.HTTPException, ConnectionError):
                 raise
+            except UNREADABLE_BODY:
+                reason = "the request's body does not match its Content-Encoding or Transfer-Encoding"
+                raise HttpRefused(400, reason, headers={"Connection": "close"}) from None
             except Exception as error:  # a defect must stop the node, not end as a line in a log
                 if (shortage := describe_shortage(error)) is not None:
                     raise HttpRefused(503, shortage, applied="unknown") from error
@@ -302,12 +306,19 @@ async def _json_errors(
             return web.Response(status=204)
         response = _error_response(request, HttpRefused(refused.status, _error_message(request, refused)))
         response.headers.update({key: refused.headers[key] for key in ("Allow",) if key in refused.headers})
+    except ConnectionError:
+        if request.transport is not None:
+            raise
+        response = web.Response(status=400)  # the client has left, for which aiohttp would log a traceback
     return response
 
 
 def _error_response(request: web.Request, refused: HttpRefused) -> web.Response:
     is_typed = TYPED_ERRORS in request
-    response = json_response(refused.body if is_typed else {"error": str(refused)}, refused.status)
+    message = (
+        str(refused).encode(errors="backslashreplace").decode()
+    )  # it may quote a header that is not UTF-8
+    response = json_response(refused.body if is_typed else {"error": message}, refused.status)
     response.headers.update(refused.headers)
     if is_typed and refused.status == 503:
         response.headers["Retry-After"] = "1"

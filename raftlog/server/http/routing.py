@@ -7,6 +7,7 @@ from urllib.parse import unquote
 
 import msgspec
 from aiohttp import web
+from aiohttp.http import HttpProcessingError
 
 from raftlog.client import Client
 from raftlog.machine.directory import NoSuchMachine
@@ -31,6 +32,8 @@ PERMIT: web.RequestKey[Permit] = web.RequestKey("permit")
 """Request key of the caller's `Permit`. Set only on routes with `takes_limited_roles`."""
 TYPED_ERRORS: web.RequestKey[bool] = web.RequestKey("typed errors")
 """Request key that is set if errors have a type, a message, fields and `applied`. Older routes have only `error`."""
+UNREADABLE_BODY = (web.RequestPayloadError, HttpProcessingError)
+"""The errors from reading a malformed request body. Handlers let them through, and the port responds with 400."""
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 PREFIX = "/machines/"
 """The prefix of paths that name a state machine, as in `/machines/shop/call/sell`."""

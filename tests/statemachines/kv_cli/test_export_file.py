@@ -65,6 +65,7 @@ def test_an_empty_result_has_no_keys() -> None:
         (OWN.replace('"keys":3', '"keys":4'), "line 5, column 1: the export has 3 keys"),
         (OWN.replace("value_base64", "valeu"), "line 3, column 1: .* unknown field `valeu`"),
         (OWN.replace('"version":1', '"version":2'), "upgrade raftlog"),
+        (OWN.replace('"version":1', '"version":"1"'), "must be an integer"),
         (OWN.partition("\n")[2], "header line before it is missing"),
         ("app/a\nhello\n", "-w json"),
         pytest.param("[" * 100_000, "not an export", id="nested"),

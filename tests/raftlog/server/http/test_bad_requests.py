@@ -1,0 +1,99 @@
+"""A bad request gets an error response on every route, and the node keeps running."""
+
+import asyncio
+import gzip
+import json
+from dataclasses import dataclass
+from datetime import datetime
+from decimal import Decimal
+
+import pytest
+
+from raftlog import MachineError, query
+from statemachines.kv import KeyValue
+from tests.support.servers import HERE, member
+
+pytestmark = [pytest.mark.medium, pytest.mark.real]
+
+
+@dataclass
+class Order:
+    count: int
+
+    def __post_init__(self):
+        assert self.count > 0
+
+
+class Occupied(MachineError):
+    seats: dict[tuple[int, int], str]
+
+
+class Store(KeyValue):
+    @query
+    def quote(
+        self, order: Order | None = None, at: datetime | None = None, price: Decimal | None = None
+    ) -> None:
+        pass
+
+    @query
+    def mistyped(self) -> int:
+        return None
+
+    @query(errors=[Occupied])
+    def seat(self) -> None:
+        raise Occupied({(1, 2): "ada"})
+
+
+async def send(server, line, body=b"", header="Accept: */*"):
+    """Send a request that an HTTP library might refuse, and return the status and the JSON of the response."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", server.http_address.port)
+    head = f"{line} HTTP/1.0\r\n{header}\r\nContent-Length: {len(body)}\r\n\r\n"
+    writer.write(head.encode("latin-1") + body)
+    head, _, body = (await reader.read()).partition(b"\r\n\r\n")
+    writer.close()
+    return int(head.split()[1]), json.loads(body)
+
+
+async def test_values_that_do_not_match_their_types(tmp_path):
+    async with member(tmp_path / "n1", Store, http=HERE) as server:
+        for route in ("call", "v1"):
+            for method, body, status in [
+                ("renew_lease", b'{"lease": %d}' % 2**64, 400),
+                ("quote", b'{"order": {"count": 0}}', 400),
+                ("quote", b'{"at": "0001-01-01T00:00:00+23:00"}', 400),
+                ("quote", b'{"price": %b}' % (b"9" * 5000), 400),
+                ("mistyped", b"", 500),
+                ("seat", b"", 409),
+                ("count", b"", 200),
+            ]:
+                assert (await send(server, f"POST /{route}/{method}", body))[0] == status, (
+                    route,
+                    method,
+                    body,
+                )
+
+
+async def test_a_body_that_does_not_match_its_encoding(tmp_path):
+    header = "Content-Encoding: gzip"
+    async with member(tmp_path / "n1", Store, http=HERE) as server:
+        for path in ("/v1/count", "/call/count", "/console/view", "/console/transfer"):
+            assert (await send(server, f"POST {path}", b"{}", header))[0] == 400, path
+        truncated = gzip.compress(bytes(range(256)))[:100]
+        assert (await send(server, "PUT /kv/key", truncated, header))[0] == 400
+        assert await send(server, "POST /v1/count", gzip.compress(b"{}"), header) == (200, {"result": 0})
+
+
+async def test_malformed_headers_positions_and_console_actions(tmp_path):
+    async with member(tmp_path / "n1", Store, http=HERE) as server:
+        for body in (b'{"node": "-1", "address": ""}', b'{"unknown":' + b"[" * 100_000):
+            assert (await send(server, "POST /console/transfer", body))[0] == 400
+        for path in ("/events", "/v1/events", "/kv-watch"):
+            assert (await send(server, f"GET {path}?from={2**64}"))[0] == 400, path
+        for header, status in [
+            ("Host: [", 400),
+            ("Host: \xff", 421),
+            ("Origin: http://[", 400),
+            ("Authorization: Basic \xff", 200),
+            ("Authorization: Bearer \xff", 200),
+        ]:
+            assert (await send(server, "POST /call/count", header=header))[0] == status, header
