@@ -17,8 +17,8 @@ def test_a_cluster_is_compared_stopped_verified_and_salvaged(tmp_path: Path) -> 
     assert "the same state is on: " in compared
 
     values = {
-        "/var/lib/raftlog": survivor,
-        "/var/lib/raftlog-new": tmp_path / "new",
+        "/var/lib/raftlog/node": survivor,
+        "/var/lib/raftlog/restored": tmp_path / "new",
         "saved.backup": tmp_path / "saved.backup",
     }
     (verified,) = run_section("disk-trouble", "", values)

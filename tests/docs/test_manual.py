@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import sys
+import tomllib
 import zipfile
 from email import message_from_bytes
 from importlib import import_module
@@ -13,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftlog.cli.commands.docs import FORMER_NAMES, LINK, find_page, pages
+from tests.docs.pages import blocks
 from tests.support import ROOT
 from tests.support.processes import TIMEOUT, raftlog
 from tests.tooling.docs_site import MODULE_ROW
@@ -162,3 +164,12 @@ def test_a_wheel_has_the_manual_and_a_description_without_dead_links(tmp_path: P
     files = [Path(page["file"]) for page in json.loads(listing)["pages"]]
     assert all(file.is_relative_to(tmp_path) for file in files)
     assert [file.read_bytes() for file in files] == [page.file.read_bytes() for page in pages()]
+
+
+@pytest.mark.parametrize(
+    "section", ["backup#restore-on-several-hosts", "lost-quorum#2-choose-the-best-survivor", "disk-trouble"]
+)
+def test_recovery_commands_use_the_data_directory_of_the_deployment_guide(section: str) -> None:
+    (config,) = blocks("deployment#3-configure-the-nodes", "toml")
+    paths = re.findall(r"/var/lib/\S+", "".join(blocks(section, "sh")))
+    assert set(paths) == {tomllib.loads(config)["data-dir"]}
