@@ -69,9 +69,10 @@ def _compared(node: ast.Compare, parents: tuple[ast.AST, ...], attributes: dict[
 
 
 def _is_singleton(node: ast.expr) -> bool:
-    """Return whether a node is None, True, False, or an upper-case global, which may be a sentinel."""
+    """Return whether a node is None, True, False, `...`, or an upper-case global, which may be a sentinel."""
     if isinstance(node, ast.Constant):
-        return node.value in (None, True, False, ...)
+        # `in` would compare with ==, and 0 == False.
+        return any(node.value is singleton for singleton in (None, True, False, ...))
     return isinstance(node, ast.Name) and node.id.strip("_").isupper()
 
 
