@@ -28,6 +28,8 @@ class HostFaults:
         self._world = world
         self._active_faults = active_faults
         self._stopping: set[asyncio.Task[None]] = set()
+        self._drifts: dict[str, dict[int, int]] = {}
+        """The ppm of each host's active drifts, by serial number."""
 
     def _host(self, name: str) -> Host:
         """Return the host that a fault names, or raise `Skipped` if the host is permanently lost."""
@@ -185,13 +187,21 @@ class HostFaults:
     # -- clocks
 
     def drift(self, fault: faults.Drift, serial: int) -> str:
-        """Make a host's clock run fast or slow."""
+        """Make a host's clock run fast or slow. If drifts overlap, the newest active drift sets the rate."""
         host = self._world.target(fault.node)
-        self._set_rate(host, fault.ppm)
-        self._active_faults.add(serial, fault.span, lambda: self._set_rate(host, 0))
+        self._drifts.setdefault(host.name, {})[serial] = fault.ppm
+        self._apply_drifts(host)
+
+        def undo() -> None:
+            del self._drifts[host.name][serial]
+            self._apply_drifts(host)
+
+        self._active_faults.add(serial, fault.span, undo)
         return f"{host.name} by {fault.ppm} ppm"
 
-    def _set_rate(self, host: Host, ppm: int) -> None:
+    def _apply_drifts(self, host: Host) -> None:
+        drifts = self._drifts[host.name]
+        ppm = drifts[max(drifts)] if drifts else 0
         host.clock.set_rate(ppm)
         self._world.loop.set_rate(host.name, ppm)
 

@@ -3,6 +3,7 @@
 from jepsen_like.faults import OneWay, Partition, Ring, Skipped, SlowLink, Squall, links
 from jepsen_like.sim.node.nemesis.active_faults import ActiveFaults
 from jepsen_like.sim.node.world import World
+from raftlog.core.ids import Micros
 from raftlog.testing.network import NetworkConditions
 
 
@@ -19,6 +20,8 @@ class LinkFaults:
         self._cuts: dict[int, frozenset[links.Link]] = {}
         self._cut: set[links.Link] = set()
         self._conditions: dict[int, NetworkConditions] = {}
+        self._delays: dict[links.Link, dict[int, Micros]] = {}
+        """The delays of each link's active faults, by serial number."""
 
     def cut(self, fault: Partition | OneWay | Ring, serial: int) -> str:
         """Cut the links of a partition, a one-way partition or a ring."""
@@ -74,18 +77,25 @@ class LinkFaults:
         self._world.network.conditions = weather
 
     def slow(self, fault: SlowLink, serial: int) -> str:
-        """Delay the frames of one link."""
+        """Delay the frames of one link. If faults overlap, the newest active fault sets the delay."""
         origin, target = self._world.target(fault.origin), self._world.target(fault.target)
         if origin is target:
             raise Skipped(f"{origin.name} has no link to itself")
-        network, ends = self._world.network, (origin.name, target.name)
-        slow = self._world.effects.slow
-        network.slow(*ends, fault.delay)
-        slow[ends] = fault.delay
+        link = origin.name, target.name
+        self._delays.setdefault(link, {})[serial] = fault.delay
+        self._apply_delays(link)
 
         def undo() -> None:
-            network.slow(*ends, 0)
-            slow.pop(ends, None)
+            del self._delays[link][serial]
+            self._apply_delays(link)
 
         self._active_faults.add(serial, fault.span, undo)
         return f"{origin.name} to {target.name} by {fault.delay / 1e3:g} ms"
+
+    def _apply_delays(self, link: links.Link) -> None:
+        slow = self._world.effects.slow
+        if delays := self._delays[link]:
+            slow[link] = delays[max(delays)]
+        else:
+            del slow[link]
+        self._world.network.slow(*link, slow.get(link, 0))

@@ -130,6 +130,23 @@ def test_a_slow_link_is_slow_one_way() -> None:
     assert min(there) >= delay > max(back)
 
 
+@pytest.mark.parametrize("short_at", [START - 1_000, START + 1_000], ids=["older", "newer"])
+def test_a_link_stays_slow_until_its_last_fault_ends(short_at: int) -> None:
+    delay = 20_000
+    long = [SlowLink(at=START, origin=LEADER, target=name, delay=delay, span=SPAN) for name in NAMES]
+    short = [SlowLink(at=short_at, origin=LEADER, target=name, delay=5_000, span=SECOND) for name in NAMES]
+    seen = run_recorded(plan(*sorted(long + short, key=lambda fault: fault.at)))
+    leader = node_in_text(seen.first("fault", "slow-link").text)
+    sent = {each.flight: each.at for each in seen.events if each.kind == "send"}
+
+    def delays(start: int, end: int) -> list[int]:
+        arrived = seen.between(start + 2 * delay, end, "arrive", peer=leader)
+        return [each.at - sent[each.flight] for each in arrived if each.lane in NAMES]
+
+    assert min(delays(START + SECOND, END)) >= delay
+    assert max(delays(END, END + SECOND)) < 5_000
+
+
 def test_a_squall_makes_the_network_unreliable_for_its_span() -> None:
     storm = NetworkConditions(delay=(1_000, 5_000), loss=0.3, duplicate=0.3)
     seen = run_recorded(plan(Squall(at=START, weather=storm, span=SPAN)))
@@ -226,6 +243,14 @@ def test_clocks_drift_and_jump() -> None:
     assert one.monotonic() - three.monotonic() == SPAN * 5_000 // 1_000_000
     assert one.wall() - three.wall() == SPAN * 5_000 // 1_000_000
     assert (two.monotonic() - three.monotonic(), two.wall() - three.wall()) == (0, jump)
+
+
+@pytest.mark.parametrize("older_span,newer_span,gain", [(3, 1, 7_000), (2, 2, 11_000)])
+def test_a_drift_outlasts_an_overlapping_drift(older_span: int, newer_span: int, gain: int) -> None:
+    older = Drift(at=2 * SECOND, node="n1", ppm=1_000, span=older_span * SECOND)
+    newer = Drift(at=3 * SECOND, node="n1", ppm=5_000, span=newer_span * SECOND)
+    drifted, exact, _ = (host.clock for host in run_recorded(plan(older, newer)).simulation.world.hosts)
+    assert drifted.monotonic() - exact.monotonic() == gain
 
 
 def test_a_campaign_fault_starts_an_election() -> None:
