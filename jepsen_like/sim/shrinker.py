@@ -16,6 +16,7 @@ import msgspec
 from jepsen_like.faults import LEADER, AddGroup, AnyFault, Partition, Squall
 from jepsen_like.sim.plan import Plan, Snapshotting, Workload
 from jepsen_like.sim.verdict import Run
+from raftlog.checks.diagnosis.shrinker import ranges_to_remove
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
 from raftlog.testing.network import NetworkConditions
@@ -95,14 +96,10 @@ class Shrinker:
             self._try(with_changes(self.best.plan, span=span))
 
     def _drop_faults(self) -> None:
-        """Remove faults in chunks of halving size (delta debugging)."""
-        size = len(self.best.plan.faults)
-        while size:
-            start = 0
-            while start < len(self.best.plan.faults):
-                if not self._try(without_faults(self.best.plan, start, size)):
-                    start += size
-            size //= 2
+        """Remove all faults, or else as many as possible by delta debugging."""
+        self._try(with_changes(self.best.plan, faults=()))
+        for start, end in ranges_to_remove(lambda: len(self.best.plan.faults)):
+            self._try(without_faults(self.best.plan, start, end - start))
 
     def _reduce_repeatedly(self, reduction: Reduction, reseeds: int) -> None:
         """Apply a reduction repeatedly, accepting the first candidate that still fails, until none fails."""

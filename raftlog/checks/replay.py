@@ -141,6 +141,19 @@ def stepped_factory(
     return lambda: wrap(make(), around, probes)
 
 
+def apply_with_hook(
+    make: Callable[[], StateMachine],
+    log: Iterable[Entry],
+    around: CommandWrapper,
+    probes: Collection[bytes] = (),
+) -> Applier:
+    """Apply a log to a new state machine, running each command through `around`, and return the applier."""
+    applier = Applier(stepped_factory(make, around, probes))
+    for entry in log:
+        applier.apply(entry)
+    return applier
+
+
 def users_machine(applier: Applier) -> StateMachine:
     """Return the user's state machine from an applier that was built with `stepped_factory`."""
     assert isinstance(applier.machine, SteppedMachine), f"runs {applier.machine}"

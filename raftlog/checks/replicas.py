@@ -19,13 +19,12 @@ from raftlog.checks.detectors.timeout import TIMEOUT_SECONDS, CommandTimeout, ru
 from raftlog.checks.detectors.tracing import describe
 from raftlog.checks.diagnosis.failure_trace import TracedStatement, last_calls, trace_statements
 from raftlog.checks.float_rounding import find_rounding
-from raftlog.checks.replay import PROBE_RESULT, outcome_of, stepped_factory
+from raftlog.checks.replay import PROBE_RESULT, apply_with_hook, outcome_of
 from raftlog.checks.reproduction import FindDefect, as_source, differs_between, shrink
 from raftlog.checks.subprocess_replay import CannotImport, ReplayProcess
 from raftlog.checks.unordered_sql import find_unordered_select
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
-from raftlog.machine.applying.applier import Applier
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
@@ -262,10 +261,8 @@ def check_session_ends(
     if machine.session_ended is StateMachine.session_ended or not log:
         return None
     ender = _SessionEnder(invariant, allow_faults)
-    replica = Applier(stepped_factory(machine, ender.run_command))
     with suppress(ApplyStopped):
-        for entry in log:
-            replica.apply(entry)
+        replica = apply_with_hook(machine, log, ender.run_command)
         replica.apply(entry_of(list(_END_MARKERS), len(log) + 1, log[-1].log_time + 1, machine.version))
     return ender.defect
 

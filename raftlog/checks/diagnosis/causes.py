@@ -19,8 +19,8 @@ from raftlog.checks.replay import (
     Step,
     StepTrace,
     apply_in_steps,
+    apply_with_hook,
     encoded_state,
-    stepped_factory,
     users_machine,
 )
 from raftlog.core.entry import Entry
@@ -123,10 +123,7 @@ class CauseFinder:
         return ""
 
     def _replay(self, index: int) -> Applier:
-        replica = Applier(stepped_factory(self._make, _run_sealed, self._probes))
-        for entry in self._log[:index]:
-            replica.apply(entry)
-        return replica
+        return apply_with_hook(self._make, self._log[:index], _run_sealed, self._probes)
 
     def _first_change(
         self,

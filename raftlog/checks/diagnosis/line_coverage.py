@@ -12,7 +12,7 @@ from typing import Any
 
 from raftlog.checks.detectors.side_effects import is_user_code
 from raftlog.checks.detectors.tracing import traced
-from raftlog.checks.replay import outcome_of, stepped_factory
+from raftlog.checks.replay import apply_with_hook, outcome_of, stepped_factory
 from raftlog.core.entry import Entry
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.result import Result
@@ -77,10 +77,8 @@ def observe_command(
             raise error
         return result
 
-    replica = Applier(stepped_factory(make, around, probes))
-    with suppress(ApplyStopped):  # a machine that is not deterministic
-        for entry in log[:index]:
-            replica.apply(entry)
+    with suppress(ApplyStopped):  # the state machine is not deterministic
+        apply_with_hook(make, log[:index], around, probes)
     return "".join(observations)
 
 
