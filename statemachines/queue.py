@@ -320,7 +320,7 @@ class Queue(Machine):
 
     def _put_back_expired(self, block: int, time: int) -> None:
         ends = self._blocks.get(block, _NO_CLAIMS)
-        if ends and min(ends.values()) <= time:  # else they were extended
+        if ends and min(ends.values()) <= time:  # the claims may have been extended
             for claim in [claim for claim, end in ends.items() if end <= time]:
                 heapq.heappush(self._ready, self._remove_claim(claim))
         if ends:

@@ -83,7 +83,7 @@ class SimulatedClient:
     async def raw(self) -> Client:
         """Return the underlying raftlog client, for pipelining and other read levels. Its calls are not recorded."""
         caller: Caller = await self._connect()
-        self.acknowledged += 1  # its calls are not counted, and a run without any would be invalid
+        self.acknowledged += 1  # raw calls are not counted, and a run without calls is invalid
         return caller.client
 
     async def call(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:

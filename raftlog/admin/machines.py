@@ -111,7 +111,7 @@ async def remove_machine(members: Members, name: str, *, timeout: float) -> Grou
         )
     except ChangeNotDone:
         if any(candidate.group == row.group for candidate in await list_machines(members)):
-            raise  # else an attempt whose answer was lost has done it
+            raise  # if the group is gone, an earlier attempt succeeded and its response was lost
     if late := await _wait_for_all(members, lambda reply: not _runs_group(reply, row.group), timeout):
         raise ChangeUnknown(f"{row.name} is removed, and still runs on {late}: see `raftlog status`")
     return row.group

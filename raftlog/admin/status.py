@@ -224,9 +224,8 @@ def _group_warnings(view: GroupView, first: GroupView) -> Iterator[str]:
     yield from _silent_voters(view)
     yield from _clock_warnings(view)
     for node in view.absent:
-        if not any(
-            f"(group {view.group})" in impairment for impairment in node.impairments
-        ):  # else it says why
+        # An impairment that names the group already explains why the group is absent.
+        if not any(f"(group {view.group})" in impairment for impairment in node.impairments):
             yield f"{node.name} has not started all of the cluster's state machines yet"
     if view is not first and view.replicas and (pending := view.pending_change(first.newest)):
         yield f"a change of members is under way, so keep leaving nodes running: {pending}"

@@ -161,7 +161,7 @@ class Audit:
         # One replica applies the whole log. A second is restored from its snapshots, less often as the state grows.
         original = self._applier(self._check_command)
         self._hash_before = self._hashes.hash(original.machine)
-        self._check_queries(original)  # before a comparison asks them, too
+        self._check_queries(original)  # before a comparison of replicas runs the queries
         restored = None if self._skip_restored else self._restored(original)
         for entry in log:
             if restored is not None and entry.index % self._hashes.every == 0:
@@ -304,7 +304,7 @@ class Audit:
             self._report("determinism", f"{text} on another replica with the same log: {reason}")
             return
         text = self._describe_difference(original, restored, entry, results, restored_results)
-        if machine._state is not None:  # its snapshots hold all that an instance has
+        if machine._state is not None:  # automatic snapshots include every attribute
             diverged_at = self.causes.diverging_line(self.steps, entry.index, self._snapshot)
             reason = self.causes.find(entry.index, text=text, diverged_at=diverged_at, advice=OUTSIDE_ADVICE)
             self._report("determinism", f"{text} on another replica with the same state: {reason}")

@@ -66,7 +66,7 @@ def find_rounding(
             variant.place,
         ):
             return None
-        if original.value != variant.value:  # not so for int(1e18), or for a random number
+        if original.value != variant.value:  # a constant or a random number is equal in both replays
             return Defect(
                 "rounding",
                 f"{call_text(machine(), original.body)} ({log.place(original.index, original.ordinal)})"
@@ -87,7 +87,7 @@ def _lowered_call(body: bytes) -> bytes:
             return {lowered(key): lowered(item) for key, item in value.items()}
         return value - value // 1000 if isinstance(value, int) and abs(value) > MAX_EXACT_INT else value
 
-    with suppress(ValueError, RecursionError):  # it is no call
+    with suppress(ValueError, RecursionError):  # the body is not an encoded call
         name, *arguments = split_call(body)
         if (lowered_arguments := lowered(arguments)) != arguments:
             return msgspec.msgpack.encode([name, *lowered_arguments])

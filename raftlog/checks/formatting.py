@@ -54,7 +54,7 @@ def state_difference(machine: StateMachine, local_state: bytes, other_state: byt
     """Describe the first attribute that differs between two encoded states. Return "" for custom snapshot formats."""
     try:
         difference = machine._state and machine._state.first_difference(local_state, other_state)
-    except ValueError:  # one of them was never reached
+    except ValueError:  # a replay ended before it recorded its state
         difference = None
     if not difference:
         return ""
@@ -63,7 +63,7 @@ def state_difference(machine: StateMachine, local_state: bytes, other_state: byt
     common_length = next(
         (position for position, (left, right) in enumerate(zip(*texts, strict=False)) if left != right), 0
     )
-    if common_length > _MAX_SHOWN_CHARACTERS // 2:  # or what differs would be cut off
+    if common_length > _MAX_SHOWN_CHARACTERS // 2:  # keep the difference from being truncated
         texts = [f"...{text[common_length - _MAX_SHOWN_CHARACTERS // 4 :]}" for text in texts]
     return ": {} is {} here and {} there".format(name, *map(truncate, texts))
 

@@ -196,7 +196,10 @@ class Replicas:
         return defect or self._end_sessions(timed.entries)
 
     def _run(self, log: CommandLog) -> tuple[Defect | None, Audit, TimedLog]:
-        """Run the in-process checks on a log. Return the first defect, the audit, and the log with its timers."""
+        """Run the in-process checks on a log.
+
+        Return the first defect or None, the finished `Audit`, and the log including the timers that fired.
+        """
         timed = TimedLog(log, self.machine.version)
         audit = self._new_audit(timed)
         defect = audit.run(timed.entries, timed.add_due_timer)

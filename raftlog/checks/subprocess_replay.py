@@ -380,7 +380,7 @@ def main() -> None:
         if not child:
             _serve_request(caller, make, request)
         _, status = os.waitpid(child, 0)
-        if status:  # it was killed: no answer has been sent
+        if status:  # the fork was killed before it responded
             sys.exit(f"running the log ended with {os.waitstatus_to_exitcode(status)}")
 
 

@@ -137,7 +137,7 @@ def _comparable_result(machine: Any, body: bytes, result: Result) -> object:
     method = machine.method_in(body)
     if method is None or result.kind is not Kind.OK:
         return result.kind
-    with suppress(ValueError):  # not what the annotation promises, which the audit reports
+    with suppress(ValueError):  # the audit reports a result that does not match its annotation
         return _without_order(method.call.decode_result(result.body))
     return None
 

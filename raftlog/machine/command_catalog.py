@@ -94,7 +94,7 @@ def downgrade_call(call: Call, body: bytes, known: Mapping[str, list[Shape]]) ->
     decode = msgspec.msgpack.Decoder(call.shapes[alias_index]).decode
     try:
         return reduced if reduced != body and decode(reduced) == decode(body) else None
-    except ValueError:  # what has no default is missing
+    except ValueError:  # a required argument or field was dropped
         return None
 
 

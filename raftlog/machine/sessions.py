@@ -527,10 +527,10 @@ class ResultCache:
         freed = self._drop_runs_below(below) if self._runs else 0
         if singles := self._singles:
             confirmed: Iterable[int] = range(floor, below)
-            if below - floor > len(singles):  # a client may name any number: never count up to it
+            if below - floor > len(singles):  # the client chooses `below`, so the range may be huge
                 confirmed = [sequence for sequence in singles if sequence < below]
             for sequence in confirmed:
-                if sequence in singles:  # else it never came, or lay in a run
+                if sequence in singles:  # absent if the command never arrived, or was stored in a run
                     freed += len(singles.pop(sequence).body) + OVERHEAD
                     self.count -= 1
         self.size -= freed

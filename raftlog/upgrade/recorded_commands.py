@@ -29,7 +29,10 @@ def first_compared(base: Index, last: Index) -> Index:
 def recorded_commands(
     directory: Path, group: GroupId, stretches: Iterable[Stretch], in_force: Membership, old_version: int
 ) -> list[RecordedCommand]:
-    """Return the current membership, which sets the versions in force, followed by the newest commands in the log.
+    """Read the newest commands of a group's log, as the input for comparing an old class with a new class.
+
+    `stretches` locates the entries in the segment files of `directory`. The first item returned is not a command:
+    it carries `in_force`, the current membership, which sets the feature level and command version of the replay.
 
     The commands need not follow from the state to which they are applied, because both versions get the same input.
     Nothing returned is newer than `old_version`, the version of the old class: beyond that version the new class

@@ -74,7 +74,7 @@ def _difference(machine: str, call: str, finding: BehaviorChange) -> str:
     difference = finding.difference
     assert difference is not None, f"{finding} names no difference"
     was, now = _value(difference.old), "nothing" if difference.new is None else _value(difference.new)
-    if was == now:  # a member that has another number
+    if was == now:  # an enum member whose value has changed
         was, now = difference.old.strip("<>"), str(difference.new).strip("<>")
     where = _place_text(machine, difference)
     match finding.kind:

@@ -78,7 +78,8 @@ def parse_time(text: str, now: datetime | None = None) -> Micros | Day:
             parsed = unix
         else:
             parsed = _calendar_time(words, now)
-        as_datetime(parsed.end if isinstance(parsed, Day) else parsed)  # it must be printable
+        # Raises if the time is outside datetime's range.
+        as_datetime(parsed.end if isinstance(parsed, Day) else parsed)
     except (ValueError, OverflowError, OSError) as error:
         raise ValueError(f"{text!r} is no moment: {error}") from None
     return parsed
@@ -164,7 +165,7 @@ def _time_of_day(match: re.Match[str]) -> timedelta:
             raise ValueError("with AM or PM, the hour must be in 1..12")
         hour = hour % 12 + 12 * (match["half"].lower() == "p")
     if (hour, minute, second, microsecond) != (24, 0, 0, 0):
-        time(hour, minute, second)  # validates them
+        time(hour, minute, second)  # raises if a field is out of range
     return timedelta(hours=hour, minutes=minute, seconds=second, microseconds=microsecond)
 
 

@@ -292,7 +292,8 @@ def process_table() -> list[Process]:
     if _IS_LINUX:
         with suppress(FileNotFoundError):
             for pid in filter(str.isdigit, os.listdir("/proc")):
-                with suppress(OSError, ValueError), open(f"/proc/{pid}/stat", "rb") as file:  # it may be gone
+                # The process may have exited.
+                with suppress(OSError, ValueError), open(f"/proc/{pid}/stat", "rb") as file:
                     name, _, fields = file.read().partition(b"(")[2].rpartition(b")")
                     _, parent, group, *_ = fields.split()
                     table.append(Process(int(pid), int(parent), int(group), name.decode(errors="replace")))
@@ -350,7 +351,7 @@ def initial_environment() -> dict[bytes, bytes]:
     try:
         with open("/proc/self/environ", "rb") as file:
             entries = [entry.partition(b"=") for entry in file.read().split(b"\0")]
-    except OSError:  # only Linux keeps it
+    except OSError:  # only Linux has /proc/self/environ
         return dict(os.environb)
     return {name: value for name, equals, value in entries if name and equals}
 

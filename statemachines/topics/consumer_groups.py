@@ -7,6 +7,9 @@ A rebalance follows Kafka's classic protocol:
 3. `Phase.STABLE`: the members consume, until a member joins, leaves or times out.
 
 Every step is a command in the log. Timeouts are measured by the coordinator in `kafka.group_requests`.
+
+`Group` implements the protocol. `Joining` holds a JoinGroup request, `Standing` the data for the responses to
+JoinGroup and SyncGroup, and `Reader` the consumer's identity in a TxnOffsetCommit request.
 """
 
 import struct
@@ -49,6 +52,7 @@ class Member(msgspec.Struct, array_like=True):
     """A member of a consumer group, with its partition assignment."""
 
     described: Joining
+    """The member's JoinGroup request."""
     joined: bool = True
     """False while a rebalance waits for this member to rejoin."""
     assignment: bytes = b""
@@ -114,7 +118,8 @@ class Group(msgspec.Struct, array_like=True):
     ) -> Code:
         """Add a member, or let it join again.
 
-        With `legacy`, a restarted static member starts a rebalance unless its metadata has the same bytes as before.
+        `first` marks a newly assigned member id. `legacy` selects the behavior below `KAFKA_DEFAULTS_LEVEL`, where a
+        restarted static member starts a rebalance unless its metadata has the same bytes as before.
         `partition_count` returns the number of partitions of a topic, or 0 if the topic does not exist.
         """
         if not new.protocols or (

@@ -1,4 +1,8 @@
-"""Version 1 of the simulator's key-value store, with a failing command and a counter that later classes change."""
+"""Version 1 of the simulator's key-value store, from which simulated class upgrades start.
+
+`Store` adds two commands to `KeyValue`: `tell` increments a counter, which later classes change, and `stumble` fails
+on purpose. Snapshots are split into small shared files, to exercise the reuse of files between snapshots.
+"""
 
 import errno
 from collections.abc import Iterable, Iterator
@@ -18,7 +22,7 @@ LOCAL_ERRORS: ContextVar[list[Exception]] = ContextVar("trouble")
 LOCAL_ERROR_TEXT = "no other host has this trouble"
 """The message of an injected error that affects a single replica."""
 
-_SHARED = 300
+_SHARED_FILE_BYTES = 300
 """The size in bytes of each file that snapshots share."""
 
 
@@ -56,8 +60,8 @@ class Store(KeyValue):
     def _write_shared(self, view: Any) -> Iterator[bytes | SharedFile]:
         """Serialize the state as small shared files, some of which later snapshots reuse."""
         content = msgspec.msgpack.encode(list(self.write(view)))
-        for at in range(0, len(content), _SHARED):
-            part = content[at : at + _SHARED]
+        for at in range(0, len(content), _SHARED_FILE_BYTES):
+            part = content[at : at + _SHARED_FILE_BYTES]
             yield SharedFile(part, len(part))
 
     def _restore_shared(self, chunks: Iterable[bytes | SharedFile], version: int) -> None:

@@ -48,10 +48,8 @@ class SimOperator:
     def read_log_line(self, node: NodeId, group: GroupId, text: str) -> None:
         """Watch a node's event log for "applying stopped", and schedule a skip once enough nodes have stopped."""
         match = _STOPPED.match(text)
-        if (
-            match is None or LOCAL_ERROR_TEXT in text or "FailpointError" in text
-        ):  # that is over after a restart
-            return
+        if match is None or LOCAL_ERROR_TEXT in text or "FailpointError" in text:
+            return  # an injected error needs no skip, because a restart clears it
         at = group, int(match[1]), int(match[2])
         self._stopped[at].add(node)
         quorum = self._context.groups[group].membership.quorum

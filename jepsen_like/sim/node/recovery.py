@@ -538,5 +538,5 @@ def _leftovers(world: World, host: Host) -> Iterator[str]:
         needed = max(
             frozenset.intersection(*(log.replay_starts for log in recovered.groups.values())), default=0
         )
-        if needed > recovered.first + 1:  # one that has just been closed stays until the next compaction
+        if needed > recovered.first + 1:  # a segment that was just closed stays until the next compaction
             yield f"{host.name} keeps segment {recovered.first}; its groups need those from {needed} on"

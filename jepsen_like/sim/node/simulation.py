@@ -203,7 +203,7 @@ class Simulation:
         world = self.world
         for host in world.hosts:
             if host.lost_reason or host.integrity.damaged or host.integrity.expected is None:
-                continue  # without expected content it still waits to be a member
+                continue  # a host without expected content is not a member yet
             try:
                 content = content_of(synced_content(host.drive.disk.platter))
             except (LogDamaged, StorageRefused) as refused:

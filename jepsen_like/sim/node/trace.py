@@ -1,4 +1,8 @@
-"""The trace of a run: a running digest of all events, coverage counters, and events for an optional watcher."""
+"""The trace of a run: a running digest of all events, coverage counters, and events for an optional watcher.
+
+An event's *lane* is its place in the timeline: a node, a client or `net`. A frame's lane is its network channel.
+A *flight* is the id that pairs two events, such as the sending and the arrival of a frame.
+"""
 
 from collections import Counter
 
@@ -43,7 +47,8 @@ class Trace:
         self._watch = watch
         self._hash = xxhash.xxh3_64()
         self._update_digest = self._hash.update
-        self._flights: list[tuple[str, str, GroupId]] = [("", "", META_GROUP)]
+        self._sent_frames: list[tuple[str, str, GroupId]] = [("", "", META_GROUP)]
+        """The kind, description and group of each frame, indexed by flight. Flight 0 is unused."""
         self._sending: tuple[str, Sent] | None = None
         self._serial = 0
         self._lines: list[str] = []
@@ -119,8 +124,8 @@ class Trace:
         elif self._watch is not None:
             text = f"{len(frame)} bytes"
         self._sending = None
-        flight = len(self._flights)
-        self._flights.append((kind, text, group))
+        flight = len(self._sent_frames)
+        self._sent_frames.append((kind, text, group))
         self._notify_watcher(origin, "send", text, target, flight)
         return flight
 
@@ -129,16 +134,16 @@ class Trace:
             return
         self._update_digest(f"{self._loop.micros} {origin}>{target} {lane} ".encode())
         self._update_digest(frame)
-        self._notify_watcher(target, "arrive", self._flights[frame_id][1], origin, frame_id)
+        self._notify_watcher(target, "arrive", self._sent_frames[frame_id][1], origin, frame_id)
 
     def lost(self, frame_id: int, origin: str, target: str) -> None:
         if not self.closed:
             self._update_digest(f"{self._loop.micros} {origin}|{target} {frame_id}\n".encode())
-            self._notify_watcher(target, "lost", self._flights[frame_id][1], origin, frame_id)
+            self._notify_watcher(target, "lost", self._sent_frames[frame_id][1], origin, frame_id)
 
     def kind(self, flight: int) -> tuple[str, GroupId]:
         """Return a frame's kind and group. The kind is a message name as in golden scripts, a forward, or a lane."""
-        kind, _, group = self._flights[flight]
+        kind, _, group = self._sent_frames[flight]
         return kind, group
 
     # -- disks

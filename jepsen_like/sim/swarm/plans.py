@@ -135,7 +135,10 @@ def mixture(random: Random, tier: Tier, names: tuple[str, ...], span: Micros) ->
 
 
 def later_faults(random: Random, names: tuple[str, ...], span: Micros) -> list[AnyFault]:
-    """Generate, for 25% of node-tier runs, up to three faults of one kind from `LATER_KINDS`."""
+    """Generate, for 25% of node-tier runs, up to three faults of one kind from `LATER_KINDS`.
+
+    Those kinds were added to the simulator later, and are generated separately so that seeds keep their other faults.
+    """
     if random.random() < 0.75:
         return []
     kind = random.choice(sorted(LATER_KINDS))

@@ -111,7 +111,8 @@ async def salvage(
                     create_entry(group=group.group, at=_FIRST, kind=EntryKind.NO_OP, log_time=header.taken_at)
                 )
             if group.group == META_GROUP:
-                applier.adopt_group_list(latest_list(survivors))  # a damaged log may end before it
+                # A damaged log may end before the latest group list.
+                applier.adopt_group_list(latest_list(survivors))
                 writer.restart(_with_groups(header, applier.group_list))
             manifest = await write_state(
                 writer,

@@ -177,7 +177,7 @@ async def _earliest_invitation(operator: Operator, view: MembersView, node: Node
         try:
             return await operator.invite(address)
         except (Unreachable, Refused):
-            return None  # it is down, or has yet to join itself
+            return None  # the node is down, or has not joined yet
 
     others = [member.client_address for member in view.membership.members if member.id != node]
     async with asyncio.TaskGroup() as tasks:

@@ -264,7 +264,7 @@ class ObjectStore:
         with self._translating_errors("written"):
             try:
                 self._store.delete(list(names))
-            except FileNotFoundError:  # some stores say so, and stop there
+            except FileNotFoundError:  # some stores abort a bulk delete at the first missing file
                 for name in names:
                     with suppress(FileNotFoundError):
                         self._store.delete(name)

@@ -38,14 +38,14 @@ def debug_next(past: Past[Any], command: Command) -> Result | None:
 
     def follow(frame: FrameType, event: str, argument: object) -> Any:
         debugger.trace_dispatch(frame, event, argument)
-        if event == "return":  # what comes after it is not the user's
+        if event == "return":  # no user code runs after the return
             sys.settrace(None)
         return follow
 
     def wait_for_method(frame: FrameType, event: str, argument: object) -> Any:
         if frame.f_code is not code:
             return None
-        debugger.botframe = frame  # the stack that it shows begins there
+        debugger.botframe = frame  # the displayed stack begins at this frame
         sys.settrace(debugger.trace_dispatch)
         return follow
 
@@ -60,7 +60,7 @@ def debug_next(past: Past[Any], command: Command) -> Result | None:
 
 def _code_of(machine: StateMachine, command: Command) -> CodeType:
     body = command.body
-    if command.machine == TIMERS:  # it names the method that it fires last
+    if command.machine == TIMERS:  # a timer command's last item names the method to run
         body = msgspec.msgpack.encode(split_call(body)[-1:])
     method = (
         machine.method_in(body)

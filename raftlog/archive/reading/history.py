@@ -285,7 +285,7 @@ class MachineHistory:
                         first = batch.entries[-1].index + 1
                     if first > last:
                         return
-            except FileMissing:  # it was merged, or removed
+            except FileMissing:  # the file was merged or removed
                 self.catalog = GroupCatalog.load(
                     self.files, self.group, self.catalog.mark, self.archive.mark.damaged
                 )

@@ -125,7 +125,7 @@ class _MachineCheck:
             if (messages := list(self._catching(check))) and name in files.store.names(
                 name.rpartition("/")[0] + "/"
             ):
-                yield from messages  # else the archiver has merged or removed it meanwhile
+                yield from messages  # only if the file still exists: the archiver merges and removes files
         forgotten = machine.archive.forgotten
         for moment in machine.archive.mark.kept if catalog.group == META_GROUP else ():
             if catalog.chain(moment) is None and not any(

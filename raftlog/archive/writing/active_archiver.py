@@ -146,7 +146,7 @@ class ActiveArchiver:
 
     @property
     def _has_all_base_snapshots(self) -> bool:
-        """Whether every group that is not excluded is being copied, and has a snapshot to replay from."""
+        """Whether archiving has begun for all selected Raft groups, each with a snapshot from which to replay."""
         left_out = {id for id, mark in self._inactive.items() if mark.left_out}
         waiting = set(self._cluster_groups()) - set(self._groups) - left_out
         return bool(self._groups) and not waiting and all(map(self._has_base_snapshot, self._groups.values()))

@@ -282,7 +282,7 @@ class EntryArchiver:
         assert unwritten.last is not None, "a buffer that has a file must have a last entry"
         self.index, self.time = file.last, file.last_time
         if file.first == 1 and self.since not in (0, FOREVER):
-            self.since = file.first_time  # it was estimated by the log time of group 0, which may differ
+            self.since = file.first_time  # replaces an estimate from group 0's log time
         self._checksum, self._last_size = unwritten.last.checksum, unwritten.last.size
         self.written += unwritten.size
         unwritten.file, unwritten.batches, unwritten.size = None, [], 0

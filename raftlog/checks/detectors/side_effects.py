@@ -230,9 +230,8 @@ def _effect_of_module_function(module: str, name: str, caller: FrameType) -> tup
             return f"{name}()", _IO_ADVICE
         case "_thread" if name in ("start_new_thread", "start_joinable_thread"):
             return "a thread", _IO_ADVICE
-        case "_thread" if name in ("get_ident", "get_native_id") and is_user_code(
-            caller
-        ):  # not that of reprlib
+        # Only in user code, because reprlib calls get_ident harmlessly.
+        case "_thread" if name in ("get_ident", "get_native_id") and is_user_code(caller):
             return f"threading.{name}()", _THREAD_ADVICE
         case "sys" | "gc" | "resource" if name in _MEMORY_FUNCTIONS and is_user_code(caller):
             return f"{module}.{name}()", _MEMORY_ADVICE

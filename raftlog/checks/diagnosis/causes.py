@@ -59,7 +59,7 @@ class CauseFinder:
         If `snapshot` is given, the second replica is restored from it just before that entry.
         """
         step_numbers = [n for n, step in enumerate(steps) if step.index == index]
-        with suppress(Exception):  # what a machine raises has been reported, or is not the question
+        with suppress(Exception):  # the audit reports the state machine's exceptions
             for n in step_numbers:
                 first_trace = self._record(index, n)
                 second_trace = self._record(index, n - step_numbers[0] if snapshot else n, snapshot)

@@ -2,7 +2,11 @@
 
 `trace_statements` records the statements that one call executes, each with the variables and state that it changed.
 `last_calls` picks the calls to show: those after which the failure appeared, and earlier ones that wrote the same
-data.
+data. The result is appended to the failure message:
+
+    what the last calls did:
+      Shop.sell(2) -> None
+        shop.py:17  self.stock -= count  # stock = -1, was 1
 """
 
 import ast
@@ -30,10 +34,10 @@ from raftlog.upgrade.flatten import LENGTH, Leaves, leaves
 from raftlog.upgrade.flatten import state_leaves as content
 from raftlog.util.worker.fork import run_in_fork
 
-_MAX_EVENTS: Final = 400
-"""Max lines per call after which the state is read. For later lines, only variables are recorded."""
+_MAX_STATE_READS: Final = 400
+"""The state is read after each line of a call, up to this many times. Later lines record only variables."""
 _SHOWN_CHANGES: Final = 3
-_WITHOUT_TEXT: Final = re.compile(r"<.* at 0x[0-9a-f]+>|<sqlite3\.|<raftlog\.")
+_OPAQUE_REPR: Final = re.compile(r"<.* at 0x[0-9a-f]+>|<sqlite3\.|<raftlog\.")
 
 Changes = dict[str, tuple[str | None, str | None]]
 """The old and new value at each changed path of the state; None means absent."""
@@ -48,7 +52,7 @@ _TRACE_SECONDS: Final = 30.0
 
 
 class SeenCall(NamedTuple):
-    """A call after which a failure appeared. It refers to the last matching call in the log."""
+    """A pattern for a call after which a failure appeared. The last call in the log that matches is traced."""
 
     body: bytes
     is_query: bool = False
@@ -134,7 +138,7 @@ class _Tracer:
         self.statements: dict[tuple[str, int], TracedStatement] = {}
         self._machine = machine
         self._state = state_leaves(machine)
-        self._events = 0
+        self._state_reads = 0
         self._running: dict[FrameType, tuple[TracedStatement, dict[str, str]]] = {}
         """For each active frame, the innermost last: its current statement, and its variables before that statement."""
 
@@ -159,8 +163,8 @@ class _Tracer:
         return self.on_event
 
     def _record_changes(self) -> None:
-        self._events += 1
-        if self._running and self._events <= _MAX_EVENTS and (state := state_leaves(self._machine)):
+        self._state_reads += 1
+        if self._running and self._state_reads <= _MAX_STATE_READS and (state := state_leaves(self._machine)):
             changes = next(reversed(self._running.values()))[0].changes
             for place, (old_value, new_value) in changes_between(self._state, state).items():
                 changes[place] = changes.get(place, (old_value,))[0], new_value
@@ -171,7 +175,7 @@ def _variables(frame: FrameType) -> dict[str, str]:
     texts = {}
     for name, value in frame.f_locals.items():
         with suppress(Exception):  # a __repr__ of the user's
-            if name != "self" and not _WITHOUT_TEXT.match(text := short_repr(value)):
+            if name != "self" and not _OPAQUE_REPR.match(text := short_repr(value)):
                 texts[name] = text
     return texts
 
@@ -180,7 +184,7 @@ def _variables(frame: FrameType) -> dict[str, str]:
 def _statements_of(file: str) -> dict[int, tuple[int, str]]:
     """Map each line of a file to its statement's first line and one-line source (only the header of a block)."""
     statements: dict[int, tuple[int, str]] = {}
-    for node, _ in source_nodes(file):  # inner ones come later
+    for node, _ in source_nodes(file):  # nested statements come later, and overwrite their parents
         if isinstance(node, ast.stmt | ast.ExceptHandler | ast.match_case):
             first = node.pattern.lineno if isinstance(node, ast.match_case) else node.lineno
             text = " ".join(ast.unparse(node).partition("\n")[0].replace("\\n", " ").split())
@@ -288,7 +292,7 @@ class _Replay:
         """Apply the log, and return the calls of its last `_SEARCHED_ENTRIES` entries."""
         wrap = subclass_for(self._make(), _RecordingMachine)
         applier = Applier(lambda: wrap(self._make(), self))
-        with suppress(Exception):  # what a machine raises has been reported
+        with suppress(Exception):  # the state machine's exceptions are already reported
             for entry in log:
                 self._is_recording = entry.index > len(log) - _SEARCHED_ENTRIES
                 for body in self._queries if entry.index == 1 else ():
@@ -301,7 +305,7 @@ class _Replay:
     def record(self, machine: StateMachine, call: _Call, run: Callable[[], Result]) -> Result:
         """Run one call, and record its result together with its statements or changes."""
         if self._last is not None and call.at is not None and call.at > self._last:
-            return PROBE_RESULT  # no check has seen it, and it may do anything
+            return PROBE_RESULT  # calls after the failure are unchecked, and unsafe to run
         if not self._is_recording:
             return run()
         outcomes: list[tuple[Result, Exception | None]] = []

@@ -44,7 +44,7 @@ def executed_lines(
     with _tracing(lines):
         make()
     replica = Applier(stepped_factory(make, around, probes))
-    with suppress(Exception):  # what it raises has been reported, or is not the question
+    with suppress(Exception):  # the audit reports the state machine's exceptions
         for entry in log[:index]:
             is_wanted = ordinal is None and index in (None, entry.index)
             with _tracing(lines) if is_wanted else nullcontext():

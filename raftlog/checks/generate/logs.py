@@ -274,7 +274,7 @@ class _LogBuilder:
         for body, result in zip(commands, results, strict=False):
             method = self._machine.method_in(body)
             assert method is not None, "a generated call must name a method of the class"
-            with suppress(ValueError):  # an answer that its annotation does not promise
+            with suppress(ValueError):  # the result does not match its annotation
                 if result.kind is Kind.OK:
                     _count(self._log.reached.answered, method.name)
                     self._succeeded.add(body)
@@ -340,7 +340,7 @@ class _LogBuilder:
         if not arguments or is_bug(error) or self._fails_by_quote(commands, error, checkpoint):
             return False
         if was_raised(error) and body in self._succeeded:
-            return False  # it depends on the state, which a client cannot know
+            return False  # the failure depends on the state, which a client cannot know
         # Rejecting an unknown key or a bad argument is acceptable only if the state is unchanged.
         if isinstance(error, LookupError) or was_raised(error):
             return checkpoint.state_after(commands[:-1]) == checkpoint.state_after(commands)

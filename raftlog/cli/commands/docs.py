@@ -247,5 +247,5 @@ def _show_formatted(text: str) -> None:
     if formatted.count("\n") < rows:
         click.echo(formatted, nl=False)
     else:
-        os.environ.setdefault("LESS", "-R")  # or it shows colours as escape codes
+        os.environ.setdefault("LESS", "-R")  # without -R, less shows colours as escape codes
         click.echo_via_pager(formatted)

@@ -149,7 +149,7 @@ async def _newest_snapshot(disk: LocalDisk, identity: DirectoryIdentity, group: 
         try:
             manifest = await read_manifest(disk, identity.cluster, name)
         except LogDamaged:
-            continue  # no node would start from it
+            continue  # a node never starts from a damaged snapshot
         if manifest.group == group:
             newest = max(newest, manifest.meta.last.index)
     return newest

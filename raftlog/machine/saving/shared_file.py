@@ -77,7 +77,7 @@ class SharedFile:
                 return
             except FileNotFoundError:
                 raise
-            except OSError:  # another file system, or one without links, or too many of them
+            except OSError:  # a different file system, no support for hard links, or too many links
                 pass
         try:
             with path.open("xb") as copy:

@@ -26,23 +26,28 @@ _MAP_BYTES = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))
 """The first bytes of maps in MessagePack."""
 
 
-_SAVING = ("capture", "write", "restore")
+_SNAPSHOT_METHODS = ("capture", "write", "restore")
 
 
 def choose_state(cls: Any, root: Any, hints: Callable[[Any], Mapping[str, Any]]) -> ClassState | None:
-    """Return the serializer for a subclass of `root`, or None if the class or its only base saves the state itself.
+    """Set up the snapshots of a state machine class, and return its serializer.
 
-    `hints` returns the attribute types of a class.
+    Return None if the class or its only base implements `capture`, `write` and `restore` itself.
+
+    Args:
+        cls: the class being defined. It is modified, and may receive new snapshot methods.
+        root: `Machine`, which this module cannot import without a cycle.
+        hints: returns the attribute types of a class.
 
     Raises:
         MachineRefused: a snapshot would lose part of the state.
     """
-    overridden = [name for name in _SAVING if getattr(cls, name) is not getattr(root, name)]
-    if overridden and len(overridden) < len(_SAVING):
+    overridden = [name for name in _SNAPSHOT_METHODS if getattr(cls, name) is not getattr(root, name)]
+    if overridden and len(overridden) < len(_SNAPSHOT_METHODS):
         raise MachineRefused(
             f"{cls.__name__} overrides {' and '.join(overridden)} only: capture, write and restore go together"
         )
-    parts: list[Any] = inheritance.saving_classes(cls, root, _SAVING)
+    parts: list[Any] = inheritance.saving_classes(cls, root, _SNAPSHOT_METHODS)
     # The usual case: no class overrides the snapshot methods, so the annotated attributes are the state.
     if not parts:
         cls._attributes = state = ClassState(cls.__name__, hints(cls))
@@ -240,6 +245,6 @@ def _attributes_of(part: Any, machine: object) -> set[str]:
     probe = object.__new__(type(machine))
     try:
         part.__init__(probe)
-    except TypeError:  # it takes arguments, which only the caller knows
+    except TypeError:  # the constructor requires arguments
         probe = machine
     return set(chain(attributes_of(probe), *map(get_annotations, part.__mro__)))

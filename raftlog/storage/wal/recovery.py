@@ -470,7 +470,7 @@ class BatchReader:
             log.open_segment(header.sequence)
             log.impairment = ""  # unless this batch says otherwise
             if header.cut_point is None:
-                log.fenced = ""  # the same; a repair keeps the fence
+                log.fenced = ""  # unless this batch sets the fence; a repair keeps the fence
 
     def _impair(self, record: Impairment) -> None:
         log = self._log(record.group)

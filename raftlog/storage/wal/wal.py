@@ -365,9 +365,10 @@ class Wal:
         await remove_files(self._disk, ended)
 
     def _repeat_hard_states(self, body: BatchBody, exclude: Collection[GroupId] = ()) -> None:
-        """Add the hard state of each group not in `exclude` to a batch, if the cluster has a list of groups.
+        """Add the hard state of each group not in `exclude` to a batch, even if that state is unchanged.
 
-        A repair needs a hard state of every group after the damage, and idle groups would write none.
+        To repair a damaged log, each group's term and vote must be found after the damage, and idle groups would
+        not write them again. Does nothing in a cluster that has only ever had group 0.
         """
         for group, log in self._groups.items() if self.listed.changes else ():
             if group not in exclude:

@@ -200,7 +200,7 @@ def _add(raftlog: Invocation, links: Sequence[Link], partitions: int) -> None:
 def _roll_back(client: BlockingClient, link: Link, *, had_topic: bool) -> None:
     client.call(Topics.remove_link, link.name, link.written)
     if not had_topic:
-        with suppress(TopicsError):  # another link needs it by now
+        with suppress(TopicsError):  # another link may use the topic by now
             (read,) = client.call(Topics.read, [Part(link.written, 0, 0, 0)], 0)
             if read.end == 0:
                 client.call(Topics.delete, link.written)

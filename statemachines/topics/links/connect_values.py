@@ -181,7 +181,7 @@ def _decode(value: Any, schema: Any) -> object:
             return [_nested(item, schema["items"]) for item in value]
         case "map", dict():
             return {key: _nested(item, schema["values"]) for key, item in value.items()}
-        case "map", list():  # its keys are no strings
+        case "map", list():  # a map whose keys are not strings
             return [[_nested(key, schema["keys"]), _nested(item, schema["values"])] for key, item in value]
         case _:
             return value

@@ -149,7 +149,8 @@ class LinkRunner:
             with suppress(CallError, MachineError, TimeoutError):  # the next sweep tries again
                 ends = set(await database.call(Sql.link_ends, self._node.machine_name))
                 if ends - self._workers.keys():
-                    await self._topics.catch_up()  # a link is created before its end, so now it is visible
+                    # A link is created before its endpoint in the database, so catching up reveals the link.
+                    await self._topics.catch_up()
                     for id in sorted(ends - {state.id for state in await self._topics.call(Topics.links)}):
                         await database.call(Sql.close_link_end, id)
                 self._swept[database.node.machine_id] = applied

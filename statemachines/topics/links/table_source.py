@@ -381,7 +381,7 @@ async def missing_rows(
     earlier = [(at, bounds[at].start, end) for at, end in enumerate(ends) if bounds[at].start < end]
     if not earlier:
         return
-    with closing(sqlite3.connect("")) as keys:  # a temporary file, if they are many
+    with closing(sqlite3.connect("")) as keys:  # spills to a temporary file if there are many keys
         # Pass 1: find the last record of each key that was live before the snapshot.
         keys.execute("create table live (key blob primary key, part integer, at integer) without rowid")
         for span in earlier:

@@ -237,7 +237,7 @@ class NodeInput:
         last = span.last
         if last > len(self.store.entries):
             raise violation("I8", self.before.id, f"applies {last}, durable is {len(self.store.entries)}")
-        self.core.applied(last, None, INPUT_TIME)  # no digests: what they say would only multiply the states
+        self.core.applied(last, None, INPUT_TIME)  # digests would only multiply the states
 
 
 PERFORMER: Final[ReadyPerformer[NodeInput]] = ReadyPerformer(

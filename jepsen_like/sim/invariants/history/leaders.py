@@ -168,7 +168,7 @@ class MembershipSteps:
         newer = after.versions.command_version > before.command_version
         risen = Versions(level, after.versions.command_version if newer else 0)
         for member in after.ids:
-            known = self._versions.get(member)  # None: it has never run
+            known = self._versions.get(member)  # None if the member has never run
             if known is None or not known.covers(risen):
                 raise violation(
                     "U1", node, f"requires {after.versions} in {entry.id}, but n{member} supports {known}"

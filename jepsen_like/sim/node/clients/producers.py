@@ -96,7 +96,7 @@ class Producers:
             ) from error
 
     async def _create(self, caller: Caller) -> None:
-        with suppress(TopicsError):  # it is there already
+        with suppress(TopicsError):  # the topic already exists
             await caller.call(
                 Records.create, transactional_producers.TOPIC, transactional_producers.PARTITIONS, {}
             )

@@ -329,9 +329,8 @@ class DiskIntegrity:
         except AssertionError as violation:
             self._context.fail_run(violation)
         for group, expected in self.groups.items():
-            expected.written = (
-                expected.durable.copy()
-            )  # the checker keeps this one until the node starts again
+            # The checker keeps the old `expected` until the node starts again.
+            expected.written = expected.durable.copy()
             self.groups[group] = ExpectedDisk(expected.durable)
 
     def check_after_crash(self, content: DiskContent) -> None:

@@ -94,7 +94,7 @@ class HostFaults:
         if not hosts:
             raise Skipped("no node runs")
         for host in hosts:
-            host.kill()  # before the move: what it listens to has the old address
+            host.kill()  # kill first: the listeners are bound to the old address
         self._world.moves += 1
         for host in hosts:
             self._world.call_later(fault.down, host.start)

@@ -216,7 +216,8 @@ class GroupChanges:
                 holds = group in [record.id for record in self._named(fault.name)]
             else:
                 group = await node.machines.remove(fault.name)
-                world.list_applied(host.name, node.machines.listed)  # it may be killed before its turn ends
+                # The node may be killed before it reports the new list.
+                world.list_applied(host.name, node.machines.listed)
                 holds = world.listed.was_removed(group)
             if not holds:
                 world.fail_run(
