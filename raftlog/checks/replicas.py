@@ -19,13 +19,12 @@ from raftlog.checks.detectors.timeout import TIMEOUT_SECONDS, CommandTimeout, ru
 from raftlog.checks.detectors.tracing import describe
 from raftlog.checks.diagnosis.failure_trace import TracedStatement, last_calls, trace_statements
 from raftlog.checks.float_rounding import find_rounding
-from raftlog.checks.replay import PROBE_RESULT, outcome_of, stepped_factory
+from raftlog.checks.replay import PROBE_RESULT, apply_with_hook, outcome_of
 from raftlog.checks.reproduction import FindDefect, as_source, differs_between, shrink
 from raftlog.checks.subprocess_replay import CannotImport, ReplayProcess
 from raftlog.checks.unordered_sql import find_unordered_select
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
-from raftlog.machine.applying.applier import Applier
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
@@ -197,7 +196,10 @@ class Replicas:
         return defect or self._end_sessions(timed.entries)
 
     def _run(self, log: CommandLog) -> tuple[Defect | None, Audit, TimedLog]:
-        """Run the in-process checks on a log. Return the first defect, the audit, and the log with its timers."""
+        """Run the in-process checks on a log.
+
+        Return the first defect or None, the finished `Audit`, and the log including the timers that fired.
+        """
         timed = TimedLog(log, self.machine.version)
         audit = self._new_audit(timed)
         defect = audit.run(timed.entries, timed.add_due_timer)
@@ -262,10 +264,8 @@ def check_session_ends(
     if machine.session_ended is StateMachine.session_ended or not log:
         return None
     ender = _SessionEnder(invariant, allow_faults)
-    replica = Applier(stepped_factory(machine, ender.run_command))
     with suppress(ApplyStopped):
-        for entry in log:
-            replica.apply(entry)
+        replica = apply_with_hook(machine, log, ender.run_command)
         replica.apply(entry_of(list(_END_MARKERS), len(log) + 1, log[-1].log_time + 1, machine.version))
     return ender.defect
 

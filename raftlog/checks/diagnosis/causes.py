@@ -19,8 +19,8 @@ from raftlog.checks.replay import (
     Step,
     StepTrace,
     apply_in_steps,
+    apply_with_hook,
     encoded_state,
-    stepped_factory,
     users_machine,
 )
 from raftlog.core.entry import Entry
@@ -59,7 +59,7 @@ class CauseFinder:
         If `snapshot` is given, the second replica is restored from it just before that entry.
         """
         step_numbers = [n for n, step in enumerate(steps) if step.index == index]
-        with suppress(Exception):  # what a machine raises has been reported, or is not the question
+        with suppress(Exception):  # the audit reports the state machine's exceptions
             for n in step_numbers:
                 first_trace = self._record(index, n)
                 second_trace = self._record(index, n - step_numbers[0] if snapshot else n, snapshot)
@@ -123,10 +123,7 @@ class CauseFinder:
         return ""
 
     def _replay(self, index: int) -> Applier:
-        replica = Applier(stepped_factory(self._make, _run_sealed, self._probes))
-        for entry in self._log[:index]:
-            replica.apply(entry)
-        return replica
+        return apply_with_hook(self._make, self._log[:index], _run_sealed, self._probes)
 
     def _first_change(
         self,
