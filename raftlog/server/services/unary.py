@@ -209,6 +209,8 @@ def _body(machine: type[Machine] | None, request: pb.CallRequest) -> tuple[bool,
         )
     except ArgumentsRefused as error:
         raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
+    except Exception as error:  # noqa: BLE001 - values that cannot be encoded, and the user's own validation
+        raise CallRefused(Code.INVALID_ARGUMENT, describe_error(error)) from None
 
 
 def _json_body(method: Method[..., ..., Any], call: pb.JsonCall) -> bytes:
@@ -261,7 +263,12 @@ def _reply(machine: type[Machine] | None, request: pb.CallRequest, result: Resul
         if method is not None and request.HasField("json"):
             return _json_reply(method, result)
         outcome = pb.OUTCOME_OK if result.kind is Kind.OK else pb.OUTCOME_ERROR
-        text = "" if method is None else result_json(method, result)
+        try:
+            text = "" if method is None else result_json(method, result)
+        except Exception as failure:  # noqa: BLE001 - user code: a retried call would stop one node after another
+            reason = f"the result of {request.method} cannot be shown as JSON: {describe_error(failure)}"
+            outcome = pb.OUTCOME_FAULT if result.kind is Kind.OK else outcome
+            return pb.CallReply(outcome=outcome, reason=reason, body=result.body)
         return pb.CallReply(outcome=outcome, result_json=text, body=result.body)
     error = call_error("" if method is None else method.call.where, result)
     match error:

@@ -10,6 +10,8 @@ from decimal import Decimal
 import pytest
 
 from raftlog import MachineError, query
+from raftlog.pb import client_pb2 as pb
+from raftlog.transport.client.grpc_link import GrpcDialer, UnaryCallFailed
 from statemachines.kv import KeyValue
 from tests.support.servers import HERE, member
 
@@ -71,6 +73,22 @@ async def test_values_that_do_not_match_their_types(tmp_path):
                     method,
                     body,
                 )
+
+
+async def test_the_same_values_over_grpc(tmp_path):
+    async with member(tmp_path / "n1", Store) as server:
+
+        async def outcome(method, arguments=""):
+            request = pb.CallRequest(method=method, arguments_json=arguments).SerializeToString()
+            reply = await GrpcDialer().call(server.advertised, "/raftlog.pb.Log/Call", request, timeout=60)
+            return pb.CallReply.FromString(reply).outcome
+
+        for method, arguments in [("renew_lease", f"[{2**64}]"), ("quote", '[{"count": 0}]')]:
+            with pytest.raises(UnaryCallFailed, match="INVALID_ARGUMENT"):
+                await outcome(method, arguments)
+        assert await outcome("mistyped") == pb.OUTCOME_FAULT
+        assert await outcome("seat") == pb.OUTCOME_ERROR
+        assert await outcome("count") == pb.OUTCOME_OK
 
 
 async def test_a_body_that_does_not_match_its_encoding(tmp_path):
