@@ -15,12 +15,13 @@ from raftlog.client.address_picker import checked_target
 from raftlog.client.client import Client
 from raftlog.client.engine import ANY_CLUSTER, SESSION_TTL
 from raftlog.client.loop_thread import ClientThread, ClientThreads
-from raftlog.client.methods import Calls, MachineProxy
+from raftlog.client.methods import Calls, MachineProxy, outcome_of
 from raftlog.client.options import ClientLimits
 from raftlog.client.outcome import Outcome
 from raftlog.client.pipeline import Pipeline
 from raftlog.client.subscription import Batch, Subscription, poll_until
 from raftlog.core.ids import ClusterId, GroupId, Index
+from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.event import BEGINNING, Event, Now, Position
 from raftlog.machine.method import Method
 from raftlog.machine.result import Result
@@ -90,7 +91,10 @@ class BlockingCalls:
         Example:
             total = client.call(Counter.add, 3)
         """
-        return self._run(self._calls().call(method, *args, **kwargs))
+        return decode_result(method, self._result_of(method, encode_call(method, *args, **kwargs)))
+
+    def _result_of(self, method: Method[..., ..., Any], body: bytes) -> Result:
+        return self._calls()._run_blocking(body, method.call, self._run)
 
     def call_with_position(
         self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs
@@ -100,7 +104,7 @@ class BlockingCalls:
 
     def outcome(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> Outcome[R]:
         """Run a command or query, and return `Ok(result)` or the error as a value instead of raising."""
-        return self._run(self._calls().outcome(method, *args, **kwargs))
+        return outcome_of(method, self._result_of(method, encode_call(method, *args, **kwargs)))
 
     def call_many(
         self, method: Method[..., ..., R], arguments: Sequence[tuple[Any, ...]]
@@ -141,8 +145,9 @@ class BlockingCalls:
 class BlockingClient(BlockingCalls):
     """A thread-safe client whose methods block.
 
-    A background thread runs one asyncio `Client`, and batches the concurrent calls of all threads. Ctrl-C abandons
-    the waiting call, which may still take effect.
+    A background thread runs one asyncio `Client`, and batches the concurrent calls of all threads. If the node has
+    a direct port, `call` and `outcome` send from the caller's own thread where possible, which is faster. Ctrl-C
+    abandons the waiting call, which may still take effect.
 
     Without `with`, for example at module level, the client opens on the first call and closes when it is garbage
     collected or the process exits. Until that call, the client has opened no thread, socket or file. If opening

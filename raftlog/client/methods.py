@@ -7,12 +7,14 @@ result. A call that reached the wrong group (`MISROUTED`) is routed again within
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
+from functools import partial
 from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
 
 from raftlog.client.engine import Engine
-from raftlog.client.engine.pending_calls import COMMAND
+from raftlog.client.engine.blocking_attempts import RunOnLoop
+from raftlog.client.engine.pending_calls import COMMAND, CallState, PendingCall
 from raftlog.client.outcome import Ok, Outcome
-from raftlog.client.router import Routes
+from raftlog.client.router import Router, Routes
 from raftlog.machine.calls import (
     CallError,
     decode_result,
@@ -207,7 +209,7 @@ class Calls:
         """
         level = self._query_level() if is_query(method) else COMMAND
         body = encode_call(method, *args, **kwargs)
-        return _outcome(method, await self._run(body, level, method.call))
+        return outcome_of(method, await self._run(body, level, method.call))
 
     async def call_many(
         self, method: Method[..., ..., R], arguments: Sequence[tuple[Any, ...]]
@@ -233,7 +235,7 @@ class Calls:
         for start in range(0, len(arguments), CALLS_PER_CHUNK):
             bodies = [encode_call(method, *args) for args in arguments[start : start + CALLS_PER_CHUNK]]
             outcomes += [
-                _outcome(method, result) for result in await self._run_bulk(bodies, level, method.call)
+                outcome_of(method, result) for result in await self._run_bulk(bodies, level, method.call)
             ]
         return outcomes
 
@@ -266,6 +268,29 @@ class Calls:
 
     def _query_level(self) -> Level:
         return self._level
+
+    def _run_blocking(self, body: bytes, method: Call, run_on_loop: RunOnLoop) -> Result:
+        """Run one encoded call for a thread without an event loop, if possible without leaving that thread."""
+        level = self._query_level() if method.is_query else COMMAND
+        routes, expires_at = self._routes(), None
+        if isinstance(routes, Router) and self._machine == USER_MACHINE and not self._key:
+            route = partial(routes.engine, self._name, method.owner)
+            if (engine := route()) and (attempts := routes.blocking_attempts.get(engine)):
+                expires_at = engine.time + self._deadline
+                call = PendingCall(
+                    body,
+                    level,
+                    USER_MACHINE,
+                    method.version,
+                    expires_at,
+                    len(body),
+                    method,
+                    state=CallState.SENT,
+                )
+                result = attempts.run(call, lambda: route() is engine, run_on_loop)
+                if result is not None and result is not MISROUTED:
+                    return result
+        return run_on_loop(self._run(body, level, method, expires_at))
 
     async def _engine_for(self, method: Call | None, expires_at: float) -> Engine | Result:
         """Return the engine of the group that serves `method`, or a failed result if no group is found in time."""
@@ -356,7 +381,8 @@ class Proxy(MachineProxy[Awaitable[Any]]):
         super().__init__(calls.call, machine)
 
 
-def _outcome(method: Method[..., ..., R], result: Result) -> Outcome[R]:
+def outcome_of(method: Method[..., ..., R], result: Result) -> Outcome[R]:
+    """Return `Ok` with the decoded value of a result, or the error that the result stands for."""
     try:
         return Ok(decode_result(method, result))
     except (MachineError, CallError) as error:

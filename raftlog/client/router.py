@@ -15,6 +15,7 @@ from typing import Protocol
 import msgspec
 
 from raftlog.client.engine import Engine, EngineOptions
+from raftlog.client.engine.blocking_attempts import BlockingAttempts
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine
 from raftlog.machine.event import Position
@@ -22,7 +23,7 @@ from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import MISROUTED, Routing, decode_node_frame
-from raftlog.transport.client.link import Dialer, Link, LinkBroken, Purpose
+from raftlog.transport.client.link import BlockingDialer, Dialer, Link, LinkBroken, Purpose
 from raftlog.transport.struct_codec import BadFrame
 
 _read_directory = msgspec.msgpack.Decoder(MachineDirectory).decode
@@ -65,6 +66,9 @@ class Router:
         self._links = SharedLinks(dialer, tasks, options.limits.silence_timeout)
         self._engines: dict[GroupId, tuple[Engine, asyncio.Task[None]]] = {}
         self._routes: dict[tuple[str, str], Engine] = {}
+        self._blocking_dialer = dialer if isinstance(dialer, BlockingDialer) else None
+        self.blocking_attempts: dict[Engine, BlockingAttempts] = {}
+        """The blocking links of each engine. Empty if the dialer has no blocking links."""
         self._closed = False
         self.directory: MachineDirectory | None = None
         self.first = self._start(options, dialer, random)
@@ -205,6 +209,10 @@ class Router:
     def _start(self, options: EngineOptions, dialer: Dialer, random: Random) -> Engine:
         engine = Engine(self._addresses, dialer, random, options, self.update_directory)
         self._engines[options.group] = engine, self.tasks.create_task(engine.run(), name="raftlog client")
+        if self._blocking_dialer is not None:
+            self.blocking_attempts[engine] = BlockingAttempts(
+                engine, self._blocking_dialer, options.limits, self.tasks
+            )
         return engine
 
     async def close(self) -> None:

@@ -32,8 +32,8 @@ REQUEST_OFFER = ((OFFER_KEY, "1"),)
 SWITCH = b"\x00"
 """The last gRPC message in one direction, and a keepalive on a direct connection. No protobuf message equals it."""
 
-_LENGTH = struct.Struct("<I")
-_END = _LENGTH.pack(0xFFFF_FFFF)
+LENGTH = struct.Struct("<I")
+_END = LENGTH.pack(0xFFFF_FFFF)
 """Sent in place of a length after the last frame, so that a graceful end differs from a broken connection."""
 _TICKET_BYTES = 32
 _UNREAD_BYTES = 1 << 20
@@ -84,7 +84,7 @@ class DirectConnection(asyncio.Protocol):
         """Send a frame without waiting. Return False if the connection has ended."""
         if self.close_reason or self._sent_end or self._transport.is_closing():
             return False
-        self._transport.write(_LENGTH.pack(len(frame)) + frame)
+        self._transport.write(LENGTH.pack(len(frame)) + frame)
         return True
 
     async def send(self, frame: bytes) -> None:
@@ -177,7 +177,7 @@ class DirectConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         with suppress(OSError):  # the connection may have closed already
-            _set_socket_options(transport.get_extra_info("socket"))
+            set_socket_options(transport.get_extra_info("socket"))
 
     def data_received(self, data: bytes) -> None:
         self._silent_ticks = 0
@@ -186,9 +186,9 @@ class DirectConnection(asyncio.Protocol):
             self._partial += data
             buffer = self._partial
         start, size = 0, len(buffer)
-        while size - start >= _LENGTH.size and not (self._received_end or self.close_reason):
-            (length,) = _LENGTH.unpack_from(buffer, start)
-            end = start + _LENGTH.size + length
+        while size - start >= LENGTH.size and not (self._received_end or self.close_reason):
+            (length,) = LENGTH.unpack_from(buffer, start)
+            end = start + LENGTH.size + length
             if length > self.max_frame_bytes:
                 self._handle_bad_length(length)
             elif end > size:
@@ -216,7 +216,7 @@ class DirectConnection(asyncio.Protocol):
         self._wake_receiver()
 
     def _handle_bad_length(self, length: int) -> None:
-        if _LENGTH.pack(length) == _END:
+        if LENGTH.pack(length) == _END:
             self._received_end = True
             self._wake_receiver()
         else:
@@ -240,7 +240,7 @@ class DirectConnection(asyncio.Protocol):
             self._receiver.set_result(None)
 
 
-def _set_socket_options(connection: socket.socket | None) -> None:
+def set_socket_options(connection: socket.socket | None) -> None:
     """Disable Nagle's algorithm, and keep firewalls from forgetting an idle connection."""
     if connection is None:
         return
@@ -364,6 +364,12 @@ def offer_in(metadata: Iterable[Any] | None) -> str:
     return str(dict(tuple(metadata or ())).get(OFFER_KEY, ""))
 
 
+def parse_offer(offer: str) -> tuple[int, bytes]:
+    """Return the port and the ticket of an offer, or raise `ValueError` if the offer is malformed."""
+    port, _, ticket = offer.partition(" ")
+    return Address.parse(f"host:{port}").port, bytes.fromhex(ticket)
+
+
 async def connect(
     address: str, offer: str, tls: DialerTls | None, limits: TransportLimits
 ) -> DirectConnection:
@@ -372,18 +378,19 @@ async def connect(
     Raises:
         ConnectionError: the offer is malformed, the port cannot be reached, or the ticket was not accepted.
     """
-    host, (port, _, ticket) = host_of(address), offer.partition(" ")
+    host, port = host_of(address), 0
     connection: DirectConnection | None = None
     try:
+        port, ticket = parse_offer(offer)
         async with asyncio.timeout(limits.handshake_timeout):
             _, connection = await asyncio.get_running_loop().create_connection(
                 lambda: DirectConnection(limits, limits.message_bytes),
                 host,
-                Address.parse(f"host:{port}").port,
+                port,
                 ssl=None if tls is None else tls.ssl_context(),
                 server_hostname=None if tls is None else tls.name_override or host,
             )
-            connection.write(bytes.fromhex(ticket))
+            connection.write(ticket)
             if await connection.receive() != SWITCH:
                 raise ConnectionError("the ticket was not accepted")
         accepted, connection = connection, None

@@ -2,6 +2,7 @@
 
 - `engine`: `Engine`, of which a client has one per group.
 - `ordered_engine`: `OrderedEngine`, the engine of a pipeline.
+- `blocking_attempts`: the first attempt of a blocking call, in the caller's own thread.
 - `connection`: dialing, failure detection and moving to the leader.
 - `session`: opening, renewing and closing the session, and its sequence numbers.
 - `pending_calls`, `queues`: unresolved calls, and the queues that hold them.

@@ -134,7 +134,7 @@ class Connection:
         if not self.draining or link is not self._link_timeout:
             return
         if self._user.can_resend_all():
-            self._drop_link(f"{self.address} named another leader and left calls unanswered")
+            self.drop_link(f"{self.address} named another leader and left calls unanswered")
         else:  # a call on this link cannot be repeated, so leaving now would make its outcome unknown
             self.draining = False
             self._wakeup.set()
@@ -194,7 +194,7 @@ class Connection:
         self.draining = self._ping_due = False
         self._received_at = self._loop.time()
         try:
-            # The timeout has no deadline. `_drop_link` triggers it to interrupt a blocked send.
+            # The timeout has no deadline. `drop_link` triggers it to interrupt a blocked send.
             async with asyncio.timeout(None) as self._link_timeout, asyncio.TaskGroup() as tasks:
                 reader = tasks.create_task(self._receive(link), name=f"read {address}")
                 watchdog = tasks.create_task(self._watchdog(), name=f"watch {address}")
@@ -205,7 +205,7 @@ class Connection:
                     await link.close()
                 reader.cancel()
         except TimeoutError:
-            pass  # `_drop_link` has recorded the reason
+            pass  # `drop_link` has recorded the reason
         finally:
             self.connected = False
             self._link_timeout = None
@@ -218,7 +218,7 @@ class Connection:
         if not self.draining:
             self._addresses.record_failure()
 
-    def _drop_link(self, reason: str) -> None:
+    def drop_link(self, reason: str) -> None:
         """Drop the link immediately, even in the middle of a send."""
         self._end(reason)
         if self._link_timeout is not None and not self._link_timeout.expired():
@@ -239,7 +239,7 @@ class Connection:
             await asyncio.sleep(limits.ping_after / 2)
             silent = self._loop.time() - self._received_at if self._user.has_calls_in_flight else 0.0
             if silent >= limits.silence_timeout:
-                self._drop_link(f"the node was silent for {silent:.1f} s")
+                self.drop_link(f"the node was silent for {silent:.1f} s")
                 return
             if silent >= limits.ping_after:
                 self._ping_due = True

@@ -6,7 +6,8 @@ sends it back to the queues, usually through the `RetryQueue`. `TimerWheel` reso
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from random import Random
 
 import msgspec
@@ -37,6 +38,7 @@ from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import (
     MISROUTED,
     ClientFrame,
+    NodeFrame,
     Query,
     ReplyRun,
     Routing,
@@ -51,7 +53,7 @@ from raftlog.transport.struct_codec import BadFrame
 
 _QUEUED = CallState.QUEUED
 _running_loop = asyncio._get_running_loop
-_EXECUTED = (Kind.OK, Kind.ERROR)
+EXECUTED = (Kind.OK, Kind.ERROR)
 _INITIAL_BACKOFF = 0.02
 _MAX_BACKOFF = 0.25
 
@@ -114,18 +116,29 @@ class Engine:
         They are never resent.
         """
 
-        self.applied: Index = 0
-        """A log index up to which the results so far reflect the log."""
+        self._serves_class: Callable[[str], bool] = lambda owner: True
+        self.on_disconnect: Callable[[], None] = lambda: None
+        """Called when the engine has lost or left its link."""
+
+        self._applied, self._reflected = _HighWaterMark(), _HighWaterMark()
         self._position = BEGINNING
         """The position in the event stream that the query results of the latest frame reflect."""
-        self.reflected: Index = 0
-        """The highest log index that any result so far may reflect."""
         self._delay_reason = ""
         """The node's explanation of why calls in flight are delayed, for timeout messages."""
 
     async def run(self) -> None:
         """Connect to a node and exchange frames whenever there are calls, until `finish` is called."""
         await self._connection.run()
+
+    @property
+    def applied(self) -> Index:
+        """A log index up to which the results so far reflect the log."""
+        return self._applied.value
+
+    @property
+    def reflected(self) -> Index:
+        """The highest log index that any result so far may reflect."""
+        return self._reflected.value
 
     # Submitting calls.
 
@@ -236,6 +249,7 @@ class Engine:
         for call in work.calls if isinstance(work, CallBatch) else (work,):
             if call.state is not CallState.DONE:
                 self._cancel_call(call)
+        self._wake()  # queued commands may wait for the released sequence numbers
 
     def _check_loop(self) -> None:
         if _running_loop() is not self._loop:
@@ -251,6 +265,71 @@ class Engine:
         else:
             self._queues.plain.append(call)
         self._wake()
+
+    # Attempts that blocking callers make in their own threads (see `blocking_attempts`).
+
+    @property
+    def address(self) -> str:
+        """The address of the current link, or of the last link."""
+        return self._connection.address
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the engine has a link that it intends to keep."""
+        return self._connection.connected and not (self._connection.draining or self._closed)
+
+    @property
+    def is_closed(self) -> bool:
+        return self._closed
+
+    @property
+    def routing(self) -> Routing:
+        return self._frames.routing
+
+    @property
+    def ping_frame(self) -> bytes:
+        return encode_client_frame(ClientFrame(group=self._frames.group, cluster_id=self.cluster_id))
+
+    def frame_of(self, call: PendingCall, routing: Routing) -> bytes | None:
+        """Number a new call and return its frame, or return None if the call must be queued. Thread-safe."""
+        if self._closed or call.size > self._call_bytes:
+            return None
+        return self._frames.single_frame(call, routing, self.reflected)
+
+    def release(self, call: PendingCall) -> None:
+        """Release the sequence number of a call whose caller has the outcome. Thread-safe."""
+        self._sessions.release_sequences((call,))
+        if self._queues.commands:  # they may wait for this sequence number, because of `ClientLimits.spread`
+            with suppress(RuntimeError):  # the client has closed
+                self._loop.call_soon_threadsafe(self._wake)
+
+    async def resume(
+        self, call: PendingCall, routing: Routing, response: NodeFrame | None, result: Result | None
+    ) -> Result:
+        """Take over a call that was sent with `routing` and not executed, and return the call's final result.
+
+        `response` and `result` are None if the link was lost.
+        """
+        if self._closed or call.state is CallState.DONE:
+            return pending_calls.client_closed(call)
+        answer = call.answer = self._loop.create_future()
+        self._deadlines.add_deadline(call)
+        if response is not None and response.machines:
+            self._update_directory(response.machines)
+        if routing is not self.routing and call.method and not self._serves_class(call.method.owner):
+            self._misrouted.append(call)
+        if result is None:
+            self._resend([call])
+        else:
+            self._handle_failure(call, result)
+            self._resolve_misrouted()
+        self._wake()
+        final: Result = await answer
+        return final
+
+    def disconnect(self, reason: str) -> None:
+        """Drop the link, and connect to another node."""
+        self._connection.drop_link(reason)
 
     # Outcomes.
 
@@ -290,11 +369,10 @@ class Engine:
     def _waiting_reason(self, call: PendingCall) -> str:
         """Return an explanation of why a call is still unresolved, for its timeout message."""
         if call.state is CallState.SENT:
-            delay_reason = f", for {self._delay_reason}" if self._delay_reason else ""
             last_rejection = (
                 f"; an earlier attempt was rejected: {call.last_refusal.reason}" if call.last_refusal else ""
             )
-            return f"{self._connection.address} has not responded{delay_reason}{last_rejection}"
+            return pending_calls.no_response(self._connection.address, self._delay_reason) + last_rejection
         for candidate in (call, self._sessions.opening):
             if candidate is not None and candidate.last_refusal is not None:
                 return candidate.last_refusal.reason
@@ -340,9 +418,16 @@ class Engine:
         if response.machines:
             self._update_directory(response.machines)
         self._handle_results(decode_runs(response.replies))
-        if response.applied > self.applied:
-            self.applied = response.applied
-        self.reflected = max(self.reflected, response.applied, response.reflected)
+        self.record_progress(response)
+        self.follow_hints(response)
+
+    def record_progress(self, response: NodeFrame) -> None:
+        """Advance `applied` and `reflected`. Thread-safe."""
+        self._applied.raise_to(response.applied)
+        self._reflected.raise_to(max(response.applied, response.reflected))
+
+    def follow_hints(self, response: NodeFrame) -> None:
+        """Adopt the members that a response lists, and move to the leader that the response names."""
         if self._follows_hints and response.members:
             self._connection.set_members(response.members)
         if self._follows_hints and response.leader not in ("", self._connection.address):
@@ -362,7 +447,7 @@ class Engine:
                 size += call.size
                 if call.state is done:  # already timed out or cancelled
                     continue
-                if result.kind in _EXECUTED:
+                if result.kind in EXECUTED:
                     executed.append(call)
                     outcomes.append(result)
                 else:
@@ -446,6 +531,7 @@ class Engine:
         `serves_class` returns whether this group serves the methods of the class with a given name.
         """
         self._frames.routing = Routing.BY_DIRECTORY
+        self._serves_class = serves_class
         self._reroute_calls()
         calls = [*self._in_flight.calls.values(), *self._queues.commands, *self._retry_queue]
         self._misrouted = [call for call in calls if call.method and not serves_class(call.method.owner)]
@@ -534,9 +620,13 @@ class Engine:
                 self._resolve(call, refusal(Kind.FAILED, reason))
 
     def on_link_lost(self) -> None:
-        """Queue the calls in flight again if resending is safe, and resolve the other calls as unknown."""
+        self._resend(self._in_flight.clear())
+        self.on_disconnect()
+
+    def _resend(self, calls: Iterable[PendingCall]) -> None:
+        """Queue the calls of a lost link again if resending is safe, and resolve the other calls as unknown."""
         to_resend: list[PendingCall] = []
-        for call in self._in_flight.clear():
+        for call in calls:
             if call.state is CallState.DONE:
                 continue
             if not self._can_resend(call):
@@ -668,6 +758,32 @@ class FrameBuilder:
             )
         )
 
+    def single_frame(self, call: PendingCall, routing: Routing, reflected: Index) -> bytes | None:
+        """Return a frame for one call that bypasses the queues, or None if the session cannot number the call now."""
+        commands = queries = b""
+        if call.level is COMMAND:
+            if (session := self._sessions.current) is None or not self._queues.in_session(call):
+                return None
+            answered_below = session.answered_below
+            if session.next_number - answered_below >= self._limits.spread:
+                return None
+            session.assign_number(call)
+            self._sessions.renewal.used = True
+            commands = encode_rows(
+                [(session.id, call.sequence, answered_below, call.machine, call.version, call.body)]
+            )
+        else:
+            queries = encode_rows([_query(call, reflected)])
+        return encode_client_frame(
+            ClientFrame(
+                group=self.group,
+                routing=routing,
+                cluster_id=self.cluster_id,
+                commands=commands,
+                queries=queries,
+            )
+        )
+
     def _pick_plain(
         self, commands: list[PendingCall], queries: list[PendingCall], room: int, size: int
     ) -> int:
@@ -692,15 +808,11 @@ class FrameBuilder:
     ) -> None:
         """Move up to `room` session commands into the frame, and number those that are new to the session."""
         session, queue = self._sessions.current, self._queues.commands
-        if session is None:
+        if session is None or not queue:
             return
-        session_id, answered_below, free_sequences = (
-            session.id,
-            session.answered_below,
-            self._limits.spread - session.spread,
-        )
-        if queue:
-            self._sessions.renewal.used = True
+        session_id, answered_below = session.id, session.answered_below
+        free_sequences = self._limits.spread - (session.next_number - answered_below)
+        self._sessions.renewal.used = True
         while queue and room > 0 and size > 0:
             call = queue[0]
             if call.state is not _QUEUED:
@@ -716,14 +828,32 @@ class FrameBuilder:
                 if free_sequences <= 0:
                     break
                 free_sequences -= 1
-                call.client_id = session_id
-                call.sequence = session.next_number
-                session.next_number += 1
+                session.assign_number(call)
             queue.popleft()
             picked.append(call)
             rows.append((session_id, call.sequence, answered_below, call.machine, call.version, call.body))
             room -= 1
             size -= call.size
+
+
+class _HighWaterMark:
+    """The highest value that any thread has reported.
+
+    Comparing and then assigning could lower the value in a race. Instead, a thread adds its value to a set, and then
+    removes only lower values.
+    """
+
+    def __init__(self) -> None:
+        self._values = {0}
+
+    @property
+    def value(self) -> int:
+        return max(self._values.copy())
+
+    def raise_to(self, value: int) -> None:
+        if value > max(earlier := self._values.copy()):
+            self._values.add(value)
+            self._values -= earlier
 
 
 def _query(call: PendingCall, reflected: Index) -> Query:

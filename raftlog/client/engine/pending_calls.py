@@ -148,6 +148,11 @@ def deadline_passed(call: PendingCall, cause: str) -> Result:
     return refusal(Kind.FAILED, f"{reason}; it has not happened and will not, so call again", leader=leader)
 
 
+def no_response(address: str, delay_reason: str) -> str:
+    """Return the cause of a sent call's timeout. `delay_reason` is the node's explanation, if the node gave any."""
+    return f"{address} has not responded{f', for {delay_reason}' if delay_reason else ''}"
+
+
 def link_lost(disconnected_reason: str) -> Result:
     """Return the unknown result for a command that was in flight on a lost link and cannot be resent."""
     return refusal(Kind.UNKNOWN, f"{disconnected_reason} before the response arrived: {MAY_HAVE_HAPPENED}")

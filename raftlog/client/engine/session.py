@@ -6,6 +6,7 @@ sequence numbers, and `RenewalTimer` keeps an idle session from expiring.
 
 import asyncio
 from collections.abc import Callable, Sequence
+from itertools import count
 
 import msgspec
 
@@ -68,8 +69,7 @@ class SessionKeeper:
         has passed it.
         """
         if (session := self.current) is not None:
-            id = session.id
-            session.mark_answered([call.sequence for call in calls if call.client_id == id])
+            session.mark_answered(calls)
         for call in calls:
             call.sequence = call.client_id = 0
 
@@ -118,39 +118,40 @@ class SessionKeeper:
 class ClientSession:
     """The sequence numbers of an open session, whose commands may be answered in any order.
 
-    Invariants: `1 <= answered_below <= next_number`; every number below `answered_below` is answered or abandoned,
-    and is never sent again; `_answered_ahead` holds exactly the answered numbers above `answered_below`.
+    Blocking callers number their commands in their own threads, where a signal handler may raise at any point. The
+    methods therefore take no lock, and the invariant holds after each of their steps.
+
+    Invariant: every number below `answered_below` is answered or abandoned, and is never sent again.
     """
 
-    __slots__ = ("_answered_ahead", "answered_below", "id", "next_number")
+    __slots__ = ("_numbers", "_unanswered", "id", "next_number")
 
     def __init__(self, client_id: int) -> None:
         self.id = client_id
+        self._numbers = count(1)
         self.next_number = 1
-        """The sequence number for the next new command."""
-        self.answered_below = 1
-        self._answered_ahead: set[int] = set()
+        """A lower bound of the next sequence number, which is exact unless threads race."""
+        self._unanswered: dict[PendingCall, int] = {}
+        """A lower bound of the sequence number of each unanswered command."""
 
     @property
-    def spread(self) -> int:
-        """The distance from the oldest unanswered sequence number to the next number."""
-        return self.next_number - self.answered_below
+    def answered_below(self) -> int:
+        """The oldest unanswered sequence number, or the next number if all commands are answered."""
+        # Read this first: every command with a lower number has been registered by then.
+        next_number = self.next_number
+        return min([next_number, *self._unanswered.copy().values()])
 
-    def mark_answered(self, sequences: Sequence[int]) -> None:
-        """Mark sequence numbers as answered or abandoned, and advance `answered_below`."""
-        below, ahead = self.answered_below, self._answered_ahead
-        for sequence in sequences:
-            assert below <= sequence < self.next_number, (
-                f"sequence {sequence} of {below} to {self.next_number - 1} was answered before"
-            )
-            if sequence == below:
-                below += 1
-            else:
-                ahead.add(sequence)
-        while below in ahead:
-            ahead.remove(below)
-            below += 1
-        self.answered_below = below
+    def assign_number(self, call: PendingCall) -> None:
+        """Give a command the next sequence number."""
+        self._unanswered[call] = self.next_number
+        call.client_id, call.sequence = self.id, next(self._numbers)
+        self.next_number = call.sequence + 1
+
+    def mark_answered(self, calls: Sequence[PendingCall]) -> None:
+        """Mark commands as answered or abandoned. Calls without a number in this session are ignored."""
+        remove = self._unanswered.pop
+        for call in calls:
+            remove(call, None)
 
 
 class RenewalTimer:

@@ -4,6 +4,7 @@
 - `frames`: the wire format of calls and event subscriptions.
 - `consistency`: the consistency levels of reads.
 - `grpc_link`: links over gRPC.
+- `socket_link`: direct connections for threads without an event loop.
 - `local_link`: links to a node in the same process.
 - `relay`, `relay_process`: links through a subprocess, for processes that cannot run gRPC.
 """

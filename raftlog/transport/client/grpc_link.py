@@ -14,7 +14,8 @@ import grpc.aio
 
 from raftlog.transport import direct
 from raftlog.transport.address import check_ports
-from raftlog.transport.client.link import Link, LinkBroken, LinkDenied, LinkFull, Purpose
+from raftlog.transport.client.link import BlockingLink, Link, LinkBroken, LinkDenied, LinkFull, Purpose
+from raftlog.transport.client.socket_link import SocketLink
 from raftlog.transport.fork_safety import check_grpc
 from raftlog.transport.grpc_errors import (
     DENIED,
@@ -79,6 +80,28 @@ class GrpcDialer:
             LinkFull: the node has too many clients.
             BadTlsFiles: a TLS file is missing or invalid.
         """
+        link, offer = await self._open_stream(address, purpose)
+        if offer:
+            link.move_to(direct.connect(address, offer, self._tls, self._limits))
+        return link
+
+    def reaches_directly(self, address: str) -> bool:
+        """Return whether a link of this dialer has a direct connection to `address`. Thread-safe."""
+        return any(link.address == address and link.is_direct for link in self._links)
+
+    async def dial_blocking(self, address: str) -> tuple[BlockingLink, Link]:
+        """Return a new blocking link, and the stream that admitted the link (see `BlockingDialer`)."""
+        stream, offer = await self._open_stream(address, Purpose.CALLS)
+        try:
+            link = await asyncio.to_thread(SocketLink.connect, address, offer, self._tls, self._limits)
+            await stream.hand_over()
+        except (LinkBroken, RuntimeError) as error:  # RuntimeError: no thread can be started
+            await stream.abandon()
+            raise LinkBroken(str(error)) from None
+        return link, stream
+
+    async def _open_stream(self, address: str, purpose: Purpose) -> "tuple[DialedLink, str]":
+        """Open a gRPC stream, and return the stream with the node's offer of a direct connection, if any."""
         channel = open_channel(address, self._tls, self._limits)
         method = SERVICE + purpose.value
         # gRPC does not expose the task that waits for the end of a call, but `abandon` must await it. That task is
@@ -88,7 +111,7 @@ class GrpcDialer:
             metadata=direct.REQUEST_OFFER
         )
         recorder.end_soon()
-        link = DialedLink(channel, call, recorder.tasks)
+        link = DialedLink(channel, call, recorder.tasks, address)
         try:
             async with asyncio.timeout(self._timeout):
                 # The node sends its metadata at once, which confirms the connection before any frame is sent.
@@ -109,11 +132,9 @@ class GrpcDialer:
         except LinkBroken:
             await link.abandon()
             raise
-        if offer:
-            link.move_to(direct.connect(address, offer, self._tls, self._limits))
         self._links = [old_link for old_link in self._links if not old_link.has_ended]
         self._links.append(link)
-        return link
+        return link, offer
 
     async def call(self, address: str, method: str, request: bytes, *, timeout: float) -> bytes:
         """Make a unary call to `method`, such as "/raftlog.pb.Admin/Status", and return the encoded response.
@@ -155,14 +176,16 @@ class DialedLink:
         channel: grpc.aio.Channel,
         call: grpc.aio.StreamStreamCall[bytes, bytes],
         waiting: Collection[asyncio.Task[Any]] = (),
+        address: str = "",
     ) -> None:
         """Wrap an open gRPC call. `waiting` holds gRPC's internal task that waits for the call to end."""
+        self.address = address
         self._channel = channel
         self._call = call
         self._waiting = waiting
         self._writing = asyncio.Lock()
         self._reading = False
-        self._closed = False
+        self._closed = self._handed_over = False
         self._connecting: asyncio.Task[direct.DirectConnection] | None = None
         self._direct: direct.DirectConnection | None = None
         self._direct_out: direct.DirectConnection | None = None
@@ -174,6 +197,16 @@ class DialedLink:
         """Open a direct connection in the background, and use it once it is open. If that fails, stay on gRPC."""
         self._connecting = asyncio.create_task(connecting, name="direct connection")
         self._connecting.add_done_callback(self._on_connected)
+
+    async def hand_over(self) -> None:
+        """Tell the node that all frames travel on a `BlockingLink`. This stream then only needs to be closed."""
+        await self.send(direct.SWITCH)
+        self._handed_over = True
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether the link has an open direct connection."""
+        return self._direct is not None and not self._direct.close_reason
 
     def _on_connected(self, connecting: asyncio.Task[direct.DirectConnection]) -> None:
         with suppress(ConnectionError, asyncio.CancelledError):
@@ -228,6 +261,8 @@ class DialedLink:
             return
         self._closed = True
         try:
+            if self._handed_over:  # the node no longer reads this stream
+                return
             async with asyncio.timeout(_CLOSE_TIMEOUT):
                 async with self._writing:
                     if self._direct_out is not None:

@@ -70,6 +70,43 @@ class Dialer(Protocol):
         ...
 
 
+class BlockingLink(Protocol):
+    """A client's link that one thread at a time sends and receives on, without an event loop."""
+
+    def send(self, frame: bytes) -> None:
+        """Queue a frame, which `receive` writes while it waits."""
+        ...
+
+    def receive(self, timeout: float) -> bytes | None:
+        """Return the next frame, or None if no frame arrives within `timeout` seconds.
+
+        Raises:
+            LinkBroken: the link has ended.
+        """
+        ...
+
+    def shut_down(self) -> None:
+        """Make a waiting `receive` raise `LinkBroken`. Thread-safe."""
+        ...
+
+
+@runtime_checkable
+class BlockingDialer(Protocol):
+    """A dialer that can also open blocking links."""
+
+    def reaches_directly(self, address: str) -> bool:
+        """Return whether a link of this dialer has a direct connection to `address`. Thread-safe."""
+        ...
+
+    async def dial_blocking(self, address: str) -> tuple[BlockingLink, Link]:
+        """Return a new blocking link, and the stream that admitted the link. Closing the stream ends the link.
+
+        Raises:
+            LinkBroken: the node is unreachable, rejects the client, or offers no direct connection.
+        """
+        ...
+
+
 @runtime_checkable
 class AddressChecker(Protocol):
     """A dialer that can check addresses without dialing them."""

@@ -328,7 +328,7 @@ async def test_answered_calls_leave_no_memory_behind(cluster: FakeCluster, clien
     await client.call_many(Register.add, [("x",)] * 3_000)
     engine = client._started_engine()
     session = engine._sessions.current
-    assert (session.spread, session._answered_ahead) == (0, set())
+    assert (session.answered_below, session._unanswered) == (session.next_number, {})
     assert not engine._in_flight.calls
     assert engine._in_flight.bytes == 0
     assert not engine._deadlines._entries

@@ -1,0 +1,146 @@
+"""Blocking calls that are sent from the caller's thread, and their hand-over to the engine."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import patch
+
+import pytest
+
+from raftlog import BlockingClient, TlsFiles
+from raftlog.admin.certificates import Authority
+from raftlog.client import ClientLimits
+from raftlog.client.loop_thread import ClientThread
+from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.transport.client.link import LinkBroken
+from raftlog.transport.client.socket_link import SocketLink
+from statemachines.counter import Counter
+from statemachines.kv import KeyValue
+from tests.support.polling import wait_until
+from tests.support.servers import add_machine, member, member_of_all
+
+pytestmark = [pytest.mark.real, pytest.mark.medium]
+
+PATIENT = ClientLimits(silence_timeout=60, dial_timeout=60, spread=4)
+"""With this spread, a sequence number that is never released blocks the fourth command after it."""
+
+
+def wait_for_link(client):
+    (attempts,) = client._client._running_router().blocking_attempts.values()
+    wait_until(lambda: client.call(KeyValue.put, "warm", b"") and attempts._idle, interval=0.002)
+
+
+async def run(server, scenario, limits=PATIENT, **options):
+    def main():
+        with BlockingClient([server.advertised], deadline=60, limits=limits, **options) as client:
+            wait_for_link(client)
+            scenario(client)
+
+    await asyncio.to_thread(main)
+
+
+def increment(client, times=1):
+    return [client.call(KeyValue.increment, "n") for _ in range(times)]
+
+
+def lose_responses(error=None):
+    """Discard what arrives on blocking links, and then raise `error` if there is one."""
+    receive = SocketLink.receive
+
+    def lose(link, timeout):
+        if receive(link, timeout) is not None and error is not None:
+            raise error
+
+    return patch.object(SocketLink, "receive", lose)
+
+
+@pytest.fixture
+def node(tmp_path):
+    return member_of_all(tmp_path, KeyValue, {}, direct_port=0)
+
+
+def calls_stay_in_the_thread(client):
+    before, large = client.reflected, bytes(range(256)) * 3_900
+    with patch.object(ClientThread, "run", side_effect=AssertionError):
+        client.call(KeyValue.put, "large", large)
+        assert client.call(KeyValue.get, "large").value == large
+    assert client.reflected > before
+
+
+async def test_a_call_does_not_use_the_event_loop(node):
+    async with node as server:
+        await run(server, calls_stay_in_the_thread)
+
+
+async def test_mutual_tls_and_a_revoked_role(tmp_path):
+    authority, access = Authority(tmp_path), tmp_path / "access.toml"
+    authority.certify_node("n1", (), days=1)
+    authority.certify_client("shop", days=1)
+    access.write_text('[write]\nnames = ["shop"]')
+    node, shop = (
+        TlsFiles(tmp_path / "ca.pem", tmp_path / f"{name}.pem", tmp_path / f"{name}.key", mutual=True)
+        for name in ("n1", "shop")
+    )
+
+    def scenario(client):
+        calls_stay_in_the_thread(client)
+        access.write_text('[admin]\nnames = ["ops"]')
+        wait_until(lambda: isinstance(client.outcome(KeyValue.get, "warm"), CallFailed))
+        with pytest.raises(CallFailed, match="shop"):
+            client.call(KeyValue.get, "warm")
+
+    async with member(tmp_path / "data", KeyValue, tls=node, access=access, direct_port=0) as server:
+        await run(server, scenario, tls=shop)
+
+
+async def test_threads_share_one_session(node):
+    def scenario(client):
+        with ThreadPoolExecutor(8) as pool:
+            totals = [total for each in pool.map(increment, [client] * 8, [40] * 8) for total in each]
+        assert sorted(totals) == list(range(1, 321))
+
+    async with node as server:
+        await run(server, scenario)
+
+
+@pytest.mark.parametrize("error", [LinkBroken("cut"), None], ids=["broken", "silent"])
+async def test_a_command_whose_response_is_lost_is_applied_once(node, error):
+    def scenario(client):
+        with lose_responses(error):
+            assert increment(client) == [1]
+        wait_for_link(client)
+        assert increment(client, 5) == [2, 3, 4, 5, 6]
+
+    async with node as server:
+        await run(server, scenario, ClientLimits(ping_after=0.2, silence_timeout=1.0, spread=4))
+
+
+async def test_an_interrupt_leaves_the_session_usable(node):
+    def scenario(client):
+        with lose_responses(KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
+            increment(client)
+        assert increment(client, 5) == [2, 3, 4, 5, 6]
+
+    async with node as server:
+        await run(server, scenario)
+
+
+async def test_a_sent_command_is_unknown_after_its_deadline(node):
+    def scenario(client):
+        with lose_responses(), pytest.raises(CallUnknown, match="has not responded"):
+            client.options(deadline=0.1).call(KeyValue.put, "late", b"")
+        assert increment(client, 5) == [1, 2, 3, 4, 5]
+
+    async with node as server:
+        await run(server, scenario)
+
+
+async def test_a_call_is_routed_to_a_state_machine_that_was_added_meanwhile(node):
+    loop = asyncio.get_running_loop()
+
+    def scenario(client):
+        asyncio.run_coroutine_threadsafe(add_machine(server, "counter", Counter), loop).result()
+        for total in range(1, 41):
+            assert [client.call(Counter.add, 1), *increment(client)] == [total, total]
+
+    async with node as server:
+        await run(server, scenario)
