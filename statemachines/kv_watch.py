@@ -1,5 +1,12 @@
 """`Watch`, which streams the current values of keys and then every change, without gaps or duplicates.
 
+The current values are read in pages while writes continue. A watch handles that in one of two ways:
+
+- Iterating a `Watch` yields each page's values as they arrive, then single changes. `InitialScan` identifies the
+  changes that a page already included, so that the watch can skip them.
+- `Watch.batches` yields one consistent snapshot, built by `load_prefix`, then the changes of one command at a time.
+
+
 `raftlog kv watch` prints this stream.
 """
 

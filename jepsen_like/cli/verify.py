@@ -1,4 +1,8 @@
-"""The command `python -m jepsen_like verify`: repeats runs of a ledger, and compares their hashes."""
+"""The command `python -m jepsen_like verify`, which checks that recorded simulator runs are reproducible.
+
+A ledger is a JSON Lines file with the seed, result and trace hash of each run of a simulation campaign. The command
+runs the seeds again, and reports each run whose plan, result or trace hash differs.
+"""
 
 from collections.abc import Iterable
 from pathlib import Path

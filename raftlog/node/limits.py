@@ -6,7 +6,7 @@ from raftlog.core.settings import Settings
 
 
 class NodeLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """The limits on a node's memory use, apart from the state machine. `total` returns their sum.
+    """The limits on a node's memory use, apart from the state machine. `total` returns the bound for one group.
 
     Invariant: an entry is smaller than a log segment, and smaller than the largest message between nodes.
 

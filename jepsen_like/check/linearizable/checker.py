@@ -102,7 +102,7 @@ def check_linearizable(
 
     Raises:
         Malformed: a completion has no matching invocation.
-        Misused: the history has an operation or a value that the model does not support.
+        UnsupportedHistory: the history has an operation or a value that the model does not support.
     """
     return _Check(list(history), model() if isinstance(model, type) else model, budget, expired).result()
 

@@ -52,7 +52,7 @@ def members(result: Value, operation: Operation) -> Iterable[Value]:
     """Return the elements of an operation's result, treating None as empty.
 
     Raises:
-        Misused: the result is neither a collection nor None.
+        UnsupportedHistory: the result is neither a collection nor None.
     """
     if not isinstance(result, list | tuple | set | frozenset | None):
         raise UnsupportedHistory(f"expected a list of elements, found {result!r}: {operation}")

@@ -57,7 +57,7 @@ def check_list_append(history: Iterable[Event], *, consistency: str = "strict-se
         assert finding.verdict is Verdict.VALID, finding.kinds()
 
     Raises:
-        Misused: a value is not a list of micro-operations, or an element is appended to the same list twice.
+        UnsupportedHistory: a value is not a list of micro-operations, or an element is appended to the same list twice.
     """
     forbidden = CONSISTENCY[consistency]
     parsed = transactions(pair_events(list(history)))

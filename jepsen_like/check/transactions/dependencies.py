@@ -32,7 +32,7 @@ def versions(all_transactions: Sequence[Transaction]) -> Versions:
     """Infer the version order of every list from the transactions.
 
     Raises:
-        Misused: an element is appended to the same list twice.
+        UnsupportedHistory: an element is appended to the same list twice.
     """
     inferred = Versions()
     for transaction in all_transactions:

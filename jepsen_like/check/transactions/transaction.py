@@ -76,7 +76,7 @@ def _actions(value: Value) -> list[tuple[str, Key, Any]]:
     """Parse a transaction's value into micro-operations, each `("append" or "r", key, value)`.
 
     Raises:
-        Misused: the value is not a list of micro-operations, or a read returned neither a list nor nil.
+        UnsupportedHistory: the value is not a list of micro-operations, or a read returned neither a list nor nil.
     """
     if not isinstance(value, list | tuple):
         raise UnsupportedHistory(f"a transaction is a list of [append, k, v] and [r, k, list], not {value!r}")

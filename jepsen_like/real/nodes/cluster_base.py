@@ -54,7 +54,7 @@ class NodeCluster(Generic[N]):
 
 
 class RaftlogCluster(NodeCluster[N]):
-    """A base class for `Nodes` that run raftlog. Subclasses start and stop the nodes, and enter `operator`."""
+    """A base class for raftlog clusters. Subclasses start and stop the nodes, and open the admin client."""
 
     def __init__(self) -> None:
         self.applied: dict[GroupId, Index] = {}

@@ -78,7 +78,7 @@ def _age() -> Any:
     try:
         import pyrage
     except ImportError:
-        raise ArchiveError("encrypted archives need pyrage: pip install 'raftlog[encryption]'") from None
+        raise ArchiveError("encrypted archives need pyrage: pip install pyrage") from None
     return pyrage
 
 

@@ -199,9 +199,7 @@ class ObjectStore:
             import obstore.exceptions
             import obstore.store
         except ImportError:
-            raise ArchiveError(
-                "object storage needs obstore: pip install 'raftlog[object-storage]'"
-            ) from None
+            raise ArchiveError("object storage needs obstore: pip install obstore") from None
         parts = urlsplit(url)
         if parts.password or parts.query:
             raise ArchiveError(

@@ -6,4 +6,6 @@
 - `transfer`: leadership transfer.
 - `log_clock`: the timestamps of new entries.
 - `digest_comparison`, `state_comparison`: detection of diverged replicas, by running digests and by whole states.
+
+The commit index advances in `raftlog.core.roles.leader`.
 """

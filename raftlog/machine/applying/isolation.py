@@ -116,7 +116,7 @@ class Isolation:
         return self._run(self._shared, self._command_depth, work, args)
 
     def run_queries(self, work: Callable[..., R], *args: object) -> R:
-        """Run work that answers queries. The work may be abandoned, so it gets a context that nobody else enters."""
+        """Run queries in a copy of the `contextvars` context, which an abandoned query may never leave."""
         return self._run(self._shared.copy(), self._query_depth, work, args)
 
     def run(self, work: Callable[..., R], *args: object) -> R:

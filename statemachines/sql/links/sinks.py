@@ -1,7 +1,10 @@
-"""Sinks: tables that a link fills from a topic.
+"""The database side of a sink: a connector ("link") that copies a topic's records into a table.
 
-One command writes the rows, stores the rejected records and advances the topic position, so each record takes
-effect exactly once.
+The link's worker (`statemachines.topics.links.table_sink`) turns records into SQL and sends each batch as a
+`Delivery`. `deliver` writes the rows, stores the rejected records and advances the topic position in one command,
+so each record takes effect exactly once.
+
+`require_sink` returns the stored progress (`Sink`), and `refusals` lists the rejected records (`Refusal`).
 """
 
 import sqlite3

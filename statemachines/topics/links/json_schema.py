@@ -21,9 +21,7 @@ def compile_row_check(schema: str) -> Callable[[Any], str | None]:
         import jsonschema
         import referencing.exceptions
     except ImportError:
-        raise BadSchema(
-            "a JSON Schema needs the library jsonschema: pip install 'raftlog[jsonschema]'"
-        ) from None
+        raise BadSchema("a JSON Schema needs the library jsonschema: pip install jsonschema") from None
     try:
         document = msgspec.json.decode(schema, type=dict[str, Any])
         kind = jsonschema.validators.validator_for(document, default=jsonschema.Draft202012Validator)
