@@ -1,4 +1,10 @@
-"""The command `python -m jepsen_like mutants`: plants known bugs, and reports which oracle finds each."""
+"""The command `python -m jepsen_like mutants`: plants known bugs, and reports which oracle finds each.
+
+Each planted bug is a mutant. An oracle is a named check of a run, such as an invariant or `liveness`. A mutant is
+killed when one of its listed oracles fires on a seed that passes without the bug.
+
+This module selects the mutants and prints the results. `jepsen_like.mutants.campaign` evaluates the mutants.
+"""
 
 from collections.abc import Sequence
 from contextlib import nullcontext

@@ -1,4 +1,9 @@
-"""The command `python -m jepsen_like replay`: repeats one simulated run to compare its hash, print it or draw it."""
+"""The command `python -m jepsen_like replay`: repeats one simulated run to compare its hash, print it or draw it.
+
+The run's inputs (its plan) come from a seed or from a saved file. The same plan on the same build must give the
+same trace hash. `--again` compares the hash with a run in a second process, and `--ledger` with the file of results
+that `sim --ledger` wrote.
+"""
 
 from dataclasses import replace
 from pathlib import Path

@@ -1,4 +1,9 @@
-"""The command `python -m jepsen_like shrink`: minimizes a failing run, and saves its plan, trace and timeline."""
+"""The command `python -m jepsen_like shrink`: minimizes a failing run, and saves its plan, trace and timeline.
+
+A plan holds all inputs of one simulated run, such as its seed, settings and faults. The command tries smaller plans
+in a worker process, and accepts a plan only if the same check fails. The smallest plan is saved as JSON, and its
+events as text (the trace) and as an HTML page (the timeline).
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,4 +1,9 @@
-"""The command `python -m jepsen_like sim`: runs a campaign of many seeds and reports whether the campaign passed."""
+"""The command `python -m jepsen_like sim`: runs a campaign of many seeds and reports whether the campaign passed.
+
+A campaign simulates one cluster under faults for each seed. A campaign without failures is still invalid if its
+runs exercised too little, for example if they miss a coverage requirement (a gate). An optional file, the ledger,
+records every run, so that an interrupted campaign can be resumed.
+"""
 
 import itertools
 import time

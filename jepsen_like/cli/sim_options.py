@@ -1,4 +1,9 @@
-"""The command-line options that the simulation commands share, including those that select a plan."""
+"""The command-line options that the simulation commands share, including those that select a plan.
+
+A plan holds all inputs of one simulated run, such as its seed, settings and faults. `takes_plan` adds the options
+that generate a plan from a seed or load a plan from a file, and passes their values to the command as a
+`PlanChoice`. `reject_reserved_seed` keeps high seeds unused for later trials.
+"""
 
 import functools
 from collections.abc import Callable

@@ -1,4 +1,10 @@
-"""A mutation campaign: evaluates the mutants in parallel, and decides whether the oracles find enough of them."""
+"""A mutation campaign: evaluates the mutants in parallel, and decides whether the oracles find enough of them.
+
+A mutant is a deliberately planted bug. An oracle is a named check of a run, such as an invariant or `liveness`.
+
+`campaign` evaluates the mutants and returns a `MutationReport`. The report's `shortcomings` lists the missed
+requirements, such as a safety bug that no oracle found, or a seed that fails without a planted bug.
+"""
 
 import statistics
 from collections.abc import Callable, Sequence

@@ -1,4 +1,12 @@
-"""The definition of a mutant: a bug expressed as source edits, and the oracles that must find the bug."""
+"""The definition of a mutant: a bug expressed as source edits, and the oracles that must find the bug.
+
+An oracle is a named check of a run, such as an invariant or `liveness`. A mutant is killed when one of its listed
+oracles fires on a seed that passes without the bug.
+
+- `Mutant` is one entry of the TOML table of mutants.
+- `Edit` replaces text in the source of one function.
+- `Focus` selects the plans (the inputs of simulated runs) in which the bug can have an effect.
+"""
 
 import re
 from typing import Literal, TypeAlias

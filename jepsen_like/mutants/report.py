@@ -1,4 +1,9 @@
-"""Reports of mutation campaigns: text for a terminal, Markdown, and JSON."""
+"""Reports of mutation campaigns: text for a terminal, Markdown, and JSON.
+
+A mutation campaign plants bugs (mutants) one at a time, and records which check finds, or kills, each bug. `text`,
+`markdown` and `json` each report the result per mutant, the overall figures and the verdict. The reports also list
+the traps (known bugs of other Raft implementations) that require a mutant but have none.
+"""
 
 from collections.abc import Sequence
 from typing import Any, get_args

@@ -1,4 +1,11 @@
-"""The interface of a workload for real runs: a state machine, a generator of operations, and history checkers."""
+"""The interface of a workload for real runs: a state machine, a generator of operations, and history checkers.
+
+A real run tests a cluster of real processes instead of a simulated cluster.
+
+- `Workload` is the protocol: a workload generates and performs each `Request`, and checks the recorded history.
+- `MachineWorkload` is the base class for workloads in which each operation calls one state machine method.
+- `check_history` and `verdict_of` produce a `CheckerVerdict`, the result of one checker.
+"""
 
 from collections.abc import Iterable, Sequence
 from random import Random

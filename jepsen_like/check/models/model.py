@@ -1,4 +1,10 @@
-"""The base classes of models. A model specifies how an object behaves when its operations run one at a time."""
+"""The base classes of models. A model specifies how an object behaves when its operations run one at a time.
+
+- `Model` requires an `initial` state and a `step` method, which returns the next state, or `ILLEGAL` for an
+  impossible result. Optional members let the linearizability search skip work.
+- `KeyedModel` treats each key as a separate object.
+- `SequentialModel` derives `step` from a deterministic `apply` method.
+"""
 
 from collections.abc import Hashable, Iterator, Sequence
 from enum import Enum

@@ -1,4 +1,10 @@
-"""Measures how long clients waited for a successful call after each fault, and flags waits that were too long."""
+"""Measures how long clients waited for a successful call after each fault, and flags waits that were too long.
+
+- `with_waits` adds the waits to each fault, from the call times in `Successes`.
+- `waits_after_lost_leaders` and `waits_after_heals` select the waits that have a limit: after a leader died and
+  left a quorum, and after a fault ended. Both skip waits that overlap a second fault.
+- `late_waits` describes each wait over its limit, with the host's CPU pressure if that is known.
+"""
 
 from collections.abc import Iterator, Sequence
 from itertools import accumulate

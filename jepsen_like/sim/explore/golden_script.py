@@ -1,4 +1,10 @@
-"""Conversion of an explorer path into a golden script, so that a finding can be kept as a regression test."""
+"""Conversion of an explorer path into a golden script, so that a finding can be kept as a regression test.
+
+The explorer is the model checker, and a path is the sequence of actions that led to a violation. A golden script is
+a text scenario for a cluster, stored with its expected output (see `tests/golden`).
+
+`golden_script` converts a whole path. `ScriptWriter` performs each action and yields its script lines.
+"""
 
 from collections.abc import Iterator, Sequence
 

@@ -1,4 +1,11 @@
-"""The bounds of an exploration, and the named scopes of the `explore` command."""
+"""The bounds of an exploration, and the named scopes of the `explore` command.
+
+An exploration is a run of the model checker, which tries every order of events within a scope. A scope defines a
+small cluster and limits how often each kind of action, such as a crash, may happen.
+
+`Scope` holds these bounds, `InitialState` gives a node its initial log, term, vote and commit index, and `SCOPES`
+has the predefined scopes by name.
+"""
 
 from typing import Literal, TypeAlias
 

@@ -1,4 +1,11 @@
-"""Breadth-first search of a scope's states for the shortest path to a violation, and replay of such a path."""
+"""Breadth-first search of a scope's states for the shortest path to a violation, and replay of such a path.
+
+A scope defines a small cluster and limits how often each kind of action, such as a crash, may happen.
+
+- `Search` visits the reachable states, and checks liveness from a sample of them. Its `SearchReport` holds a
+  `Counterexample` if an invariant was violated.
+- `replay` performs a path of actions given as text, and returns the violation that the path leads to, if any.
+"""
 
 from array import array
 from collections.abc import Callable, Iterable, Iterator

@@ -1,4 +1,10 @@
-"""The safety checker of a simulated run, to which both tiers report each step of the cluster."""
+"""The safety checker of a simulated run, to which both tiers report each step of the cluster.
+
+A tier is a level of simulation: `core` runs bare Raft cores, and `node` runs whole nodes.
+
+`Checker` receives writes, syncs, crashes, messages, reads and applied entries, and raises `Violation` at the first
+step that breaks an invariant. Codes such as I2 name invariants in `jepsen_like.sim.invariants.catalog`.
+"""
 
 from collections.abc import Mapping, Sequence
 

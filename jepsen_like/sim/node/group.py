@@ -1,4 +1,10 @@
-"""The simulator's view of one Raft group across all nodes: its checker, committed log and state machine classes."""
+"""The simulator's view of one Raft group across all nodes: its checker, committed log and state machine classes.
+
+- `SimGroup` holds the group's invariant checker, which records the committed log. The record outlives the group, so
+  that the history of a removed group can still be checked.
+- `MachineClasses` tracks the classes that the state machine is upgraded through, and decides which class a starting
+  node may run.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -1,4 +1,10 @@
-"""Generates individual faults of each kind, and lists the kinds that each tier supports."""
+"""Generates individual faults of each kind, and lists the kinds that each tier supports.
+
+A tier is a level of simulation: `core` runs bare Raft cores, and `node` runs whole nodes.
+
+`draw_fault` chooses the targets, duration and other parameters of one fault at random. `FAULT_KINDS` lists the
+kinds by tier. A numbered duplicate, such as `crash-2`, makes a kind more likely to be chosen.
+"""
 
 from random import Random
 from typing import TypeAlias

@@ -1,4 +1,13 @@
-"""The commands that manage connectors: `raftlog topics follow`, `fill`, `links` and `unlink`."""
+"""The commands that manage connectors: `raftlog topics follow`, `fill`, `links` and `unlink`.
+
+A connector, called a link in the code, runs in the cluster and copies data between a topic and another state
+machine.
+
+- `follow` copies a table's rows and changes, or a state machine's events, to a topic.
+- `fill` writes a topic's records to a table.
+- `links` lists the connectors with their lag and errors.
+- `unlink` removes a connector, and keeps its topics and table.
+"""
 
 import time
 from collections.abc import Callable, Sequence

@@ -1,4 +1,12 @@
-"""Encodes row changes as Debezium change events: JSON records with `before`, `after`, `op` and `source`."""
+"""Encodes row changes as Debezium change events: JSON records with `before`, `after`, `op` and `source`.
+
+A link (a built-in connector) writes these events when it copies a table to a topic.
+
+- `Envelope` is the value of an event, and `Origin` is its `source` field.
+- `Layout` converts a row's captured values into a record key and a JSON row.
+- `encode_change` builds the records for one change, and omits the largest values if the records are too large.
+- `decode_envelope`, `key_names` and `from_json` read back what a link has written.
+"""
 
 import base64
 import hashlib

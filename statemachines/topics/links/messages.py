@@ -1,4 +1,11 @@
-"""Encodes and decodes complete Kafka records, with keys, values and headers, for links and the console."""
+"""Encodes and decodes complete Kafka records, with keys, values and headers, for links and the console.
+
+A link is a built-in connector that copies data between a topic and another state machine.
+
+`Message` is a record's content, and `StoredRecord` adds its partition and offset. `encode_batch` and `decode_batch`
+convert between records and Kafka's record batches. `partition_of` maps a key to a partition as Kafka's default
+partitioner does.
+"""
 
 from collections.abc import Iterator, Sequence
 from struct import unpack_from

@@ -1,4 +1,10 @@
-"""The simulated network of the core tier, which delays, loses, duplicates and reorders messages."""
+"""The simulated network of the core tier, which delays, loses, duplicates and reorders messages.
+
+The core tier is the simulator that runs bare Raft cores instead of whole nodes.
+
+A link is one direction of the connection between two nodes or clients. `LinkState` holds the cuts and delays of one
+link. `Network` owns all links, and schedules the arrival of each message in virtual time.
+"""
 
 from collections.abc import Iterable
 from random import Random

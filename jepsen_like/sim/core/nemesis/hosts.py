@@ -1,4 +1,9 @@
-"""The core-tier faults of a single host's process, clocks and disk. `Nemesis` calls one method for each fault."""
+"""The core-tier faults of a single host's process, clocks and disk. `Nemesis` calls one method for each fault.
+
+The core tier is the simulator that runs bare Raft cores instead of whole nodes. `Nemesis` is its fault injector.
+`HostFaults` crashes, upgrades, pauses and hangs processes, makes clocks drift or jump, and slows, stalls, fills,
+damages or wipes disks.
+"""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,9 @@
-"""The simulated cluster of the core tier, which starts, crashes, pauses and resumes nodes."""
+"""The simulated cluster of the core tier, which starts, crashes, pauses and resumes nodes.
+
+The core tier is the simulator that runs bare Raft cores instead of whole nodes. `Cluster` builds a new core from a
+node's durable state at each start, and decides which unsynced writes survive a crash. `Cluster` also damages and
+wipes disks, and hangs nodes: a hung node keeps running, but does not read the network.
+"""
 
 from collections import deque
 

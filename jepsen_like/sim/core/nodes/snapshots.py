@@ -1,4 +1,9 @@
-"""Snapshots in the core tier: taking, fetching and restoring them, and compacting the log."""
+"""Snapshots in the core tier: taking, fetching and restoring them, and compacting the log.
+
+The core tier is the simulator that runs bare Raft cores instead of whole nodes. A core does no I/O, so `Snapshots`
+does this work in virtual time and reports the results to the core. A crash drops unfinished work, a pause or a disk
+stall defers the work, and some fetches fail at random.
+"""
 
 from collections.abc import Callable, Sequence
 

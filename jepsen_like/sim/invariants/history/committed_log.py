@@ -1,4 +1,11 @@
-"""The cluster-wide record of written and committed entries, and of the states that applying them produced."""
+"""The cluster-wide record of written and committed entries, and of the states that applying them produced.
+
+- `CommittedLog` checks log matching (I3), and that snapshot metadata agrees with the committed log (I13).
+- `AppliedStates` compares the digests of replicas (I5) and snapshots (I13) at equal indexes, and checks that each
+  command takes effect once (I15).
+
+The codes in parentheses name invariants in `jepsen_like.sim.invariants.catalog`.
+"""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,12 @@
-"""Checks that span a whole run: one leader per term, one vote per node and term, and safe membership changes."""
+"""Checks that span a whole run: one leader per term, one vote per node and term, and safe membership changes.
+
+- `Leaders` checks that a term has at most one leader (I1), and that a deposed leader holds no lease (I16).
+- `Votes` remembers durable votes across crashes (I2), and checks that only voters request votes (E16).
+- `MembershipSteps` checks each new membership entry: when the leader creates the entry, whether consecutive quorums
+  intersect, and whether all members support the versions that the group adopts.
+
+The codes in parentheses name invariants in `jepsen_like.sim.invariants.catalog`.
+"""
 
 from jepsen_like.sim.disk_image import DiskImage
 from jepsen_like.sim.invariants import safety

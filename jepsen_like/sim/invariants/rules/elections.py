@@ -1,4 +1,11 @@
-"""Checks that a node gains and keeps leadership only with the consent of a majority (E4 to E23, Q1, R2, W10)."""
+"""Checks that a node gains and keeps leadership only with the consent of a majority.
+
+`ElectionRules` counts votes and contacts from the delivered messages, independently of the Raft core. The rules
+cover votes, pre-votes, terms and election timeouts (E4 to E23). A leader must also append an entry of its own term
+(R2), and step down if it loses contact with a majority (Q1) or if its disk stalls while a quorum is ahead (W10).
+
+The codes in parentheses name invariants in `jepsen_like.sim.invariants.catalog`.
+"""
 
 from collections import deque
 from collections.abc import Callable

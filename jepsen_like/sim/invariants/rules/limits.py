@@ -1,4 +1,11 @@
-"""Checks that nodes respect their resource limits: a leader's flow control (D4), and a full disk (D10)."""
+"""Checks that nodes respect their resource limits: a leader's flow control, and a full disk.
+
+- `LeaderLimits` checks the bytes in one append, in flight to a follower, and not yet applied (D4).
+- `DiskSpace` checks that a leader with a full disk proposes no commands and hands over leadership if possible, and
+  that a follower with a full disk accepts only the commands that fit into its reserve (D10).
+
+The codes in parentheses name invariants in `jepsen_like.sim.invariants.catalog`.
+"""
 
 from collections import deque
 from collections.abc import Sequence

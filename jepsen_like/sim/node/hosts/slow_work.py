@@ -1,4 +1,10 @@
-"""Makes a simulated node's commands and snapshots take virtual time, and counts its snapshot transfers."""
+"""Makes a simulated node's commands and snapshots take virtual time, and counts its snapshot transfers.
+
+- `CommandLatency` holds a host's active slow-command faults, which survive restarts of the node.
+- `SlowRunner` delays each slice of commands by that latency.
+- `SlowOffload` delays background work by a random duration while the node keeps running.
+- `ObservedBulk` is a snapshot transport that counts fetched pieces, and broken and resumed transfers.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence

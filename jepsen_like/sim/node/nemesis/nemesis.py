@@ -1,4 +1,11 @@
-"""Injects each fault of a plan at its scheduled time, and ends all faults before the recovery phase."""
+"""Injects each fault of a plan at its scheduled time, and ends all faults before the recovery phase.
+
+A plan holds all inputs of one simulated run, such as its seed, settings and faults. The recovery phase follows the
+faults, and checks that the cluster makes progress again.
+
+`Nemesis`, Jepsen's term for a fault injector, dispatches each fault by type in a simulation of whole nodes. A fault
+that cannot be injected when it comes due is counted as skipped.
+"""
 
 from collections import Counter
 from functools import partial
