@@ -36,7 +36,7 @@ class MutantLine(msgspec.Struct, frozen=True, kw_only=True):
     result: MutantResult = msgspec.field(name="hunted")
     clean_runs: int
     red: tuple[Run, ...] = ()
-    """The clean runs that failed."""
+    """The runs that failed although no mutant was planted."""
 
 
 class BadRecord(ValueError):

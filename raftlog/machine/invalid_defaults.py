@@ -3,9 +3,12 @@
 msgspec encodes such a default like any other value and then refuses to decode it, but it does not validate a default
 that it fills in for a missing field. So these defaults are omitted from the encoded data.
 
-Arguments are sent by position, so a client can only omit the last ones. That works with nodes of every release. A node
-accepts such a default before another argument only from feature level `FILLS_DEFAULTS` on: older logs contain such
-calls, which were rejected, and a replay or a replica of an earlier release has to reach the same state.
+`ForbiddenDefaults` encodes and decodes a method's arguments. `lenient_decoder` decodes results, errors and events.
+
+Arguments are positional, so a client can omit only trailing defaults. Nodes of every release accept the shortened
+call. A forbidden default that precedes another argument must be sent, and nodes accept that command only from
+feature level `FILLS_DEFAULTS` on. Older logs contain such commands, which were rejected, and replays and replicas
+of an earlier release must reach the same state.
 """
 
 from collections.abc import Callable, Sequence

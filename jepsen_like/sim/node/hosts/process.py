@@ -1,8 +1,11 @@
 """A node's process on a simulated host: opens the log, starts a real node, and serves clients.
 
-`Host` creates a `Process` for each start. Before opening the log, the process writes the operator's decisions to
-the data directory, as `raftlog skip` and `raftlog readdress` do, and reads them back as a real node does.
-`EventLog` copies the node's event log to the trace.
+`Host` creates a `Process` for each start.
+
+- `Process.run` joins the cluster if necessary, recovers the log, and serves until the process is stopped.
+- `apply_decisions` writes the files of `raftlog skip` and `raftlog readdress` before the log is opened.
+- `EventLog` copies the node's event log to the trace, and fails the run on a false report of divergence.
+- `run_links` runs the connectors of `statemachines.topics.links`.
 """
 
 import asyncio
