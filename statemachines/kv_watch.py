@@ -6,7 +6,6 @@ The current values are read in pages while writes continue. A watch handles that
   changes that a page already included, so that the watch can skip them.
 - `Watch.batches` yields one consistent snapshot, built by `load_prefix`, then the changes of one command at a time.
 
-
 `raftlog kv watch` prints this stream.
 """
 

@@ -116,9 +116,8 @@ async def _call(
     raise_if_denied(request[PERMIT].why_denied_within(role_for(method), machine.name))
     try:
         arguments = decode_arguments(method, content)
-        method.call.encode(
-            *arguments
-        )  # JSON holds values that a call cannot, such as integers beyond 64 bits
+        # JSON holds values that a call cannot, such as integers beyond 64 bits.
+        method.call.encode(*arguments)
         options = call_options(request, machine)
     except (TypeError, ValueError) as error:
         return _error_response(400, "failed", str(error))

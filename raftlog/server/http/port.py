@@ -315,9 +315,8 @@ async def _json_errors(
 
 def _error_response(request: web.Request, refused: HttpRefused) -> web.Response:
     is_typed = TYPED_ERRORS in request
-    message = (
-        str(refused).encode(errors="backslashreplace").decode()
-    )  # it may quote a header that is not UTF-8
+    # The message may quote a header that is not UTF-8.
+    message = str(refused).encode(errors="backslashreplace").decode()
     response = json_response(refused.body if is_typed else {"error": message}, refused.status)
     response.headers.update(refused.headers)
     if is_typed and refused.status == 503:
