@@ -3,7 +3,8 @@
 The peer and client wire formats create one `StructCodec` for each frame type.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import partial
 from types import NoneType
 from typing import Any, Generic, TypeAlias, TypeVar, get_args, get_type_hints
 
@@ -47,11 +48,15 @@ class StructCodec(Generic[T]):
         self._message = message
         # Sort the fields by how they are converted. Each tuple starts with the struct's name and the protobuf name.
         self._plain: list[tuple[str, str]] = []
-        self._nullable: list[tuple[str, str]] = []
         self._optional: list[tuple[str, str, _Nested, object]] = []
         """Fields that can be absent from the message, each with its nested codec and its default."""
         self._repeated: list[tuple[str, str, _Nested]] = []
         self._flat: list[tuple[str, StructCodec[Any]]] = []
+        self._readers: dict[object, tuple[str, Callable[[Any], object] | None]] = {}
+        """The struct's name for each protobuf field, and the function that converts its value, if it needs one."""
+        self._absent: dict[str, object] = {}
+        """The values of the fields that a message omits, unless the struct has the same default."""
+        self._required: list[tuple[str, str]] = []
         wire_fields = message.DESCRIPTOR.fields_by_name
         for name, kind, default in _fields(struct):
             if name in skip:
@@ -70,14 +75,22 @@ class StructCodec(Generic[T]):
                 if message_type is None
                 else StructCodec(inner, GetMessageClass(message_type), names=names)
             )
+            convert: Callable[[Any], object] | None = None if nested is None else nested.read
+            absent: object
             if field.is_repeated:
+                absent, convert = (), tuple if nested is None else partial(_read_repeated, nested)
                 self._repeated.append((name, wire, nested))
             elif field.has_presence:
-                self._optional.append((name, wire, nested, None if inner is not kind else default))
-            elif inner is not kind:
-                self._nullable.append((name, wire))
+                absent = None if inner is not kind else default
+                self._optional.append((name, wire, nested, absent))
             else:
+                absent = None if inner is not kind else field.default_value
                 self._plain.append((name, wire))
+            self._readers[field] = name, convert
+            if absent is msgspec.NODEFAULT:
+                self._required.append((name, wire))
+            elif absent != default:
+                self._absent[name] = absent
 
     def encode(self, value: T) -> bytes:
         """Serialize a struct as a protobuf message."""
@@ -104,10 +117,10 @@ class StructCodec(Generic[T]):
 
         Filling in place avoids the extra copy that building and assigning a nested message would make.
         """
+        message.SetInParent()  # a nested message must be present even if all its fields are zero
         for name, wire in self._plain:
-            setattr(message, wire, getattr(value, name))
-        for name, wire in self._nullable:
-            setattr(message, wire, getattr(value, name) or 0)
+            if field_value := getattr(value, name):
+                setattr(message, wire, field_value)
         for name, wire, nested, default in self._optional:
             if (field_value := getattr(value, name)) is None or field_value == default:
                 continue
@@ -132,21 +145,15 @@ class StructCodec(Generic[T]):
         Raises:
             BadFrame: a nested message is absent and has no default.
         """
-        for name, wire in self._plain:
-            fields[name] = getattr(message, wire)
-        for name, wire in self._nullable:
-            fields[name] = getattr(message, wire) or None
-        for name, wire, nested, default in self._optional:
-            if message.HasField(wire):
-                field_value = getattr(message, wire)
-                fields[name] = field_value if nested is None else nested.read(field_value)
-            elif default is msgspec.NODEFAULT:
+        # Most fields of most frames are absent, so visit only the fields that are present.
+        fields |= self._absent
+        for field, field_value in message.ListFields():
+            if (reader := self._readers.get(field)) is not None:
+                name, convert = reader
+                fields[name] = field_value if convert is None else convert(field_value)
+        for name, wire in self._required:
+            if name not in fields:
                 raise BadFrame(f"{message.DESCRIPTOR.name} comes without `{wire}`")
-            else:
-                fields[name] = default
-        for name, wire, nested in self._repeated:
-            rows = getattr(message, wire)
-            fields[name] = tuple(rows if nested is None else map(nested.read, rows))
         for name, flat in self._flat:
             fields[name] = flat.read(message)
         return self._struct(**fields)
@@ -164,6 +171,10 @@ def parse(kind: type[M], encoded: bytes) -> M:
         raise BadFrame(
             f"{len(encoded)} bytes are not a valid {kind.DESCRIPTOR.name} of this protocol: {error}"
         ) from None
+
+
+def _read_repeated(codec: StructCodec[T], messages: Collection[Message]) -> tuple[T, ...]:
+    return tuple(map(codec.read, messages))
 
 
 def _fields(struct: type) -> Iterator[tuple[str, Any, object]]:

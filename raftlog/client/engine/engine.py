@@ -388,6 +388,8 @@ class Engine:
         return self._queues.has_unsent()
 
     def next_frame(self, *, ping: bool) -> bytes | None:
+        if not (ping or self._queues.commands or self._queues.plain):
+            return None
         if fork_count() != self._forks_at_open:
             return None  # after a fork, the link and the session belong to the parent
         idle = not self._in_flight.calls
