@@ -15,7 +15,7 @@ from bench.host import describe_host
 from bench.processes import ChildFailed
 from bench.profiling import profile_tables
 from bench.report import Report, tables
-from bench.systems import DEFAULT_SYSTEMS, DIRECT, PROFILED_SYSTEMS, SYSTEMS, YARDSTICK
+from bench.systems import DEFAULT_SYSTEMS, DIRECT, PROFILED_SYSTEMS, SYSTEMS, TLS_SYSTEMS, YARDSTICK
 from bench.workload import READS, STANDARD, TRANSACTIONS, Span, Workload
 
 T = TypeVar("T")
@@ -33,6 +33,7 @@ class Selection(msgspec.Struct, frozen=True):
     span: Span
     syncs: int
     """Number of samples for each operation in `bench.floor`; 0 skips those measurements."""
+    tls: bool = False
 
 
 def measure(choice: Selection, directory: pathlib.Path) -> Report:
@@ -57,7 +58,9 @@ def measure(choice: Selection, directory: pathlib.Path) -> Report:
                     continue
                 try:
                     home = directory / f"{system}-{number}"
-                    for observed in system_run.measure_system(system, choice.workloads, choice.span, home):
+                    for observed in system_run.measure_system(
+                        system, choice.workloads, choice.span, home, tls=choice.tls
+                    ):
                         measures.append(RoundMeasure(system, number, observed))
                         progress.advance(f"round {number + 1}: {system}, {observed.measure.workload}")
                 except ChildFailed as failure:
@@ -77,7 +80,7 @@ def run_profiled(choice: Selection, directory: pathlib.Path, profiles: pathlib.P
     profiles.mkdir(parents=True, exist_ok=True)
     for system in choice.systems:
         for observed in system_run.measure_system(
-            system, choice.workloads, choice.span, directory / system, profiles
+            system, choice.workloads, choice.span, directory / system, profiles, tls=choice.tls
         ):
             yield f"{system}, {observed.measure.workload}"
 
@@ -93,6 +96,7 @@ def run_profiled(choice: Selection, directory: pathlib.Path, profiles: pathlib.P
 @click.option(
     "--seconds", type=click.FloatRange(0.2), help="Seconds per measurement (default 3; with --quick, 1)."
 )
+@click.option("--tls", is_flag=True, help="Use mutual TLS between all processes.")
 @click.option("--quick", is_flag=True, help="A short run, too noisy to quote.")
 @click.option(
     "--floor/--no-floor", "with_floor", default=True, help="Also measure the disk, gRPC and the codec alone."
@@ -110,6 +114,7 @@ def main(
     load: tuple[str, ...],
     rounds: int | None,
     seconds: float | None,
+    tls: bool,
     quick: bool,
     with_floor: bool,
     profile: pathlib.Path | None,
@@ -122,6 +127,10 @@ def main(
     with direct connections; if it is measured, the ratios are its own.
     """
     standard = PROFILED_SYSTEMS[:2] if profile else DEFAULT_SYSTEMS
+    if tls:
+        standard = tuple(name for name in standard if name in TLS_SYSTEMS)
+        if plain := set(only) & set(SYSTEMS) - set(TLS_SYSTEMS):
+            raise click.BadParameter(f"{min(plain)} has no TLS: choose from {', '.join(TLS_SYSTEMS)}")
     if profile and (strange := set(only) & set(SYSTEMS) - set(PROFILED_SYSTEMS)):
         raise click.BadParameter(
             f"{min(strange)} cannot be profiled: choose from {', '.join(PROFILED_SYSTEMS)}"
@@ -134,6 +143,7 @@ def main(
         rounds=rounds or (2 if quick else 5),
         span=Span(warm=0.5, seconds=seconds or (1.0 if quick else 3.0)),
         syncs=(_QUICK_SYNCS if quick else _SYNCS) if with_floor else 0,
+        tls=tls,
     )
     with scratch_directory(place) as directory:
         if not profile:

@@ -9,6 +9,7 @@ from contextlib import suppress
 from bench.process_group import ProcessGroup
 from bench.processes import START_SECONDS, Child, ChildFailed, python
 from bench.watched import LoopStall, read_gaps
+from raftlog import TlsFiles
 from raftlog.admin import Operator, Refused, StatusReply, Unreachable
 from raftlog.admin.bootstrap import initialise
 from raftlog.client.cluster_file import reserve_ports
@@ -49,7 +50,7 @@ class RaftlogNodes(ProcessGroup):
         for number, port in enumerate(reserve_ports(self._count), 1):
             self._start(f"n{number}", f"127.0.0.1:{port}")
         try:
-            self.addresses = self._leader_first(asyncio.run(initialise_cluster(tuple(self._nodes))))
+            self.addresses = self._leader_first(asyncio.run(initialise_cluster(tuple(self._nodes), self.tls)))
         except (Unreachable, Refused) as failure:
             raise ChildFailed(f"the nodes did not become a cluster: {failure}") from failure
 
@@ -77,15 +78,17 @@ class RaftlogNodes(ProcessGroup):
     def _start(self, name: str, address: str, *flags: str) -> None:
         home = self._directory / name
         arguments = ("serve", "--data-dir", str(home), "--listen", address, "--parent-fd", "0")
+        if (tls := self.tls) is not None:
+            flags += (f"--tls-ca={tls.ca}", f"--tls-cert={tls.cert}", f"--tls-key={tls.key}", "--tls-mutual")
         watch = ("bench.watched", str(self._directory / f"{name}.gaps")) if self._watched else ()
         command = python(*watch, "raftlog", *arguments, *self._flags, *flags, profile=self._profile_of(name))
         self._names[address] = name
         self._nodes[address] = Child(name, command, self._directory / f"{name}.stderr", self._source)
 
 
-async def initialise_cluster(addresses: tuple[str, ...]) -> str:
+async def initialise_cluster(addresses: tuple[str, ...], tls: TlsFiles | None = None) -> str:
     """Initialise the nodes as a cluster, wait for an election, and return the leader's address."""
-    async with Operator() as operator:
+    async with Operator(tls) as operator:
         for address in addresses:
             await wait_for_status(operator, address, lambda status: True)
         await initialise(operator, addresses)

@@ -15,6 +15,7 @@ import click
 
 from bench.process_group import ProcessGroup
 from bench.processes import START_SECONDS, Child, ChildFailed
+from raftlog import TlsFiles
 from raftlog.client.cluster_file import reserve_ports
 
 SOURCE = pathlib.Path(__file__).with_name("etcd_load.go")
@@ -111,18 +112,27 @@ class EtcdNodes(ProcessGroup):
             node.wait()
 
     def _start(self, name: str, address: str, peers: dict[str, int]) -> None:
-        urls = {peer: f"http://127.0.0.1:{port}" for peer, port in peers.items()}
-        flags = {
+        scheme = "https" if self.tls else "http"
+        urls = {peer: f"{scheme}://127.0.0.1:{port}" for peer, port in peers.items()}
+        flags: dict[str, object] = {
             "name": name,
             "data-dir": self._directory / name,
-            "listen-client-urls": f"http://{address}",
-            "advertise-client-urls": f"http://{address}",
+            "listen-client-urls": f"{scheme}://{address}",
+            "advertise-client-urls": f"{scheme}://{address}",
             "listen-peer-urls": urls[name],
             "initial-advertise-peer-urls": urls[name],
             "initial-cluster": ",".join(f"{peer}={url}" for peer, url in urls.items()),
             "logger": "zap",
             "log-level": "error",
         }
+        if (tls := self.tls) is not None:
+            files = {
+                "trusted-ca-file": tls.ca,
+                "cert-file": tls.cert,
+                "key-file": tls.key,
+                "client-cert-auth": "true",
+            }
+            flags |= {prefix + flag: value for prefix in ("", "peer-") for flag, value in files.items()}
         command = [*_dies_with_parent(), "etcd", *(f"--{flag}={value}" for flag, value in flags.items())]
         self._nodes[address] = Child(name, command, self._directory / f"{name}.stderr")
 
@@ -130,7 +140,7 @@ class EtcdNodes(ProcessGroup):
         until = time.monotonic() + START_SECONDS
         while time.monotonic() < until:
             for address in self._nodes:
-                status = _status(address)
+                status = _status(address, self.tls)
                 if status.get("leader", "0") == status.get("header", {}).get("member_id"):
                     return address
             time.sleep(0.05)
@@ -143,9 +153,13 @@ def _dies_with_parent() -> tuple[str, ...]:
     return ("setpriv", "--pdeathsig", "KILL") if shutil.which("setpriv") else ()
 
 
-def _status(address: str) -> dict[str, Any]:
+def _status(address: str, tls: TlsFiles | None) -> dict[str, Any]:
     """Return an etcd member's status, or an empty dict if the member does not respond."""
-    connection = http.client.HTTPConnection(address, timeout=1.0)
+    connection = (
+        http.client.HTTPConnection(address, timeout=1.0)
+        if tls is None
+        else http.client.HTTPSConnection(address, timeout=1.0, context=tls.client_context())
+    )
     try:
         connection.request("POST", "/v3/maintenance/status", "{}")
         status = json.loads(connection.getresponse().read())

@@ -5,6 +5,8 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"log"
@@ -28,6 +30,7 @@ type plan struct {
 	Addresses []string
 	Workloads []workload
 	Span      struct{ Warm, Seconds float64 }
+	TLS       []string
 }
 
 type measure struct {
@@ -52,7 +55,7 @@ func main() {
 		log.Fatal(err)
 	}
 	// All callers share one client and its connection, to the leader: its answers need no forwarding.
-	client, err := clientv3.New(clientv3.Config{Endpoints: todo.Addresses[:1], DialTimeout: 10 * time.Second})
+	client, err := clientv3.New(clientv3.Config{Endpoints: todo.Addresses[:1], DialTimeout: 10 * time.Second, TLS: mutualTLS(todo.TLS)})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -64,6 +67,24 @@ func main() {
 		}
 		fmt.Printf("measured %s\n", line)
 	}
+}
+
+// mutualTLS loads the files of the authority, the certificate and the key. Without files it returns nil.
+func mutualTLS(files []string) *tls.Config {
+	if len(files) == 0 {
+		return nil
+	}
+	authority, err := os.ReadFile(files[0])
+	if err != nil {
+		log.Fatal(err)
+	}
+	pair, err := tls.LoadX509KeyPair(files[1], files[2])
+	if err != nil {
+		log.Fatal(err)
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(authority)
+	return &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}}
 }
 
 // run puts one load on etcd and measures it. A failed call makes the figure void and ends the program.

@@ -15,6 +15,7 @@ from bench.raftlog_target import RaftlogTarget
 from bench.wire_client import WireClient
 from bench.workload import Span, Target, Window, Workload, run
 from bench.yardstick_client import YardstickClient
+from raftlog import TlsFiles
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -28,6 +29,8 @@ class Plan(msgspec.Struct, frozen=True):
     """A directory for the load generator's files, which does not exist yet."""
     profile: str | None = None
     """A file for a profile of the load generator itself."""
+    tls: tuple[str, ...] = ()
+    """The files of the authority, the certificate and the key, or none for plain connections."""
 
 
 class PrintingWindow(Window):
@@ -52,7 +55,8 @@ async def connect(plan: Plan) -> Target:
         case "yardstick":
             target: Target = YardstickClient(plan.addresses[0])
         case "raftlog" | "direct":
-            client = RaftlogTarget(plan.addresses)
+            ca, cert, key = map(pathlib.Path, plan.tls) if plan.tls else (None, None, None)
+            client = RaftlogTarget(plan.addresses, tls=TlsFiles(ca, cert, key) if ca else None)
             await client.open()
             target = client
         case "embedded":

@@ -4,6 +4,7 @@ import pathlib
 from typing import Self
 
 from bench.processes import Child, ChildFailed
+from raftlog import TlsFiles
 
 
 class ProcessGroup:
@@ -21,6 +22,8 @@ class ProcessGroup:
         """The processes by address."""
         self.addresses: tuple[str, ...] = ()
         """The addresses to which clients connect, the leader's first."""
+        self.tls: TlsFiles | None = None
+        """The files for mutual TLS between all processes, if the system supports TLS. Set them before `start`."""
 
     def start(self) -> None:
         """Start all processes, and set `addresses`."""

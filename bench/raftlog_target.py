@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from raftlog import Client, Level
+from raftlog import Client, Level, TlsFiles
 from raftlog.client.outcome import Ok
 from statemachines.kv import IfVersion, KeyValue, Put
 
@@ -11,9 +11,14 @@ class RaftlogTarget:
     """A `Target` backed by a `Client`. Any failed call ends the run."""
 
     def __init__(
-        self, addresses: Sequence[str], *, follow: bool = True, level: Level = Level.LINEARIZABLE
+        self,
+        addresses: Sequence[str],
+        *,
+        follow: bool = True,
+        level: Level = Level.LINEARIZABLE,
+        tls: TlsFiles | None = None,
     ) -> None:
-        self._client = Client(addresses, follow=follow, level=level)
+        self._client = Client(addresses, follow=follow, level=level, tls=tls)
         self._call = self._client.call
 
     async def open(self) -> None:

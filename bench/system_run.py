@@ -9,6 +9,8 @@ from bench.process_group import ProcessGroup
 from bench.processes import Child, ChildFailed
 from bench.systems import SYSTEMS
 from bench.workload import Span, Workload
+from raftlog import TlsFiles
+from raftlog.admin.certificates import Authority
 
 
 def measure_system(
@@ -17,6 +19,8 @@ def measure_system(
     span: Span,
     home: pathlib.Path,
     profiles: pathlib.Path | None = None,
+    *,
+    tls: bool = False,
 ) -> Iterator[Observed]:
     """Start a system's nodes in `home`, yield a measurement for each workload, and stop the nodes.
 
@@ -29,7 +33,12 @@ def measure_system(
     workloads = tuple(workload for workload in workloads if isinstance(workload, SYSTEMS[system].loads))
     if not workloads:
         raise ChildFailed("its client supports none of these workloads")
-    with SYSTEMS[system].start(home, profiles) as nodes:
+    nodes = SYSTEMS[system].start(home, profiles)
+    if tls:
+        authority = Authority(home / "certificates")
+        issued = authority.certify_node("bench", (), days=1)
+        nodes.tls = TlsFiles(authority.cert, issued.cert, issued.key)
+    with nodes:
         yield from measure_workloads(system, nodes, workloads, span, home, profiles)
         nodes.stop()
 
@@ -54,6 +63,7 @@ def measure_workloads(
         span=span,
         home=str(home / "load"),
         profile=str(profiles / f"{system}-client.prof") if profiles else None,
+        tls=tuple(map(str, nodes.tls.paths)) if nodes.tls else (),
     )
     with Child("the load generator", SYSTEMS[system].load(plan), home / "load.stderr") as load:
         processes = {SYSTEMS[system].load_role: load.pid, **nodes.processes}

@@ -60,7 +60,9 @@ SYSTEMS = {
     "wire": System(RaftlogNodes, loads=(Callers, Bulk)),
 }
 """The systems by name, in the order of measurement."""
-DEFAULT_SYSTEMS = tuple(name for name in SYSTEMS if name not in (DIRECT, "embedded", "wire"))
+DEFAULT_SYSTEMS = tuple(name for name in SYSTEMS if name not in ("embedded", "wire"))
 """The systems that are measured when `--only` is not given."""
+TLS_SYSTEMS = ("raftlog", DIRECT, "etcd")
+"""The systems that `--tls` supports."""
 PROFILED_SYSTEMS = (YARDSTICK, "raftlog", "wire", DIRECT)
 """The systems that `--profile` supports."""

@@ -9,6 +9,8 @@ import asyncio
 import statistics
 import tempfile
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TypeAlias
 
@@ -25,18 +27,48 @@ MESSAGES, BYTES, PARTITIONS = 1_000_000, 100, 3
 SINGLE_MESSAGES = 500
 KEYS, SEGMENT = 10_000, 8 << 20
 _SECONDS = 120
+_ROUNDS = 5
 Settings: TypeAlias = dict[str, str | int | float | bool]
 
 
 async def main() -> None:
-    """Start the nodes, measure, and print a table."""
+    """Start a cluster without and a cluster with direct ports, measure, and print the results."""
+    async with running_cluster() as cluster:
+        async with running_cluster("--direct-port", "0") as direct:
+            await asyncio.to_thread(compare_small_batches, cluster, direct)
+        await asyncio.to_thread(measure, ",".join(cluster.front_ends))
+        async with Client(cluster.addresses) as client:
+            await compact({"bootstrap.servers": ",".join(cluster.front_ends)}, client)
+
+
+@asynccontextmanager
+async def running_cluster(*flags: str) -> AsyncIterator[LocalCluster]:
+    """Run three nodes with topics, and with more flags for `raftlog serve`."""
     with tempfile.TemporaryDirectory() as directory:
         (port,) = reserve_ports(1)
-        async with LocalCluster(Path(directory), nodes=3, machine=MACHINE, front_end_port=port) as cluster:
+        async with LocalCluster(
+            Path(directory), nodes=3, machine=MACHINE, front_end_port=port, flags=flags
+        ) as cluster:
             await cluster.until_serving()
-            await asyncio.to_thread(measure, ",".join(cluster.front_ends))
-            async with Client(cluster.addresses) as client:
-                await compact({"bootstrap.servers": ",".join(cluster.front_ends)}, client)
+            yield cluster
+
+
+def compare_small_batches(plain: LocalCluster, direct: LocalCluster) -> None:
+    """Produce batches of 16 kB, the default of Java's client, to both clusters in alternating rounds."""
+    brokers: list[Settings] = [
+        {"bootstrap.servers": ",".join(cluster.front_ends)} for cluster in (plain, direct)
+    ]
+    for admin in map(AdminClient, brokers):
+        admin.create_topics([NewTopic("small", PARTITIONS)])["small"].result(_SECONDS)
+    count = MESSAGES // _ROUNDS
+    rates = [
+        [count / produce({**settings, "batch.size": 16384}, "small", count=count) for settings in brokers]
+        for _ in range(_ROUNDS)
+    ]
+    print(
+        f"batches of 16 kB: {statistics.median(rate for rate, _ in rates):,.0f} messages a second, and "
+        f"{statistics.median(direct_rate / rate for rate, direct_rate in rates):.2f} times as many with direct ports"
+    )
 
 
 def measure(addresses: str) -> None:
@@ -72,13 +104,15 @@ async def compact(brokers: Settings, client: Client) -> None:
     )
 
 
-def produce(brokers: Settings, topic: str = "many", keys: int = 0) -> float:
-    """Produce `MESSAGES` messages, and return the seconds until all are acknowledged."""
+def produce(brokers: Settings, topic: str = "many", keys: int = 0, count: int = MESSAGES) -> float:
+    """Produce `count` messages, and return the seconds until all are acknowledged."""
     producer = Producer(
         {**brokers, "enable.idempotence": True, "linger.ms": 5, "queue.buffering.max.messages": MESSAGES}
     )
+    producer.produce(topic, bytes(BYTES), "0")  # connecting and getting a producer id are not measured
+    producer.flush(_SECONDS)
     value, began = bytes(BYTES), time.perf_counter()
-    for number in range(MESSAGES):
+    for number in range(count):
         producer.produce(topic, value, str(number % keys) if keys else None)
         if number % 1000 == 0:
             producer.poll(0)

@@ -1,137 +1,190 @@
-"""`python -m bench.transactions`: run the same SQLAlchemy transactions on raftlog and on other databases."""
+"""`python -m bench.transactions`: run the same SQLAlchemy transactions on raftlog and on a replicated PostgreSQL."""
 
 import pathlib
 import statistics
-import threading
-import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from typing import NamedTuple
 
 import click
 import msgspec
-from sqlalchemy import Connection, Engine, create_engine, text
+from sqlalchemy import Engine, create_engine, make_url
 
+from bench import postgres, transaction_load
 from bench.cluster import RaftlogNodes
-from bench.command import command, directory_option, json_option, print_result, scratch_directory, table
-from statemachines.sql import dbapi
+from bench.command import (
+    ProgressBar,
+    command,
+    directory_option,
+    json_option,
+    print_result,
+    scratch_directory,
+    table,
+)
+from bench.processes import START_SECONDS, Child, ChildFailed
+from bench.transaction_load import Counts
 
-_ROWS = 100
+_HERE = pathlib.Path(__file__).parent.parent
+_PROCESSES = 4
+"""The number of client processes among which concurrent callers are divided."""
 
-
-def _write(db: Connection, caller: int) -> None:
-    db.execute(text("update bench set n = n + 1 where id = :id"), {"id": caller})
-
-
-def _read_and_write(db: Connection, caller: int) -> None:
-    for id in (caller, caller + 1, caller + 2):
-        db.execute(text("select n from bench where id = :id"), {"id": id}).one()
-    _write(db, caller)
-    _insert(db, caller)
-
-
-def _insert(db: Connection, caller: int) -> None:
-    db.execute(text("insert into bench_log (n) values (:n)"), {"n": caller})
-
-
-def _write_one_row(db: Connection, _: int) -> None:
-    _write(db, 1)
-
-
-LOADS: dict[str, tuple[int, Callable[[Connection, int], None]]] = {
-    "one write": (1, _write),
-    "three reads, two writes": (1, _read_and_write),
-    "64 callers insert into one table": (64, _insert),
-    "64 callers change one row": (64, _write_one_row),
+LOADS: dict[str, tuple[int, Callable[[Engine, int], None]]] = {
+    "one write": (1, transaction_load.write),
+    "20 selects": (1, transaction_load.select_twenty),
+    "insert": (64, transaction_load.insert),
+    "ORM add and commit": (64, transaction_load.add_object),
+    "three reads, two writes": (64, transaction_load.read_and_write),
+    "one contended row": (64, transaction_load.write_one_row),
+    "1 % broken keys": (64, transaction_load.break_some_keys),
 }
 """The workloads by label: the number of concurrent callers, and the transaction that each repeats."""
+DATABASES = ("postgres", "raftlog", "direct")
 
 
 class Row(msgspec.Struct, frozen=True):
-    """The results of one workload on one database."""
+    """The results of one workload on one database, as medians of the rounds."""
 
     load: str
     database: str
     rate: float
     """Transactions per second."""
+    ratio: float
+    """The rate divided by the first database's rate in the same round."""
     p50_ms: float
     longest_ms: float
     refused: int
-    """Number of transactions rejected because of a conflict."""
+    """Number of transactions rejected because of a conflict, in all rounds."""
 
 
-def measure(engine: Engine, load: str, seconds: float) -> Row:
-    """Run the workload named `load` for `seconds`, and return its results."""
+class Target(NamedTuple):
+    """A running database and its client processes."""
+
+    name: str
+    engine: Engine
+    clients: Sequence[Child]
+
+
+def measure(target: Target, load: str, seconds: float) -> Counts:
+    """Run the workload named `load` once, on new tables."""
     callers, work = LOADS[load]
-    times, refused = list[float](), list[Exception]()
-    until = time.monotonic() + seconds
-
-    def call(caller: int) -> None:
-        while (begun := time.monotonic()) < until:
-            try:
-                with engine.begin() as db:
-                    work(db, caller)
-            except Exception as error:
-                if not dbapi.is_conflict(error):
-                    raise
-                refused.append(error)
-            else:
-                times.append(time.monotonic() - begun)
-
-    threads = [threading.Thread(target=call, args=(caller,)) for caller in range(1, callers + 1)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    p50, longest = statistics.median(times) * 1000, max(times) * 1000
-    return Row(load, engine.url.get_backend_name(), len(times) / seconds, p50, longest, len(refused))
+    transaction_load.create_tables(target.engine, deferred_key=work is transaction_load.break_some_keys)
+    clients = target.clients[:callers]
+    threads = callers // len(clients)
+    for number, client in enumerate(clients):
+        client.write_line(f"{work.__name__} {1 + number * threads} {threads} {seconds}")
+    for client in clients:
+        client.expect("ready")
+    for client in clients:
+        client.write_line("")
+    total = Counts()
+    for client in clients:
+        counts = msgspec.json.decode(client.expect("measured", START_SECONDS + seconds), type=Counts)
+        total.latencies += counts.latencies
+        total.conflicts += counts.conflicts
+    if not total.latencies:
+        raise ChildFailed(f"{target.name} ended no transaction in {seconds:g} s: increase --seconds")
+    return total
 
 
-@contextmanager
-def prepared(url: str) -> Iterator[Engine]:
-    """Recreate the benchmark's tables in the database at `url`, and yield an engine for that database."""
-    engine = create_engine(url, pool_size=64)
-    with engine.begin() as db:
-        for name in ("bench", "bench_log"):
-            db.execute(text(f"drop table if exists {name}"))
-        db.execute(text("create table bench (id integer primary key, n integer)"))
-        serial = "serial" if engine.name == "postgresql" else "integer"
-        db.execute(text(f"create table bench_log (id {serial} primary key, n integer)"))
-        for id in range(1, _ROWS + 1):
-            db.execute(text("insert into bench values (:id, 0)"), {"id": id})
-    try:
-        yield engine
-    finally:
-        engine.dispose()
+def compare(targets: Sequence[Target], load: str, rounds: int, seconds: float) -> list[Row]:
+    """Run a workload on the databases in alternating rounds, and return one row per database."""
+    measured = [[measure(target, load, seconds) for target in targets] for _ in range(rounds)]
+    rows = []
+    for at, target in enumerate(targets):
+        latencies = [latency for counts in measured for latency in counts[at].latencies]
+        rows.append(
+            Row(
+                load,
+                target.name,
+                rate=statistics.median(len(counts[at].latencies) / seconds for counts in measured),
+                ratio=statistics.median(
+                    len(counts[at].latencies) / len(counts[0].latencies) for counts in measured
+                ),
+                p50_ms=statistics.median(latencies) * 1000,
+                longest_ms=max(latencies) * 1000,
+                refused=sum(len(counts[at].conflicts) for counts in measured),
+            )
+        )
+    return rows
+
+
+def start(stack: ExitStack, name: str, place: pathlib.Path | None, source: pathlib.Path = _HERE) -> Target:
+    """Start a database and its clients with the code of `source`. If `name` is a URL, start only the clients."""
+    directory = stack.enter_context(scratch_directory(place))
+    if "://" in name:
+        url, name = name, make_url(name).get_backend_name()
+    elif name == "postgres":
+        url = stack.enter_context(postgres.replicated_postgres(directory))
+    else:
+        flags = ["--machine", "statemachines.sql:Sql", *(["--direct-port", "0"] if name == "direct" else [])]
+        nodes = stack.enter_context(RaftlogNodes(directory, flags=flags, source=source))
+        url = "raftlog:///?" + "&".join(f"host={address}" for address in nodes.addresses)
+    client = [sys.executable, transaction_load.__file__, url]
+    clients = [
+        stack.enter_context(
+            Child(f"a client of {name}", client, directory / f"client{number}.stderr", source)
+        )
+        for number in range(_PROCESSES)
+    ]
+    engine = create_engine(url)
+    stack.callback(engine.dispose)
+    return Target(name, engine, clients)
 
 
 @command()
 @click.argument("urls", nargs=-1)
-@click.option("--seconds", type=click.FloatRange(0, min_open=True), default=5.0, show_default=True)
+@click.option("--only", multiple=True, type=click.Choice(DATABASES), help="One database; may be repeated.")
+@click.option("--load", multiple=True, type=click.Choice(list(LOADS)), help="One load; may be repeated.")
+@click.option(
+    "--against",
+    type=click.Path(exists=True, file_okay=False, path_type=pathlib.Path),
+    help="Also measure the nodes and the driver of this checkout, over gRPC.",
+)
+@click.option("--rounds", type=click.IntRange(1), default=5, show_default=True)
+@click.option("--seconds", type=click.FloatRange(0, min_open=True), default=2.0, show_default=True)
 @directory_option
 @json_option
-def main(urls: tuple[str, ...], seconds: float, place: pathlib.Path | None, wants_json: bool) -> None:
-    """Transactions per second on three nodes, and on the databases at URLS, such as postgresql+psycopg://localhost/test."""
+def main(
+    *,
+    urls: tuple[str, ...],
+    only: tuple[str, ...],
+    load: tuple[str, ...],
+    against: pathlib.Path | None,
+    rounds: int,
+    seconds: float,
+    place: pathlib.Path | None,
+    wants_json: bool,
+) -> None:
+    """Transactions per second on three nodes, without and with direct ports, and on PostgreSQL.
+
+    PostgreSQL has one synchronous standby, and runs at read committed. URLS name more databases, such as
+    postgresql+psycopg://localhost/test, in which the tables bench and bench_log are replaced.
+    """
+    names = [*(only or DATABASES), *urls]
+    if "postgres" in names and (needs := postgres.missing_packages()):
+        click.echo(f"PostgreSQL is not measured, because it is not installed: {needs}", err=True)
+        names.remove("postgres")
     rows = list[Row]()
-    with (
-        scratch_directory(place) as directory,
-        RaftlogNodes(directory, flags=("--machine", "statemachines.sql:Sql")) as nodes,
-    ):
-        hosts = "&".join(f"host={address}" for address in nodes.addresses)
-        for load in LOADS:
-            for url in (f"raftlog:///?{hosts}", *urls):
-                with prepared(url) as engine:
-                    rows.append(measure(engine, load, seconds))
-    names = ("load", "database", "per second", "p50 ms", "longest ms", "refused")
-    shown = table("transactions", names[:2], names[2:])
+    try:
+        with ExitStack() as stack, ProgressBar() as progress:
+            progress.begin("the databases", len(load or LOADS))
+            targets = [start(stack, name, place) for name in names]
+            if against is not None:
+                targets.append(start(stack, "checkout", place, against))
+            for label in load or LOADS:
+                rows += compare(targets, label, rounds, seconds)
+                progress.advance(label)
+    except ChildFailed as failure:
+        raise click.ClickException(str(failure)) from failure
+    shown = table(
+        "transactions",
+        ("load", "database"),
+        ("callers", "per second", "ratio", "p50 ms", "longest ms", "conflicts"),
+    )
     for row in rows:
-        shown.add_row(
-            row.load,
-            row.database,
-            f"{row.rate:,.0f}",
-            f"{row.p50_ms:.1f}",
-            f"{row.longest_ms:.0f}",
-            str(row.refused),
-        )
+        figures = f"{row.rate:,.0f}", f"{row.ratio:.2f}", f"{row.p50_ms:.1f}", f"{row.longest_ms:.0f}"
+        shown.add_row(row.load, row.database, str(LOADS[row.load][0]), *figures, str(row.refused))
     print_result(rows, [shown], wants_json=wants_json)
 
 
