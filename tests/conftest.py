@@ -8,6 +8,7 @@ import sys
 from importlib import import_module
 
 import pytest
+import uvloop
 from hypothesis import settings
 
 from raftlog.checks.diagnosis import shrinker
@@ -56,8 +57,15 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     if not inspect.iscoroutinefunction(test) or pyfuncitem.get_closest_marker("asyncio"):
         return None
     run = run_in_virtual_time if pyfuncitem.get_closest_marker("virtual_time") else asyncio.run
+    run = pyfuncitem.funcargs.get("both_event_loops", run)
     run(test(**{name: pyfuncitem.funcargs[name] for name in inspect.signature(test).parameters}))
     return True
+
+
+@pytest.fixture(params=[asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def both_event_loops(request):
+    """Run an `async def` test on asyncio's loop and on uvloop, which `raftlog serve` uses. Their transports differ."""
+    return request.param
 
 
 @pytest.fixture

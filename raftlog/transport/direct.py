@@ -346,9 +346,12 @@ class DirectPort:
         with suppress(OSError):  # includes timeouts and TLS errors
             try:
                 async with asyncio.timeout(self._limits.handshake_timeout):
-                    _, connection = await asyncio.get_running_loop().connect_accepted_socket(
-                        lambda: DirectConnection(self._limits, _TICKET_BYTES), accepted, ssl=self._tls
+                    # With TLS, uvloop returns its own protocol object instead of the factory's.
+                    protocol = DirectConnection(self._limits, _TICKET_BYTES)
+                    await asyncio.get_running_loop().connect_accepted_socket(
+                        lambda: protocol, accepted, ssl=self._tls
                     )
+                    connection = protocol
                     offer = self._offers.get(await connection.receive() or b"")
                 if offer and offer.connection is None and (connection.has_certificate or not self._mutual):
                     connection.max_frame_bytes = self._limits.message_bytes

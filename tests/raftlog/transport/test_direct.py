@@ -30,7 +30,7 @@ from tests.raftlog.transport.peer.transport_contract import CLUSTER, LIMITS
 from tests.support.polling import until
 from tests.support.servers import member, options
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.usefixtures("both_event_loops")]
 
 HERE = Address("127.0.0.1", 0)
 END = b"\xff" * 4
