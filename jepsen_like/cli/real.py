@@ -1,6 +1,7 @@
 """The command `python -m jepsen_like real`: one run on real processes, or a matrix of them."""
 
 import asyncio
+import shutil
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Literal
@@ -76,6 +77,14 @@ ALL = "all"
 )
 @click.option("--direct", is_flag=True, help="Give each node a direct port; needs --network packets.")
 @click.option(
+    "--cut-direct-only", is_flag=True, help="Make partitions block only the direct ports; needs --direct."
+)
+@click.option(
+    "--old-release",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    help="Run the even-numbered nodes from this checkout of an earlier release.",
+)
+@click.option(
     "--compose",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Run the nodes in the containers of this Compose file: the docker-compose.yml of a checkout.",
@@ -108,6 +117,8 @@ def real(
     rate: float,
     network: Literal["streams", "packets"],
     direct: bool,
+    cut_direct_only: bool,
+    old_release: Path | None,
     compose: Path | None,
     at_once: int,
     directory: Path,
@@ -126,6 +137,14 @@ def real(
         raise click.UsageError(
             "direct connections would bypass the proxies that inject faults: add --network packets"
         )
+    if cut_direct_only and not (direct and shutil.which("nft")):
+        raise click.UsageError(
+            "--cut-direct-only needs --direct, and the command nft from the package nftables"
+        )
+    if old_release and compose:
+        raise click.UsageError("with --compose all nodes run one image: remove --old-release")
+    if old_release and not (old_release / "raftlog" / "__init__.py").exists():
+        raise click.UsageError(f"{old_release} is not a checkout of raftlog")
     if network == "packets":
         try:
             check_namespace_support()
@@ -152,6 +171,8 @@ def real(
             broken=broken or "",
             network=network,
             direct=direct,
+            cut_direct_only=cut_direct_only,
+            old_release=str(old_release or ""),
             compose="" if compose is None else str(compose),
         )
         for workload in _expand_all(workloads, [name for name in WORKLOADS if name not in OVER_HTTP])

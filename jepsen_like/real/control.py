@@ -11,6 +11,9 @@ import msgspec
 
 from jepsen_like.faults import DiskFails, DiskFull, DiskSlow, DiskStall, Drift, Failpoint, WallJump
 
+DIRECT_PORT = 7002
+"""The direct port of every node that has a direct port. Such a node has its own network namespace."""
+
 ProcessFault: TypeAlias = DiskStall | DiskSlow | DiskFull | DiskFails | WallJump | Drift | Failpoint
 """A fault that a node process injects into itself."""
 

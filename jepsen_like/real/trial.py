@@ -29,6 +29,10 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
     """How the network between nodes is emulated: TCP proxies (`streams`) or a packet switch (`packets`)."""
     direct: bool = False
     """Whether each node has a direct port. Needs the network `packets`."""
+    cut_direct_only: bool = False
+    """Whether partitions block only the direct ports. Needs `direct`."""
+    old_release: str = ""
+    """The checkout that the even-numbered nodes run, or an empty string if all nodes run this build."""
     compose: str = ""
     """The Compose file that defines the nodes' containers, or an empty string to run nodes as local processes."""
 

@@ -104,6 +104,19 @@ class Namespace:
         """The command prefix that runs a process in the namespace. `nsenter` execs the command, so the pid is kept."""
         return ("nsenter", f"--net=/proc/{self._holder.pid}/ns/net", "--")
 
+    async def drop_client_packets(self, port: int, *, incoming: bool, outgoing: bool) -> None:
+        """Replace the namespace's firewall rules, to drop packets between clients and a TCP port of the node."""
+        await _run_script(
+            (*self.within, "nft", "-f", "-"),
+            "`nft` could not set the rules of a namespace",
+            "add table ip lab",
+            "flush table ip lab",
+            "add chain ip lab incoming { type filter hook input priority 0; }",
+            "add chain ip lab outgoing { type filter hook output priority 0; }",
+            f"add rule ip lab incoming iifname clients tcp dport {port} drop" if incoming else "",
+            f"add rule ip lab outgoing oifname clients tcp sport {port} drop" if outgoing else "",
+        )
+
     async def _configure_devices(self) -> None:
         """Set up the devices, addresses and routes."""
         client_device, peer_device = f"{self._name}c", f"{self._name}p"
@@ -139,9 +152,11 @@ def _open_tun(name: str) -> int:
 
 async def _ip(within: Sequence[str], *lines: str) -> None:
     """Run `ip` commands as a batch, in the namespace that the command prefix `within` selects."""
-    process = await asyncio.create_subprocess_exec(
-        *within, "ip", "-batch", "-", stdin=PIPE, stdout=PIPE, stderr=PIPE
-    )
+    await _run_script((*within, "ip", "-batch", "-"), "`ip` could not connect a namespace", *lines)
+
+
+async def _run_script(command: Sequence[str], failure: str, *lines: str) -> None:
+    process = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE, stderr=PIPE)
     _, errors = await process.communicate("\n".join(lines).encode() + b"\n")
     if process.returncode:
-        raise NoNamespaces(f"`ip` could not connect a namespace: {errors.decode(errors='replace').strip()}")
+        raise NoNamespaces(f"{failure}: {errors.decode(errors='replace').strip()}")

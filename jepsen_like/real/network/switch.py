@@ -7,6 +7,8 @@ switch therefore does not need netem, which many kernels are built without.
 import asyncio
 import math
 import os
+import socket
+import struct
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
@@ -15,6 +17,7 @@ from pathlib import Path as File
 from random import Random
 
 from jepsen_like.faults.links import Link
+from jepsen_like.real.control import DIRECT_PORT
 from jepsen_like.real.network.namespace import MTU, Namespace, check_namespace_support
 from jepsen_like.real.network.path import LinkPath
 
@@ -84,7 +87,34 @@ class Switch:
             # Forward only IPv4 packets addressed to a peer. The rest is the kernel's IPv6 neighbour discovery.
             if packet[0] >> 4 == 4 and (target := self._by_address.get(packet[16:20])) not in (None, origin):
                 assert target is not None, "the condition above excludes None"
-                self._wires[origin, target].send(packet)
+                self._wires[origin, target].send(packet, ignore_cut=self._ignores_cuts(packet))
+
+    def _ignores_cuts(self, packet: bytes) -> bool:
+        return False
+
+
+class DirectPortSwitch(Switch):
+    """A `Switch` whose cuts block only the direct ports, like a firewall that allows only gRPC.
+
+    A node that is cut off from all its peers in a direction also loses its clients' direct packets in that direction.
+    """
+
+    async def settled(self) -> None:
+        """Apply the cuts to the clients, whose packets bypass the switch."""
+        for name, namespace in self._namespaces.items():
+            cut = [link for link, path in self._paths.items() if path.cut]
+            peers = [peer for peer in self._namespaces if peer != name]
+            await namespace.drop_client_packets(
+                DIRECT_PORT,
+                incoming=bool(cut) and all((peer, name) in cut for peer in peers),
+                outgoing=bool(cut) and all((name, peer) in cut for peer in peers),
+            )
+
+    def _ignores_cuts(self, packet: bytes) -> bool:
+        protocol, header_bytes = packet[9], 4 * (packet[0] & 0x0F)
+        return protocol != socket.IPPROTO_TCP or DIRECT_PORT not in struct.unpack_from(
+            "!HH", packet, header_bytes
+        )
 
 
 class Wire:
@@ -97,9 +127,9 @@ class Wire:
         self._last_arrival = -math.inf
         """The arrival time of the last packet that must stay in order."""
 
-    def send(self, packet: bytes) -> None:
+    def send(self, packet: bytes, *, ignore_cut: bool = False) -> None:
         """Drop, delay, duplicate or deliver a packet, according to the faults of the path."""
-        if self._path.cut:
+        if self._path.cut and not ignore_cut:
             self._path.blocked_count += 1
         elif not self._happens(self._path.loss):
             for _ in range(2 if self._happens(self._path.duplicate) else 1):

@@ -16,7 +16,7 @@ from jepsen_like.faults import How
 from jepsen_like.real.control import Setting
 from jepsen_like.real.network.network import Network
 from jepsen_like.real.network.proxy import Proxies
-from jepsen_like.real.network.switch import Switch, free_addresses
+from jepsen_like.real.network.switch import DirectPortSwitch, Switch, free_addresses
 from jepsen_like.real.nodes.cluster_base import TIMEOUT, RaftlogCluster
 from jepsen_like.real.nodes.host import Host
 from jepsen_like.real.system import HostFailed
@@ -43,6 +43,8 @@ class ProcessCluster(RaftlogCluster[Host]):
         disk: str = "local",
         packets: bool = False,
         direct: bool = False,
+        cut_direct_only: bool = False,
+        old_release: str = "",
         environment: Mapping[str, str] | None = None,
         broken: str = "",
     ) -> None:
@@ -50,11 +52,13 @@ class ProcessCluster(RaftlogCluster[Host]):
 
         `machine`, `disk`, `direct` and `broken` go into each node's `Setting`, and `environment` is the environment
         of the node processes. The network is a `Switch` if `packets` is true, and `Proxies` otherwise.
+        `Trial` describes `cut_direct_only` and `old_release`.
         """
         super().__init__()
         names = [f"n{number}" for number in range(1, nodes + 1)]
         addresses = free_addresses(names) if packets else _loopback_addresses(names)
-        self.network = Network(addresses, random, Switch if packets else Proxies)
+        switch = DirectPortSwitch if cut_direct_only else Switch
+        self.network = Network(addresses, random, switch if packets else Proxies)
         self.hosts = {
             name: Host(
                 Setting(
@@ -70,6 +74,10 @@ class ProcessCluster(RaftlogCluster[Host]):
             )
             for name, address in addresses.items()
         }
+        if old_release:
+            for host in list(self.hosts.values())[1::2]:
+                # PYTHONSAFEPATH keeps the working directory, which may hold this build, off the module path.
+                host.command = ("env", f"PYTHONPATH={old_release}", "PYTHONSAFEPATH=1", *host.command)
         self._stack = AsyncExitStack()
 
     def enable_http(self) -> None:

@@ -14,7 +14,7 @@ import msgspec
 import uvloop
 
 from jepsen_like.faults import DiskFails, DiskFull, DiskSlow, DiskStall, Drift, Failpoint, WallJump
-from jepsen_like.real.control import Begin, Done, End, ProcessFault, Setting
+from jepsen_like.real.control import DIRECT_PORT, Begin, Done, End, ProcessFault, Setting
 from jepsen_like.real.nodes.broken_builds import NODES
 from jepsen_like.real.nodes.faulty_clock import FaultyClock
 from jepsen_like.real.nodes.faulty_disk import FaultyDisk
@@ -66,7 +66,7 @@ class NodeProcess:
             data_dir=Path(setting.directory),
             name=setting.name,
             listen=Address.parse(setting.listen),
-            direct_port=0 if setting.direct else None,
+            direct_port=DIRECT_PORT if setting.direct else None,
             http=Address.parse(setting.http) if setting.http else None,
             front_end=Address.parse(setting.front_end) if setting.front_end else None,
             insecure=True,  # loopback, or a network namespace that only this host reaches

@@ -25,6 +25,8 @@ class Raftlog:
             disk=DISKS.get(trial.broken, trial.disk),
             packets=trial.network == "packets",
             direct=trial.direct,
+            cut_direct_only=trial.cut_direct_only,
+            old_release=trial.old_release,
             broken=trial.broken if trial.broken in NODES else "",
         )
 

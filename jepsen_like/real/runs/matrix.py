@@ -93,6 +93,8 @@ def folder_name(trial: Trial) -> str:
     """Return the directory name for a trial, such as `register-kill-1`."""
     kind = "-containers" if trial.compose else f"-{trial.network}" if trial.network != "streams" else ""
     kind += "-direct" if trial.direct else ""
+    kind += "-only" if trial.cut_direct_only else ""
+    kind += "-mixed" if trial.old_release else ""
     return f"{trial.workload}-{trial.schedule}{kind}-{trial.seed}"
 
 

@@ -17,6 +17,7 @@ from jepsen_like.faults import AnyFault, OneWay, Partition, Ring
 from jepsen_like.real.faults.nemesis import Nemesis, Stage
 from jepsen_like.real.faults.schedules import SCHEDULES, schedule
 from jepsen_like.real.nodes.broken_builds import CLIENTS
+from jepsen_like.real.nodes.cluster_base import RaftlogCluster
 from jepsen_like.real.nodes.system import RAFTLOG
 from jepsen_like.real.runs.clients import FIRST_AND_LAST_CLIENT, Clients
 from jepsen_like.real.runs.cpu_pressure import CpuPressure
@@ -33,12 +34,14 @@ from jepsen_like.real.system import HostFailed, Nodes, System
 from jepsen_like.real.trial import Figures, InjectedFault, Outcome, Report, Trial, Wait
 from jepsen_like.report.pages.files import HISTORY, REPORT, write_run
 from jepsen_like.sim.campaign import build_info
+from jepsen_like.workloads.registry import OVER_HTTP
 from jepsen_like.workloads.workload import CheckerVerdict, Workload
 from raftlog.core.ids import Index
 from raftlog.util.aliases import former_keywords
 
 LEAST_SHARE_OF_SUCCESSES = 0.2
 """The fraction of the planned operations that must succeed for a run to be valid."""
+_DIRECT_POLL_SECONDS = 0.5
 
 
 @former_keywords(say="progress")
@@ -110,6 +113,8 @@ class _Run:
         self._faults: list[InjectedFault] = []
         """Faults that have ended or were skipped."""
         self._problems: list[str] = []
+        self._was_direct = False
+        """Whether both peers and clients had direct connections just before the first fault."""
         self._healed: float | None = None
         self._recovered_after: float | None = None
 
@@ -122,6 +127,7 @@ class _Run:
         self._began = monotonic_ns()
         async with asyncio.TaskGroup() as tasks:
             sampling = tasks.create_task(self._pressure.run(self._began), name="pressure")
+            watching = tasks.create_task(self._watch_direct_links(), name="direct links")
             tasks.create_task(self.clients.run(self._trial.clients), name="clients")
             await self._nemesis.run()
             await asyncio.sleep(max(0.0, self._trial.seconds - self._now()))
@@ -129,6 +135,7 @@ class _Run:
             await self._heal()
             self.clients.stop()
             sampling.cancel()
+            watching.cancel()
         # The logs can be read only from stopped nodes, and compared only if the nodes converged.
         committed = await self._stop_nodes()
         verdicts = list(self._workload.judge(self.clients.history))
@@ -152,6 +159,23 @@ class _Run:
                 self._faults.append(msgspec.structs.replace(self._active.pop(id(fault)), ended=now))
             case "skipped":
                 self._faults.append(InjectedFault(fault=fault, targets=(), began=now))
+
+    async def _watch_direct_links(self) -> None:
+        """Report each change in the nodes' numbers of direct connections, until cancelled."""
+        previous = ""
+        while self._trial.direct and isinstance(self._cluster, RaftlogCluster):
+            links = {name: status.direct for name, status in (await self._cluster.statuses()).items()}
+            if not (self._active or self._faults):
+                has_peers = self._trial.nodes == 1 or any(node.peers for node in links.values())
+                has_clients = self._trial.workload in OVER_HTTP or any(
+                    node.clients for node in links.values()
+                )
+                self._was_direct = has_peers and has_clients
+            counts = ", ".join(f"{name} {len(node.peers)}/{node.clients}" for name, node in links.items())
+            if counts != previous:
+                self._progress(f"{self._now():6.1f} s  direct peers/clients: {counts or 'no node responds'}")
+                previous = counts
+            await asyncio.sleep(_DIRECT_POLL_SECONDS)
 
     def _now(self) -> float:
         """Return the seconds since the clients started."""
@@ -226,6 +250,10 @@ class _Run:
         partitioned = any(isinstance(fault, Partition | OneWay | Ring) for fault in injected)
         if partitioned and not self._cluster.network.blocked_count:
             reasons.append("the partitions had no effect: no traffic hit a cut link")
+        if trial.cut_direct_only and not partitioned:
+            reasons.append("no direct port was blocked: the schedule injected no partition")
+        if trial.direct and not self._was_direct:
+            reasons.append("the peers or the clients had no direct connection before the first fault")
         return reasons
 
     def _figures(self, faults: Sequence[InjectedFault]) -> Figures:

@@ -81,6 +81,10 @@ def repeat_command(trial: Trial) -> str:
         words += ["--network", trial.network]
     if trial.direct:
         words.append("--direct")
+    if trial.cut_direct_only:
+        words.append("--cut-direct-only")
+    if trial.old_release:
+        words += ["--old-release", trial.old_release]
     if trial.compose:
         words += ["--compose", trial.compose]
     return shlex.join(["python", "-m", "jepsen_like", "real", *words, "--dir", "runs-again"])
