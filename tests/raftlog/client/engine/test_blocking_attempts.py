@@ -2,21 +2,27 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
 from unittest.mock import patch
 
 import pytest
 
 from raftlog import BlockingClient, TlsFiles
+from raftlog.admin import Operator
+from raftlog.admin.bootstrap import initialise
 from raftlog.admin.certificates import Authority
 from raftlog.client import ClientLimits
+from raftlog.client.engine.engine import EXECUTED
 from raftlog.client.loop_thread import ClientThread
 from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.server import ServeOptions, Server
+from raftlog.transport.client.frames import decode_node_frame, decode_runs
 from raftlog.transport.client.link import LinkBroken
 from raftlog.transport.client.socket_link import SocketLink
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
 from tests.support.polling import wait_until
-from tests.support.servers import add_machine, member, member_of_all
+from tests.support.servers import HERE, add_machine, member, member_of_all
 
 pytestmark = [pytest.mark.real, pytest.mark.medium]
 
@@ -143,4 +149,38 @@ async def test_a_call_is_routed_to_a_state_machine_that_was_added_meanwhile(node
             assert [client.call(Counter.add, 1), *increment(client)] == [total, total]
 
     async with node as server:
+        await run(server, scenario)
+
+
+async def test_increments_count_once_when_the_leader_stops(tmp_path):
+    loop, receive, running = asyncio.get_running_loop(), SocketLink.receive, {}
+
+    def scenario(client):
+        (attempts,) = client._client._running_router().blocking_attempts.values()
+
+        def stop_leader_and_lose_result(link, timeout):
+            frame = receive(link, timeout)
+            runs = frame and decode_runs(decode_node_frame(frame).replies)
+            if len(running) < 3 or not runs or runs[0][1][0].kind not in EXECUTED:
+                return frame
+            # The increment is committed, so the next leader must recognize the retry.
+            asyncio.run_coroutine_threadsafe(running.pop(attempts._engine.address).aclose(), loop).result()
+            return None
+
+        totals = []
+        with patch.object(SocketLink, "receive", stop_leader_and_lose_result):
+            wait_until(lambda: totals.extend(increment(client)) or len(running) < 3)
+        wait_for_link(client)
+        totals += increment(client, 5)
+        assert totals == list(range(1, len(totals) + 1))
+
+    async with AsyncExitStack() as cluster, Operator() as operator:
+        for name in ("n1", "n2", "n3"):
+            stack = await cluster.enter_async_context(AsyncExitStack())
+            options = ServeOptions(
+                data_dir=tmp_path / name, name=name, listen=HERE, machine=KeyValue, direct_port=0
+            )
+            server = await stack.enter_async_context(Server(options))
+            running[server.advertised] = stack
+        await initialise(operator, list(running), wait=60)
         await run(server, scenario)
