@@ -202,7 +202,7 @@ def _direct_links(nodes: Iterable[Mapping[str, Any]]) -> Iterator[str]:
         if links := node.get("direct"):
             port = f"direct port {links['port']}" if links["port"] else "no direct port"
             peers = "".join(f"; to {name}: {transport}" for name, transport in links["peers"].items())
-            yield f"{node['node']}: {port}; direct clients: {links['clients']}{peers}"
+            yield f"{node['node']}: {port}; client connections: {links['clients']}{peers}"
 
 
 def _problems(answers: NodeStatuses) -> Iterator[str]:

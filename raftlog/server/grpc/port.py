@@ -119,7 +119,7 @@ class GrpcPort:
                 tls=None if self._tls is None else self._tls.http_context,
                 mutual=files is not None and files.mutual,
                 # A direct connection is a client's second connection, so a busy node keeps new clients on gRPC.
-                has_room=lambda: connections.count < connections.max_served // 2,
+                has_room=lambda: connections.count < connections.max_served // 8,
             )
         except OSError:
             reason = why_not_bound(listen)
