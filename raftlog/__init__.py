@@ -6,7 +6,7 @@ The public API, by task:
 - Write a state machine: `Machine`, `SqlMachine`, `command`, `query`, `Context`, `MachineError` (`raftlog docs
   state-machines`).
 - Give a state machine its own files, times or versions: `KeepsFiles`, `SharesFiles`, `ComparedInParts`,
-  `KeepsTimes`, `FollowsVersion`, `ReadsLogClock`, `LogClock`, `BindsToSessions`.
+  `KeepsTimes`, `FollowsVersion`, `ReadsLogClock`, `LogClock`, `BindsToSessions`, `LeaderView`, `QueuedCommands`.
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
 - Start a cluster on this host: `LocalCluster`.
 - Read a cluster's history: `Archive`, `Past`, `ArchiveError` (`raftlog docs point-in-time-recovery`).
@@ -44,6 +44,7 @@ from raftlog.machine.calls import (
 )
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import NOW, EmittedTooMuch, Event, Now, Position, parse_start
+from raftlog.machine.leader_view import LeaderView, QueuedCommands
 from raftlog.machine.method import Method, command, query
 from raftlog.machine.protocols import (
     BindsToSessions,
@@ -191,6 +192,7 @@ __all__ = [
     "KeepsFiles",
     "KeepsTimes",
     "Kind",
+    "LeaderView",
     "Level",
     "LocalCluster",
     "LocalFailure",
@@ -212,6 +214,7 @@ __all__ = [
     "Past",
     "Portable",
     "Position",
+    "QueuedCommands",
     "ReadsLogClock",
     "Result",
     "Seconds",

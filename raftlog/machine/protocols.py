@@ -64,6 +64,15 @@ class ExplainsCommands(Protocol):
         ...
 
 
+@runtime_checkable
+class HasLongQueries(Protocol):
+    """A state machine some of whose queries may block it for minutes, such as the dry run of a migration."""
+
+    def is_long_query_running(self) -> bool:
+        """Return whether the running query is such a query. Called from another thread."""
+        ...
+
+
 Detail: TypeAlias = Literal["quick", "whole", "named"]
 """How thoroughly the states of replicas are compared.
 

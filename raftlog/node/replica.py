@@ -327,6 +327,8 @@ class Replica:
                 self.apply_queue.events.wake_readers()
         if full:
             self._end_full_run(now)
+        if self.proposals.feed.has_changes:
+            self.proposals.feed.notify()
         if self.watchers:
             self._wake_watchers((self.applied, raft.leader))
         return full

@@ -10,6 +10,7 @@ import time
 
 from raftlog.core.versions import SETS_SQL_HEADER, TRANSACTIONS
 from raftlog.machine.state_machine import Context
+from raftlog.sqlite.deferred_keys import PROBE
 from raftlog.sqlite.errors import NoValue
 from raftlog.sqlite.sql_text import normalise
 
@@ -278,6 +279,8 @@ def _rejection_reason(action: int, first: str, second: str) -> str | None:
         return _REJECTED_ACTIONS[action]
     if "raftlog_zero" in (first, second):
         return "raftlog_zero is not part of the replicated state"
+    if PROBE in (first, second):
+        return f"{PROBE} is not part of the replicated state"
     match action:
         case sqlite3.SQLITE_PRAGMA if first.lower() in ("page_size", "page_count") and not second:
             return None  # R-trees read page_size

@@ -15,6 +15,7 @@ import msgspec
 
 from raftlog.machine.state_machine import Context
 from raftlog.sqlite.authorizer import HEADER_PRAGMAS
+from raftlog.sqlite.command_limits import CACHE_BYTES, MAX_FACTOR, MAX_GROWTH
 from raftlog.sqlite.database_file import (
     DatabaseView,
     Descriptor,
@@ -24,10 +25,11 @@ from raftlog.sqlite.database_file import (
     remove_database,
     scratch_file,
 )
+from raftlog.sqlite.deferred_keys import DeferredKeyProbe
 from raftlog.sqlite.deterministic_functions import DeterministicFunctions
 from raftlog.sqlite.scripts import ScriptStep, SqlScript
 from raftlog.sqlite.sql_text import normalise
-from raftlog.sqlite.statements import DEFAULT_APPLICATION_ID
+from raftlog.sqlite.statements import DEFAULT_APPLICATION_ID, TRANSACTION_PRAGMAS
 from raftlog.sqlite.transactions import Transactions
 
 _PAGE_BYTES = 4096
@@ -35,8 +37,6 @@ _WAL_CHECKPOINT_PAGES = 1000
 _MAX_IDLE_READERS = 16
 _MAX_SHOWN_CHARACTERS = 200
 """Max characters of a statement in a log message."""
-_CACHE_KIB = 64 << 10
-"""The size of the page cache, in KiB."""
 
 _SETTINGS = (
     f"page_size = {_PAGE_BYTES}",
@@ -45,7 +45,8 @@ _SETTINGS = (
     "journal_mode = wal",
     "synchronous = off",
     "secure_delete = on",  # otherwise deleted data lingers, and the files of replicas differ
-    f"cache_size = -{_CACHE_KIB}",
+    f"cache_size = -{CACHE_BYTES >> 10}",
+    f"journal_size_limit = {CACHE_BYTES}",
     "foreign_keys = on",
     "recursive_triggers = off",
     "trusted_schema = on",
@@ -70,11 +71,24 @@ class Database(Transactions):
     """The `application_id` in the file of a database that has not set its own."""
     HEADER_PRAGMAS: Final = HEADER_PRAGMAS
     """The pragmas whose values are replicated, from feature level 7 on."""
+    TRANSACTION_PRAGMAS: Final = TRANSACTION_PRAGMAS
+    """The pragmas that a transaction can turn on for its own statements, from feature level 7 on."""
+    MAX_LIMIT_FACTOR: Final = MAX_FACTOR
 
-    def __init__(self, folder: Path | None, max_steps: int, *, pinned: PinnedDatabase | None = None) -> None:
+    def __init__(
+        self,
+        folder: Path | None,
+        max_steps: int,
+        *,
+        pinned: PinnedDatabase | None = None,
+        max_growth: int = MAX_GROWTH,
+    ) -> None:
         """Create an empty database in `folder`, or wrap the read view `pinned`."""
         # Seed the random numbers of queries. An in-memory database uses a fixed seed, so that simulations repeat.
         super().__init__(max_steps, Random(os.urandom(16) if folder or pinned else 0))
+        self.max_growth = max_growth
+        self._schema_cookie = 0
+        """SQLite's counter of schema changes, as a pooled reader last saw it."""
         self._folder: Final = folder
         self._pins: list[weakref.ref[PinnedDatabase]] = []
         self._idle_readers: list[Database] = []
@@ -95,6 +109,7 @@ class Database(Transactions):
     def _open(self, file: Path | None, *, restored: bool = False) -> None:
         """Connect to `file` (None: memory), apply the settings and rules, and load the schema information."""
         self._file = file
+        self._key_probe, self._active_pragmas = DeferredKeyProbe(), ()
         self._descriptor = Descriptor(file) if file is not None else None
         self._connection = sqlite3.connect(
             ":memory:" if file is None else file,
@@ -115,7 +130,7 @@ class Database(Transactions):
         )
         self._refresh_schema_info()
         self._record_rowid_columns(self._table_names())
-        self._create_date_triggers()
+        self._prepare_for_commands()
 
     def _apply_settings(self, *, restored: bool) -> None:
         application_id = DEFAULT_APPLICATION_ID
@@ -149,6 +164,12 @@ class Database(Transactions):
         """Run a script, such as a migration, honoring its transactions and `pragma foreign_keys = off`."""
         for _, statement in self.script(script):
             self.execute(statement).fetchall()
+
+    def set_limits(self, max_steps: int, max_growth: int) -> None:
+        """Change the limits of later commands."""
+        self.end_trial()
+        self.max_steps, self.max_growth = max_steps, max_growth
+        self._reset_limits()
 
     def reset_header(self) -> None:
         """Set `user_version` and `application_id` to 0, if this command may set them."""
@@ -190,6 +211,12 @@ class Database(Transactions):
             self._pins.clear()
             self._set_autocheckpoint(_WAL_CHECKPOINT_PAGES)
 
+    def _publish(self) -> None:
+        """Make all commands visible to other connections. An open dry run began with that, and stays open."""
+        if self._trial is None:
+            self._redo_after_disk_error()
+            self.commit()
+
     def _set_autocheckpoint(self, pages: int) -> None:
         """Checkpoint automatically when the WAL reaches `pages` pages; 0 disables automatic checkpoints."""
         self._execute_anew(f"pragma wal_autocheckpoint = {pages}")
@@ -199,8 +226,9 @@ class Database(Transactions):
 
         With `whole`, try a checkpoint first, so that a snapshot can read the database file directly.
         """
-        self._redo_after_disk_error()
-        self.commit()
+        if whole:
+            self.end_trial()
+        self._publish()
         if whole:  # the other kinds of checkpoint would wait for a long query, and hold up the node
             busy, logged, copied = self._execute_own("pragma wal_checkpoint(passive)").fetchone()
             whole = not busy and copied == logged
@@ -224,8 +252,7 @@ class Database(Transactions):
         """
         if self._file is None:
             return None
-        self._redo_after_disk_error()
-        self.commit()
+        self._publish()
         if self._idle_readers:
             reader = self._idle_readers.pop()
         else:
@@ -236,7 +263,10 @@ class Database(Transactions):
             reader._execute_own("commit")
         reader._execute_own("begin")
         reader._execute_own("select 1 from sqlite_schema").fetchone()
-        reader.time, reader.slow = self.time, self.slow
+        if (cookie := reader._execute_own("pragma schema_version").fetchone()[0]) != reader._schema_cookie:
+            reader._schema_cookie = cookie
+            reader._types.clear()
+        reader.time, reader.slow, reader.recorder = self.time, self.slow, self.recorder
         return reader
 
     def return_reader(self, reader: "Database") -> None:
@@ -282,7 +312,7 @@ class Database(Transactions):
             self._connection.set_authorizer(self._rules.authorize)
             self._refresh_schema_info()
             self._record_rowid_columns(self._table_names())
-            self._create_date_triggers()
+            self._prepare_for_commands()
         else:
             with scratch_file(self._folder) as file:
                 fill_file(file, pieces)
@@ -292,7 +322,7 @@ class Database(Transactions):
     def close(self) -> None:
         """Close the connection and remove the scratch file."""
         self._idle_readers.clear()
-        self._trial = None
+        self._trial, self._is_light_trial = None, False
         self.revision += 1
         self._uncommitted.clear()
         self._finalizer()

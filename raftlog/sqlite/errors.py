@@ -15,6 +15,10 @@ class TooManySteps(sqlite3.OperationalError):
     """A command or query exceeded its state machine's limit on SQLite VM steps."""
 
 
+class TooMuchGrowth(sqlite3.OperationalError):
+    """A command exceeded its state machine's limit on the bytes that it may add to the database."""
+
+
 class WholeUndone(sqlite3.OperationalError):
     """An error in a savepoint block (`Database.part`) rolled back the whole command. The message is the error's."""
 

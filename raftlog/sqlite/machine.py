@@ -18,6 +18,7 @@ import xxhash
 
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
+from raftlog.machine.leader_view import LeaderView
 from raftlog.machine.method import CommandMethod
 from raftlog.machine.protocols import Detail
 from raftlog.machine.result import Kind, Result
@@ -25,6 +26,7 @@ from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import AnswerBeside, Context, StateMachine
 from raftlog.machine.typed_machine import Machine, _declared_error, _state_hints, machine_methods
 from raftlog.sqlite.authorizer import SAME_ON_ALL_BUILDS_LEVEL
+from raftlog.sqlite.command_limits import MAX_GROWTH
 from raftlog.sqlite.database import Database
 from raftlog.sqlite.database_file import DatabaseView
 from raftlog.sqlite.errors import NeedsThread
@@ -36,7 +38,7 @@ _TREE = (_INNER_INDEX, _INNER_TABLE, _INDEX, _TABLE)
 _COUNT = struct.Struct(">H")
 _PAGE = struct.Struct(">I")
 
-_OWN_ATTRIBUTES = frozenset(("_folder", "_database"))
+_OWN_ATTRIBUTES = frozenset(("_folder", "_database", "_leader_view"))
 
 
 class SqlMachine(Machine):
@@ -85,7 +87,12 @@ class SqlMachine(Machine):
 
     migrations: ClassVar[Sequence[str]] = ()
     max_steps: ClassVar[int] = 20_000_000
-    """Max SQLite VM steps per command. The default takes a few tenths of a second."""
+    """Max SQLite VM steps per command. The default takes a few tenths of a second.
+
+    A command that changes the schema or turns foreign keys off may run 50 times as many steps.
+    """
+    max_growth: ClassVar[int] = MAX_GROWTH
+    """Max bytes by which one command may grow the database. A schema change may add twice the database's size more."""
     max_query_steps: ClassVar[int] = 1_000_000_000
     """Max SQLite VM steps per query. The default takes about ten seconds; slow queries run in the background."""
 
@@ -94,6 +101,7 @@ class SqlMachine(Machine):
 
     _folder: Path | None = None
     _database: Database | None = None
+    _leader_view: LeaderView | None = None
 
     def __init_subclass__(
         cls,
@@ -136,7 +144,7 @@ class SqlMachine(Machine):
         return [] if self._database is None else self._database.slow.slowest()
 
     def _open_database(self) -> Database:
-        database = Database(self._folder, self.max_steps)
+        database = Database(self._folder, self.max_steps, max_growth=self.max_growth)
         database.reserve_user_version(bool(self.migrations))
         return database
 
@@ -166,8 +174,15 @@ class SqlMachine(Machine):
         Raises:
             AnswerBeside: the query took more than about ten milliseconds, and must restart in a background thread.
         """
+        db = self.db
         try:
-            return self.db.query(functools.partial(super().query, query), may_continue_in_thread=True)
+            # A query on the main connection would roll back the writers' dry run.
+            if db.has_trial and (reader := db.reader()) is not None:
+                try:
+                    return self._query_on(reader, query, may_continue_in_thread=True)
+                finally:
+                    db.return_reader(reader)
+            return db.query(functools.partial(super().query, query), may_continue_in_thread=True)
         except NeedsThread:
             reader = self.db.reader_for_thread(self.max_query_steps)
             raise AnswerBeside(functools.partial(self._query_on_reader, reader, query)) from None
@@ -175,12 +190,23 @@ class SqlMachine(Machine):
     @classmethod
     def _query_on_reader(cls, database: Database, query: bytes) -> Result:
         """Run a query on a read view of the database, and then close the view."""
-        machine = cls()
-        machine._database = database
         try:
-            return database.query(functools.partial(Machine.query, machine, query))
+            return cls._query_on(database, query)
         finally:
             database.close()
+
+    @classmethod
+    def _query_on(cls, database: Database, query: bytes, *, may_continue_in_thread: bool = False) -> Result:
+        machine = cls()
+        machine._database = database
+        work = functools.partial(Machine.query, machine, query)
+        return database.query(work, may_continue_in_thread=may_continue_in_thread)
+
+    def attach_leader_view(self, view: LeaderView) -> None:
+        self._leader_view = view
+
+    def is_long_query_running(self) -> bool:
+        return self._database is not None and self._database.is_running_long_trial
 
     def capture(self) -> DatabaseView:
         """Capture the state by opening a read transaction, without copying the database file."""
@@ -210,7 +236,7 @@ class SqlMachine(Machine):
             self._database.close()
 
     def reach_version(self, version: int) -> None:
-        """Run the pending migrations up to `version` in one transaction, without a step limit."""
+        """Run the pending migrations up to `version` in one transaction, without limits."""
         if self._database is None:
             self._database = self._open_database()
         database = self._database
@@ -222,11 +248,11 @@ class SqlMachine(Machine):
                 database.schema_version = at + 1
 
         if due:
-            database.max_steps = sys.maxsize
+            database.set_limits(sys.maxsize, sys.maxsize)
             try:
                 database.command(migrate, database.context)
             finally:
-                database.max_steps = self.max_steps
+                database.set_limits(self.max_steps, self.max_growth)
 
     def _succeed(self, old: StateMachine) -> None:
         """Take over the predecessor's database without copying it, and call `migrate` if the class defines it."""

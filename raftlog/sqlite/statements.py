@@ -16,15 +16,17 @@ import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol, Self, TypeVar
 
-from raftlog.core.versions import LEVEL, SETS_SQL_HEADER, TYPES_OF_RETURNING
+from raftlog.core.versions import LEVEL, SETS_SQL_HEADER, SQL_TRANSACTION_OPTIONS, TYPES_OF_RETURNING
 from raftlog.machine.applying.faults import CallInterrupted, LocalFailure
 from raftlog.sqlite import sql_text
 from raftlog.sqlite.authorizer import SAME_ON_ALL_BUILDS_LEVEL, STEPS_PER_CHECK, StatementRules
+from raftlog.sqlite.command_limits import MAX_GROWTH, CommandLimits
 from raftlog.sqlite.database_file import DISK_FAILURES
 from raftlog.sqlite.deterministic_functions import DATE_FUNCTIONS, DeterministicFunctions
-from raftlog.sqlite.errors import NeedsOwnTransaction, NeedsThread, NotReplicable, TooManySteps
+from raftlog.sqlite.errors import NeedsOwnTransaction, NeedsThread, NotReplicable, TooManySteps, TooMuchGrowth
 from raftlog.sqlite.orm_functions import OrmFunctions
 from raftlog.sqlite.scripts import words
 from raftlog.sqlite.sql_text import qualify_columns, quoted, without_values
@@ -87,6 +89,14 @@ _HIDDEN_COLUMN = 1
 """Marks the columns of a virtual table that `*` omits, in `pragma table_xinfo`."""
 _MAX_CACHED_TYPES = 1000
 """Max number of SELECT statements whose column types are cached."""
+
+TRANSACTION_PRAGMAS: Final = ("legacy_alter_table", "recursive_triggers")
+"""The pragmas that a transaction can turn on for its own statements."""
+UNCOUNTED_STEPS: Final = 10 * STEPS_PER_CHECK
+"""Steps up to which prepared statements are reused. Their step counters carry over, so the count is inexact."""
+_FIRST_WORD = re.compile(r"(?:[\s;]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
+_ROW_VERBS = frozenset(("select", "values", "with", "insert", "update", "delete", "replace"))
+_MIGRATION_VERBS = frozenset(("create", "alter", "drop", "reindex"))
 
 _RECORDING_STEP_FACTOR = 5
 """The factor by which a command's step limit grows while its changes are recorded."""
@@ -171,10 +181,23 @@ class Statements:
 
     _connection: sqlite3.Connection
     _functions: DeterministicFunctions
+    _file: Path | None
+    """The scratch file; None: the database is in memory."""
 
     def __init__(self, max_steps: int) -> None:
         self.max_steps = max_steps
         """Max SQLite VM steps per command or query."""
+        self.max_growth = MAX_GROWTH
+        """Max bytes by which one command may grow the database."""
+        self._limits = CommandLimits()
+        self._is_growth_limited = False
+        """Whether the running work may be stopped by the growth limit, which a commit or a redo never is."""
+        self._is_light_trial = False
+        """Whether a dry run is open that has only read and changed rows, with few steps."""
+        self._pragmas: Sequence[str] = ()
+        """The `TRANSACTION_PRAGMAS` that the next statement needs."""
+        self._active_pragmas: Sequence[str] = ()
+        """The `TRANSACTION_PRAGMAS` that are on. They are switched lazily, because that expires prepared statements."""
         self.slow = SlowStatements()
         self._rules = StatementRules()
         self._in_command = False
@@ -230,16 +253,16 @@ class Statements:
     @contextmanager
     def recursive_triggers(self) -> Iterator[None]:
         """Enable recursive triggers in the block, so that triggers also fire for rows that `or replace` deletes."""
-        self._execute_anew("pragma recursive_triggers = on")
+        pragmas, self._pragmas = self._pragmas, (*self._pragmas, "recursive_triggers")
         try:
             yield
         finally:
-            self._execute_anew("pragma recursive_triggers = off")
+            self._pragmas = pragmas
 
     def _record(self, sql: str, work: Callable[[], Cursor]) -> Cursor:
         assert self.recorder is not None, "only called while a recorder is set"
         if self._in_own_transaction:
-            self._rules.max_steps = _RECORDING_STEP_FACTOR * self.max_steps
+            self._rules.max_steps = _RECORDING_STEP_FACTOR * self._limits.step_factor * self.max_steps
         cursor: Cursor = self.recorder.run(self, sql, work)
         return cursor
 
@@ -297,6 +320,12 @@ class Statements:
         """Split a script into its statements."""
         return sql_text.statements(script)
 
+    @staticmethod
+    def verb(statement: str) -> str:
+        """Return the first word of a statement in lower case, or "" if there is none."""
+        match = _FIRST_WORD.match(statement)
+        return match[1].lower() if match else ""
+
     def column_types(self, select: str) -> list[str]:
         """Return the declared types of the columns of a SELECT or of a RETURNING clause.
 
@@ -317,9 +346,41 @@ class Statements:
 
     def _cursor(self, kind: type[Cursor] = Cursor) -> Cursor:
         self._stay_in_transaction()
+        if self._pragmas != self._active_pragmas and not self._rules.is_query:
+            self._switch_pragmas()
         cursor = kind(self._connection, self)
         self._cursors.append(weakref.ref(cursor))
         return cursor
+
+    def _switch_pragmas(self) -> None:
+        self._active_pragmas = ("",)  # unknown, in case an interrupt ends this method halfway
+        for name in TRANSACTION_PRAGMAS:
+            self._execute_anew(f"pragma {name} = {name in self._pragmas:d}")
+        self._active_pragmas = self._pragmas
+
+    def _reset_limits(self) -> None:
+        """Return to the ordinary limits, and count growth from the present size of the database."""
+        limits = CommandLimits()
+        if self._level >= SQL_TRANSACTION_OPTIONS:
+            limits = CommandLimits(
+                self.max_growth, self._page_count(), self._execute_own("pragma page_size").fetchone()[0]
+            )
+        self._set_max_pages(limits.max_pages)
+        self._limits = limits
+
+    def _raise_limits(self, *, factor: int = 1, migration: bool = False) -> None:
+        """Raise the limits of the running command or dry run, which must have its own transaction."""
+        if self._level >= SQL_TRANSACTION_OPTIONS:
+            limits = self._limits
+            limits.factor, limits.is_migration = max(limits.factor, factor), limits.is_migration or migration
+            self._rules.max_steps = max(self._rules.max_steps, limits.step_factor * self.max_steps)
+            self._set_max_pages(limits.max_pages)
+
+    def _page_count(self) -> int:
+        return int(self._execute_own("pragma page_count").fetchone()[0])
+
+    def _set_max_pages(self, pages: int) -> None:
+        self._execute_own(f"pragma max_page_count = {pages}").fetchall()
 
     def _stay_in_transaction(self) -> None:
         """Handle a transaction that `or rollback` has ended: restart the command alone, or begin a new transaction."""
@@ -338,8 +399,13 @@ class Statements:
         if self._rules.is_query:
             return _QUERY_MARK + sql
         if self._in_own_transaction:
-            self._last_statement_number += 1
-            return f"-- {self._last_statement_number}\n" + sql
+            verb = self.verb(sql)
+            if verb in _MIGRATION_VERBS and not self._limits.is_migration:
+                self._raise_limits(migration=True)
+            self._is_light_trial &= verb in _ROW_VERBS and self._rules.steps < UNCOUNTED_STEPS
+            if not self._is_light_trial:
+                self._last_statement_number += 1
+                return f"-- {self._last_statement_number}\n" + sql
         return "-- command\n" + sql
 
     def explained(self, error: sqlite3.Error) -> BaseException:
@@ -347,6 +413,13 @@ class Statements:
         code = getattr(error, "sqlite_errorcode", 0)
         if code == sqlite3.SQLITE_FULL and self._is_out_of_rowids():
             return sqlite3.OperationalError(f"a table has no more ids: its last one was {MAX_ROWID}")
+        if code == sqlite3.SQLITE_FULL and self._is_growth_limited and self._limits.explain_full(self._file):
+            if not self._in_own_transaction:
+                return NeedsOwnTransaction()
+            return TooMuchGrowth(
+                f"stopped after adding {self._limits.max_bytes:,} bytes to the database: do less at once"
+                + self._limit_advice("max_growth")
+            )
         # A corrupt virtual table is no fault of the node's: someone wrote to the tables behind it.
         if code & 0xFF in _NODE_FAILURES and code != sqlite3.SQLITE_CORRUPT_VTAB:
             return LocalFailure(f"the scratch file of the database failed: {error}")
@@ -358,11 +431,17 @@ class Statements:
             if self._in_own_transaction or (self._rules.is_query and not self._may_continue_in_thread):
                 return TooManySteps(
                     f"stopped after {self._rules.max_steps:,} steps: use an index, or do less at once"
+                    + self._limit_advice("max_steps")
                 )
             return NeedsThread() if self._rules.is_query else NeedsOwnTransaction()
         if self._rules.rejection:
             return NotReplicable(self._rules.rejection)
         return error
+
+    def _limit_advice(self, attribute: str) -> str:
+        if self._rules.is_query or self._level < SQL_TRANSACTION_OPTIONS:
+            return ""
+        return f"; to raise the limit, set the driver's option limit_factor, or {attribute} in your class"
 
     def _close_cursors(self) -> None:
         for reference in self._cursors:
@@ -526,7 +605,7 @@ class Statements:
     def _refresh_schema_info(self) -> None:
         """Refresh what is cached about the schema: column types, shadow tables, and deferred foreign keys.
 
-        Deferred keys are checked at commit, so if there are any, each command needs its own transaction.
+        Deferred keys are checked at commit, so if there are any, each command is committed at once.
         """
         self._types.clear()
         self._has_recorder_table = None

@@ -13,17 +13,19 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple, TypeVar
 
 from raftlog.core.ids import Micros
+from raftlog.core.versions import SQL_TRANSACTION_OPTIONS
 from raftlog.machine.state_machine import Context
 from raftlog.sqlite.authorizer import STEPS_PER_CHECK
+from raftlog.sqlite.command_limits import MAX_FACTOR, UNLIMITED_PAGES
+from raftlog.sqlite.deferred_keys import DeferredKeyProbe
 from raftlog.sqlite.errors import NeedsOwnTransaction, NotReplicable, WholeUndone
 from raftlog.sqlite.scripts import foreign_key_pragmas, words
 from raftlog.sqlite.sql_text import quoted
-from raftlog.sqlite.statements import Statements
+from raftlog.sqlite.statements import UNCOUNTED_STEPS, Statements
 
 Run = Callable[[str], sqlite3.Cursor]
 
@@ -35,8 +37,6 @@ _MAX_SHARED_COMMANDS = 256
 """Max number of commands in one SQLite transaction."""
 _MAX_SHARED_BYTES = 1 << 20
 """Max total size of the commands in one SQLite transaction, which stay in memory until the commit."""
-_UNCOUNTED_STEPS = 10 * STEPS_PER_CHECK
-"""Steps after which a command restarts in its own transaction, where its steps are counted exactly."""
 _MAX_INLINE_TIME = 0.01
 """Seconds after which a query restarts in a background thread."""
 _CLOCK_STEPS = 1000
@@ -73,8 +73,7 @@ class Transactions(Statements):
     Invariant: `_uncommitted` holds the commands whose effects are not committed, in order.
     """
 
-    _file: Path | None
-    """The scratch file; None: the database is in memory."""
+    _key_probe: DeferredKeyProbe
     _trial: Trial | None = None
     """The open dry run. It is rolled back before anything else uses the database, so its changes stay invisible."""
 
@@ -139,7 +138,14 @@ class Transactions(Statements):
     def defer_foreign_keys(self) -> None:
         """Check the foreign keys of this command at its end only."""
         self._require_own_transaction(self._in_own_transaction)
+        self._is_light_trial = False
         self._execute_own("pragma defer_foreign_keys = on")
+
+    def raise_limits(self, factor: int) -> None:
+        """Multiply the step limit and the growth limit of this command by `factor`, from feature level 7 on."""
+        self._require_own_transaction(self._in_own_transaction)
+        self._is_light_trial = False
+        self._raise_limits(factor=min(factor, MAX_FACTOR))
 
     def suspend_foreign_keys(self) -> None:
         """Turn off foreign key checks and cascades for this command, as rebuilding a table requires.
@@ -235,14 +241,14 @@ class Transactions(Statements):
         if context.level != self._level:
             self.commit()
             self._set_level(context.level)
-            self._create_date_triggers()
+            self._prepare_for_commands()
         self._in_command = True
         self._without_foreign_keys, self._broken_before = False, None
         self._may_cascade = False
         # Try the shared transaction first, with a low step limit. `NeedsOwnTransaction` restarts the command alone.
-        alone = self._has_deferred_keys
+        alone = False
         self._recounting = False
-        self._rules.begin(context, min(self.max_steps // 2, _UNCOUNTED_STEPS))
+        self._rules.begin(context, min(self.max_steps // 2, UNCOUNTED_STEPS))
         try:
             while True:
                 try:
@@ -260,6 +266,14 @@ class Transactions(Statements):
         finally:
             self._in_command = self._cascades = False
 
+    def _prepare_for_commands(self) -> None:
+        """Set up the temporary objects and the limits of a new connection, or of another feature level."""
+        self._create_date_triggers()
+        self._key_probe.set_installed(
+            self._connection, self._execute_own, installed=self._level >= SQL_TRANSACTION_OPTIONS
+        )
+        self._reset_limits()
+
     def _run_shared(self, work: Callable[[Context], T], fails: Callable[[T], bool], size: int) -> T:
         """Run a command in a savepoint of the shared transaction."""
         self._begin_command()
@@ -268,6 +282,8 @@ class Transactions(Statements):
             if not fails(value):
                 self._raise_fatal_error()
             if self._rules.changes_schema or not self._connection.in_transaction:
+                raise NeedsOwnTransaction
+            if self._page_count() > self._limits.max_shared_pages:
                 raise NeedsOwnTransaction
         except BaseException as error:
             if self._connection.in_transaction:
@@ -282,12 +298,27 @@ class Transactions(Statements):
             self._undo_command()
             return value
         self._execute_own("release command")
+        if "sqlite_master" in self._rules.touched_names:  # a view may have changed
+            self._types.clear()
+        if self._has_deferred_keys:
+            self._commit_with_deferred_keys()
+            return value
         self.time = self._rules.context.log_time
         self._uncommitted.append(_UncommittedCommand(work, _copy_context(self._rules.context)))
         self._uncommitted_bytes += size
         if len(self._uncommitted) >= _MAX_SHARED_COMMANDS or self._uncommitted_bytes >= _MAX_SHARED_BYTES:
             self.commit()
         return value
+
+    def _commit_with_deferred_keys(self) -> None:
+        """Commit a single command, because only a commit checks deferred keys. A failed command restarts alone."""
+        try:
+            self.commit()
+        except sqlite3.Error as error:
+            if self._connection.in_transaction:
+                self._execute_own("rollback")
+            raise NeedsOwnTransaction from error
+        self.time = self._rules.context.log_time
 
     def _run_in_own_transaction(self, work: Callable[[Context], T], fails: Callable[[T], bool]) -> T:
         """Run a command in its own transaction, with exact step counts and deferred constraints checked at commit."""
@@ -303,6 +334,8 @@ class Transactions(Statements):
         self._in_own_transaction = True
         self._rules.begin(self._rules.context, self.max_steps)
         try:
+            self._reset_limits()
+            self._raise_limits(migration=self._without_foreign_keys)
             try:
                 value = self._run_work(work)
             except Exception:
@@ -327,12 +360,15 @@ class Transactions(Statements):
                 self._without_foreign_keys = not self._cascades
             self._reload_schema()
             self._refresh_schema_info()
+            self._reset_limits()
 
-    def _run_work(self, work: Callable[[Context], T]) -> T:
+    def _run_work(self, work: Callable[[Context], T], *, is_redo: bool = False) -> T:
         """Call `work`, and then close the cursors that it left open."""
+        self._is_growth_limited = not is_redo
         try:
             return work(self._rules.context)
         finally:
+            self._is_growth_limited = False
             self._close_cursors()
 
     def _restart_if_count_inexact(self) -> None:
@@ -388,6 +424,7 @@ class Transactions(Statements):
 
     def _commit_own_transaction(self) -> None:
         self._rules.rejection = ""  # may be left over from an error that the command caught
+        self._set_max_pages(UNLIMITED_PAGES)  # virtual tables write at the commit
         try:
             self._execute_own("commit")
         except sqlite3.Error as error:
@@ -402,7 +439,7 @@ class Transactions(Statements):
                 command.context.begin_again()  # an earlier redo may have advanced its random generator
                 self._rules.begin(command.context, sys.maxsize)  # they took few enough the first time
                 self._begin_command()
-                self._run_work(command.work)
+                self._run_work(command.work, is_redo=True)
                 self._execute_own("release command")
         except BaseException:
             if self._connection.in_transaction:
@@ -437,14 +474,18 @@ class Transactions(Statements):
         self._uncommitted_bytes = 0
 
     @contextmanager
-    def drawing(self, time: Micros, seed: int, number: int) -> Iterator[None]:
-        """Run the block's statements at log time `time`, with random numbers seeded by `seed` and `number`."""
+    def drawing(self, time: Micros, seed: int, number: int, pragmas: Sequence[str] = ()) -> Iterator[None]:
+        """Run the block's statements at log time `time`, with random numbers seeded by `seed` and `number`.
+
+        `pragmas` are the `TRANSACTION_PRAGMAS` that are on in the block.
+        """
         context = self._rules.context
-        self._rules.context = Context(log_time=time, index=seed, ordinal=number, level=context.level)
         try:
+            self._rules.context = Context(log_time=time, index=seed, ordinal=number, level=context.level)
+            self._pragmas = pragmas if context.level >= SQL_TRANSACTION_OPTIONS else ()
             yield
         finally:
-            self._rules.context = context
+            self._rules.context, self._pragmas = context, ()
 
     def begin_trial(self, context: Context, *, foreign_keys: bool = True) -> Trial:
         """Commit all earlier commands, and begin a dry run."""
@@ -456,17 +497,51 @@ class Transactions(Statements):
         self._reset_last_rowid()
         self._rules.begin(context, self.max_steps)
         self._trial = Trial(foreign_keys=foreign_keys, id_columns=set(self._rules.id_columns))
+        self._is_light_trial = foreign_keys
+        if not foreign_keys:
+            self._raise_limits(migration=True)
         return self._trial
+
+    def next_trial(self) -> Trial | None:
+        """Begin a dry run on top of the open dry run, as if that had been committed. Both are rolled back together.
+
+        Return None unless the open dry run is light (`is_light_trial`) and its commit would succeed.
+        """
+        if self._trial is None or not self._is_light_trial:
+            return None
+        self._trial = Trial(foreign_keys=True, id_columns=self._trial.id_columns)
+        if self._rules.fatal_error or self._rules.changes_schema:
+            return None
+        if self._has_deferred_keys and self._key_probe.may_be_broken(self._execute_own):
+            return None
+        self._reset_last_rowid()
+        self._rules.begin(self._rules.context, self.max_steps)
+        return self._trial
+
+    @property
+    def has_trial(self) -> bool:
+        """Whether a dry run is open."""
+        return self._trial is not None
+
+    @property
+    def is_light_trial(self) -> bool:
+        """Whether the open dry run has only read and changed rows, with few steps and with foreign keys on."""
+        return self._is_light_trial and self._rules.steps < UNCOUNTED_STEPS
+
+    @property
+    def is_running_long_trial(self) -> bool:
+        """Whether a statement of a dry run with raised limits is running. Thread-safe."""
+        return self._trial is not None and self._in_command and self._limits.step_factor > 1
 
     def run_trial(self, trial: Trial, work: Callable[[], T]) -> T:
         """Run `work` as part of an open dry run, and return its result."""
         assert self.is_on_trial(trial), "the dry run has already ended"
-        self._in_command = self._in_own_transaction = True
+        self._in_command = self._in_own_transaction = self._is_growth_limited = True
         try:
             return work()
         finally:
             self._close_cursors()
-            self._in_command = self._in_own_transaction = False
+            self._in_command = self._in_own_transaction = self._is_growth_limited = False
             if not self._connection.in_transaction:  # a statement has undone all
                 self.end_trial()
 
@@ -478,9 +553,12 @@ class Transactions(Statements):
         """Roll back the open dry run, if there is one."""
         if (trial := self._trial) is None:
             return
-        self._trial = None
+        self._is_light_trial = False
         if self._connection.in_transaction:
             self._execute_own("rollback")
+        self._trial = None
+        if self._limits.step_factor > 1:
+            self._reset_limits()
         if not trial.foreign_keys:
             self._execute_anew("pragma foreign_keys = on")
         if self._rules.changes_schema:

@@ -37,5 +37,9 @@ class Outdated(MachineError):
     """The index of the first statement whose result has changed."""
 
 
+class NotLeading(MachineError):
+    """The statement needs the write lock, and this node is not the leader, whose lock alone counts."""
+
+
 class StepsNeeded(MachineError):
     """The node does not know the transaction's earlier statements. Repeat the query with them in `before`."""

@@ -1,7 +1,7 @@
 """The state machine `Sql`: the commands and queries of a replicated SQLite database.
 
 `execute` and `select` run a batch of statements in one request. Interactive transactions, which the DB-API driver
-uses, are optimistic: the query `step` runs each statement as a dry run on one node, and the command `transact`
+uses, are optimistic: the query `run_step` runs each statement as a dry run on one node, and the command `transact`
 replays all of them and commits if their results are unchanged.
 
 A command is limited to 1 MiB, so a large transaction uploads its statements in parts (`send`) before the commit.
@@ -17,13 +17,13 @@ from typing import ClassVar, cast
 
 import msgspec
 
-from raftlog import Context, Database, Machine, NotReplicable, Result, command, query
+from raftlog import Context, Database, LeaderView, Machine, NotReplicable, Result, command, query
 from statemachines.sql.cdc import FollowedTables
-from statemachines.sql.errors import Outdated, SqlError, StepsNeeded, Writes
+from statemachines.sql.errors import NotLeading, Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.link_commands import LinkedTables
 from statemachines.sql.open_transactions import OpenTransactions
 from statemachines.sql.subscribers import INTERNAL_TABLES
-from statemachines.sql.transaction_steps import Step, StepAnswer, StepRunner, Transaction
+from statemachines.sql.transaction_steps import Step, StepAnswer, StepOptions, StepRunner, Transaction
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
 
 _PART_LIFETIME_MICROSECONDS = 3_600_000_000
@@ -57,6 +57,15 @@ _DROP_CASCADES_LEVEL = 7
 
 From `_IN_ORDER_LEVEL` up to this level, dropping a referenced table fails. Old logs may contain such commands.
 """
+
+
+class _CallName(msgspec.Struct, array_like=True):
+    """The start of an encoded call. The arguments are skipped."""
+
+    name: str
+
+
+_decode_call_name = msgspec.msgpack.Decoder(_CallName).decode
 
 
 class Statement(msgspec.Struct, array_like=True):
@@ -181,7 +190,7 @@ class Sql(LinkedTables):
                 new_answers.append(answer)
             elif answer.digest != step.digest:
                 raise Outdated(number)
-        self._open_transactions.end(transaction.id)
+        self._open_transactions.on_applied(transaction.id)
         return new_answers
 
     @command(errors=[SqlError])
@@ -212,17 +221,28 @@ class Sql(LinkedTables):
         Nothing is committed until `transact`. A node that does not know the earlier statements raises
         `StepsNeeded`: repeat the query with them in `before`, and with the number of uploaded `parts`.
         """
-        if before is not None and parts:
-            before = [*read_parts(self.db, transaction.id, parts), *before]
-        return self._open_transactions.run(transaction, number, step, before)
+        return self._run_step(transaction, number, step, StepOptions(), before, parts)[0]
 
-    @query(errors=[Outdated])
-    def admit(self, transaction: int, wants_lease: bool = False) -> bool:
+    @query(errors=[Outdated, StepsNeeded, NotLeading])
+    def run_step(
+        self,
+        transaction: Transaction,
+        number: int,
+        step: Step,
+        options: StepOptions,
+        before: list[Step] | None = None,
+        parts: int = 0,
+    ) -> tuple[StepAnswer, bool]:
+        """Run a statement like `step`. Also return whether its result depends on commits that are not applied yet."""
+        return self._run_step(transaction, number, step, options, before, parts)
+
+    @query(errors=[Outdated, NotLeading])
+    def admit(self, transaction: int, wants_lease: bool = False, needs_leader: bool = False) -> bool:
         """Acquire the write lock for an autocommit write. Open transactions then wait until `transact` or `leave`.
 
         Return whether the client has a lease, which lets it skip this query for the next `LEASE_SECONDS`.
         """
-        self._open_transactions.write_lock.acquire(transaction, shared=True)
+        self._open_transactions.admit(transaction, needs_leader=needs_leader)
         return wants_lease and self._open_transactions.write_lock.grant_lease()
 
     @query
@@ -277,8 +297,26 @@ class Sql(LinkedTables):
         """The open transactions on this node. They are local, and not part of the replicated state."""
         db = self.db
         if db.kept is None:
-            db.kept = OpenTransactions(db)
+            db.kept = OpenTransactions(db, self._leader_view or LeaderView())
         return cast(OpenTransactions, db.kept)
+
+    def attach_leader_view(self, view: LeaderView) -> None:
+        super().attach_leader_view(view)
+        if self._database is not None:  # restored or inherited, so the cached transactions have another view
+            self._database.kept = None
+
+    def _run_step(
+        self,
+        transaction: Transaction,
+        number: int,
+        step: Step,
+        options: StepOptions,
+        before: list[Step] | None,
+        parts: int,
+    ) -> tuple[StepAnswer, bool]:
+        if before is not None and parts:
+            before = [*self.db.query(lambda: read_parts(self.db, transaction.id, parts)), *before]
+        return self._open_transactions.run(transaction, number, step, before, options)
 
     def apply(self, command: bytes, context: Context) -> Result:
         """Apply a command, or reject it as unknown if the cluster's feature level does not have it yet."""
@@ -288,8 +326,14 @@ class Sql(LinkedTables):
 
     def query(self, query: bytes) -> Result:
         """Run a query. Transaction queries skip the read-only wrapper, because their dry runs may write."""
-        if self.method_of(query).endswith((".step", ".admit", ".leave")):
+        try:
+            name = _decode_call_name(query).name
+        except (ValueError, RecursionError):
+            name = ""
+        if name in ("run_step", "step", "admit", "leave"):
             return Machine.query(self, query)
+        if name == "file":  # only the main connection can capture the database
+            self.db.end_trial()
         return super().query(query)
 
     def explain_slow_command(self, command: bytes) -> str:

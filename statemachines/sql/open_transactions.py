@@ -4,12 +4,13 @@ Nothing here is replicated, and all of it may be lost at any time. The client ke
 of their results. A node that does not know a transaction asks for its statements, replays them, and raises
 `Outdated` if a result differs.
 
-Reads run on the current state, or on a snapshot connection once that state has changed. Writes run in a dry run.
+Reads run on the current state, or on a snapshot connection once that state has changed or a dry run is open. Writes
+run in a dry run, on top of the commits that the leader has queued (`commit_pipeline`).
 
 Terms:
 
 - A step (`Step`) is one SQL statement of a transaction, with its parameters and the digest of its result.
-- A dry run is an SQLite transaction that is never committed. It is rolled back whenever something else needs the
+- A dry run is an SQLite transaction that is never committed. It is rolled back whenever a command needs the
   database, and replayed for the next step.
 
 A query of a state machine cannot block, so four exceptions redirect a step:
@@ -17,7 +18,7 @@ A query of a state machine cannot block, so four exceptions redirect a step:
 - `NotReplicable`: the step was tried as a read, but it writes. It is repeated in the dry run.
 - `NeedsThread`: the read is slow. It is moved to a snapshot connection.
 - `AnswerBeside`: tells the node to finish that slow read in a background thread.
-- `AnswerLater`: tells the node to repeat the query once the write lock may be free.
+- `AnswerLater`: tells the node to repeat the query once the write lock may be free, or queued commits are applied.
 """
 
 import re
@@ -30,9 +31,20 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from raftlog import AnswerBeside, Database, Kind, NeedsThread, NotReplicable, Result
-from statemachines.sql.errors import Outdated, StepsNeeded
-from statemachines.sql.transaction_steps import Step, StepAnswer, StepRunner, Transaction
+from raftlog import (
+    AnswerBeside,
+    AnswerLater,
+    Database,
+    Kind,
+    LeaderView,
+    NeedsThread,
+    NotReplicable,
+    QueuedCommands,
+    Result,
+)
+from statemachines.sql.commit_pipeline import CommitPipeline, QueuedCommit
+from statemachines.sql.errors import NotLeading, Outdated, StepsNeeded
+from statemachines.sql.transaction_steps import Step, StepAnswer, StepOptions, StepRunner, Transaction
 from statemachines.sql.values import to_sqlite
 from statemachines.sql.write_lock import WriteLock
 
@@ -50,6 +62,22 @@ _MAX_LOG_BYTES = 1 << 30
 """The size of SQLite's write-ahead log beyond which all snapshots are released, because they keep it growing."""
 _CHANGES_PER_CHECK = 1000
 """The number of commands between two checks of the write-ahead log's size."""
+FAILOVER_SECONDS = 0.6
+"""How long a new leader serves only the writers that its predecessor had admitted, whose clients reconnect by then."""
+_FAILOVER_POLL_SECONDS = 0.01
+_MIN_WAITERS_TO_BATCH = 2
+_PLAIN_OPTIONS = StepOptions()
+
+
+class _Commit(msgspec.Struct, array_like=True, tag="transact"):
+    """A call of `Sql.transact`."""
+
+    transaction: Transaction
+    steps: list[Step]
+    parts: int = 0
+
+
+_decode_commit = msgspec.msgpack.Decoder(_Commit).decode
 
 
 class _OpenTransaction:
@@ -60,6 +88,7 @@ class _OpenTransaction:
         "db",
         "dry_run",
         "has_background_query",
+        "is_light",
         "is_writing",
         "revision",
         "runner",
@@ -73,6 +102,8 @@ class _OpenTransaction:
         """The steps so far, with the digests of their results."""
         self.is_writing = False
         """Whether the transaction runs as a dry run on the newest state, instead of reading a snapshot."""
+        self.is_light = False
+        """Whether the next writer can build on the transaction's dry run (`Database.is_light_trial`)."""
         self.blocked_step: Step | None = None
         """The step that waits for the write lock."""
         self.db: Database | None = None
@@ -93,45 +124,74 @@ class OpenTransactions:
     and moves the transaction to the newest state, where all its earlier results must be unchanged.
     """
 
-    def __init__(self, db: Database) -> None:
+    def __init__(self, db: Database, view: LeaderView | None = None) -> None:
         self._db = db
+        self._view = view or LeaderView()
+        self._pipeline = CommitPipeline(db, self._view)
         self._transactions: OrderedDict[int, _OpenTransaction] = OrderedDict()
-        self._reading_current: list[_OpenTransaction] = []
+        self._reading_current: dict[_OpenTransaction, None] = {}
         """The transactions that read the current state, and need a snapshot before the next change."""
         self._snapshot_count = 0
         self.write_lock = WriteLock()
         db.before_change = self._snapshot_for_readers
+        self._view.on_change, self._view.expects_commands = self._follow_leader, self._expects_commits
 
     def run(
-        self, transaction: Transaction, number: int, step: Step, earlier_steps: Sequence[Step] | None
-    ) -> StepAnswer:
-        """Run a transaction's next step (SQL statement), which has the index `number`, and return its result.
+        self,
+        transaction: Transaction,
+        number: int,
+        step: Step,
+        earlier_steps: Sequence[Step] | None,
+        options: StepOptions = _PLAIN_OPTIONS,
+    ) -> tuple[StepAnswer, bool]:
+        """Run a transaction's next step (SQL statement), which has the index `number`.
+
+        Return the result, and whether the result depends on queued commits, which `options.speculative` allows.
 
         Raises:
             StepsNeeded: the earlier steps are neither cached nor passed in `earlier_steps`.
             Outdated: the result of an earlier statement has changed, or the client has abandoned the transaction.
-            AnswerLater: another transaction holds the write lock.
+            NotLeading: the step needs the write lock, and `options` ask for the leader's lock.
+            AnswerLater: another transaction holds the write lock, or the step waits for queued commits.
             AnswerBeside: the statement is a slow read, and continues in a background thread.
         """
         txn = self._find(transaction, number, earlier_steps)
-        # Try the step as a read first. Skip that for a blocked step, which is retried every second: each
-        # read would roll back the lock holder's dry run.
-        if not txn.is_writing and transaction.mode != "immediate" and step != txn.blocked_step:
-            with suppress(NotReplicable):  # raised if the statement writes
-                return self._read(txn, step)
-        if transaction.mode != "concurrent":
-            txn.blocked_step = step
-            try:
-                self.write_lock.acquire(transaction.id)
-            except Outdated:
-                self.end(transaction.id)
-                raise
-            txn.blocked_step = None
-        # The first write leaves the snapshot. `_write` replays the earlier reads on the newest state.
-        if not txn.is_writing:
-            self._release_state(txn)
+        self._pipeline.end_stale_dry_run()
+        try:
+            may_read = not (
+                txn.is_writing or options.speculative or options.had_lock or step == txn.blocked_step
+            )
+            if may_read and transaction.mode != "immediate":
+                with suppress(NotReplicable):  # raised if the statement writes
+                    return self._read(txn, step), False
+            # The first write leaves the snapshot. `_write` replays the earlier reads on the newest state.
+            if not txn.is_writing:
+                self._release_state(txn)
+            if transaction.mode != "concurrent":
+                txn.blocked_step = step
+                self._acquire(transaction.id, options)
+                txn.blocked_step = None
             txn.is_writing = True
-        return self._write(txn, step)
+            if not self._pipeline or transaction.mode == "concurrent":
+                return self._write(txn, step), False
+            return self._run_on_queued_commits(txn, step, options), options.speculative
+        except Outdated:
+            if options.had_lock and self._failover_seconds_left():
+                # The transaction may have built on commits whose clients have yet to send them to this leader.
+                self._release_state(txn)
+                self.write_lock.release(transaction.id)
+                raise _retry_after(_FAILOVER_POLL_SECONDS) from None
+            self.end(transaction.id)
+            raise
+
+    def admit(self, transaction: int, *, needs_leader: bool) -> None:
+        """Acquire a share of the write lock for an autocommit write. Raises like `run`."""
+        self._acquire(transaction, StepOptions(needs_leader=needs_leader), shared=True)
+
+    def on_applied(self, transaction: int) -> None:
+        """Forget a transaction whose commit has run."""
+        self._pipeline.remove(transaction)
+        self.end(transaction)
 
     def end(self, transaction: int) -> None:
         """Forget a transaction that has committed or rolled back, and release its write lock."""
@@ -164,17 +224,109 @@ class OpenTransactions:
         self._transactions.move_to_end(transaction.id)
         return txn
 
+    # -- the write lock and queued commits
+
+    def _acquire(self, transaction: int, options: StepOptions, *, shared: bool = False) -> None:
+        seconds_left = self._failover_seconds_left()
+        if seconds_left is None and options.needs_leader:
+            self.write_lock.release(transaction)
+            raise NotLeading
+        if seconds_left and not options.had_lock:
+            # A new writer would invalidate the results that the previous leader has returned.
+            self.write_lock.release(transaction)
+            raise _retry_after(max(seconds_left, _FAILOVER_POLL_SECONDS))
+        self.write_lock.acquire(transaction, shared=shared)
+
+    def _failover_seconds_left(self) -> float | None:
+        """Return how long new writers still have to wait at this leader, or None if this node does not lead."""
+        seconds = self._view.seconds_since_failover()
+        return None if seconds is None else max(FAILOVER_SECONDS - seconds, 0.0)
+
+    def _follow_leader(self) -> None:
+        """Update the pipeline with the leader's queued and answered commands. Runs no SQL."""
+        self._pipeline.remove_answered()
+        while self._view.queued:
+            command = self._view.queued.popleft()
+            if not command.is_answered and not all(
+                self._pass_lock_on(body, command) for body in command.bodies
+            ):
+                self._pipeline.add_other(command)
+
+    def _pass_lock_on(self, body: bytes, command: QueuedCommands) -> bool:
+        """Release the write lock, and return True, if `body` is a commit of its holder on which writers can build."""
+        try:
+            commit = _decode_commit(body)
+        except (ValueError, RecursionError):
+            return False
+        id = commit.transaction.id
+        txn = self._transactions.get(id)
+        if txn is None or not txn.is_light or not self.write_lock.is_held_by(id):
+            return False
+        if commit.parts or len(commit.steps) != len(txn.steps):
+            return False
+        if not self._pipeline.add(QueuedCommit(commit.transaction, commit.steps, txn.dry_run, command)):
+            return False
+        self.end(id)
+        return True
+
+    def _expects_commits(self) -> bool:
+        return (
+            self.write_lock.waiter_count >= _MIN_WAITERS_TO_BATCH
+            and bool(self._pipeline)
+            and not self._pipeline.is_awaited
+        )
+
+    def _run_on_queued_commits(self, txn: _OpenTransaction, step: Step, options: StepOptions) -> StepAnswer:
+        """Run a step of the lock's holder while commits are queued, or make the step wait until they are applied."""
+        if txn.transaction.foreign_keys:
+            if options.speculative:
+                return self._write(txn, step)
+            # A read need not wait if the queued commits change none of the transaction's results.
+            if (digest := self._digest_on_applied_state(txn, step)) is not None:
+                if (answer := self._write(txn, step)).digest == digest:
+                    return answer
+                txn.steps.pop()
+                txn.dry_run = None
+        raise self._pipeline.until_empty()
+
+    def _digest_on_applied_state(self, txn: _OpenTransaction, step: Step) -> int | None:
+        """Return a step's digest without the queued commits, if all steps only read and earlier results hold there."""
+        if any(Database.verb(earlier.sql) != "select" for earlier in (*txn.steps, step)):
+            return None
+        db = self._db.reader() or self._db
+        runner = StepRunner(db, txn.transaction, reads=True)
+
+        def run() -> int | None:
+            return (
+                runner.run(len(txn.steps), step).digest if runner.first_changed(txn.steps) is None else None
+            )
+
+        try:
+            return db.query(run, may_continue_in_thread=True)
+        except (NotReplicable, NeedsThread):
+            return None
+        finally:
+            if db is not self._db:
+                self._db.return_reader(db)
+
     # -- reading
 
     def _read(self, txn: _OpenTransaction, step: Step) -> StepAnswer:
         if txn.has_background_query:  # the client has abandoned a slow query, which still uses the connection
             self._release_state(txn)
         # Without a usable state, start from the current one and check that the earlier results still hold.
-        if txn.db is None or (txn.db is self._db and txn.revision != self._db.revision):
+        needs_replay = txn.db is None or (txn.db is self._db and txn.revision != self._db.revision)
+        if needs_replay:
             txn.db, txn.revision = self._db, self._db.revision
             txn.runner = StepRunner(txn.db, txn.transaction, reads=True)
+            self._reading_current[txn] = None
+        if (
+            txn.db is self._db and self._db.has_trial
+        ):  # a query on the main connection would roll the dry run back
+            self._move_to_snapshot(txn)
+        assert txn.db is not None, "the transaction has a state to read"
+        if needs_replay and txn.steps:
             txn.db.query(partial(self._replay, txn))
-            self._reading_current.append(txn)
         work = partial(self._run_step, txn, step)
         try:
             return txn.db.query(work, may_continue_in_thread=True)
@@ -199,17 +351,9 @@ class OpenTransactions:
 
     def _snapshot_for_readers(self) -> None:
         """Give a snapshot to each transaction that reads the current state. Called before every change."""
-        reading, self._reading_current = self._reading_current, []
+        reading, self._reading_current = self._reading_current, {}
         for txn in reading:
             if txn.db is self._db and not txn.is_writing:
-                if self._snapshot_count >= _MAX_SNAPSHOTS:  # clients that died never release theirs
-                    self._release_state(
-                        next(
-                            reader
-                            for reader in self._transactions.values()
-                            if reader.db not in (None, self._db)
-                        )
-                    )
                 self._move_to_snapshot(txn)
         # Snapshots keep SQLite from truncating its write-ahead log, so release them all once the log is too large.
         if (
@@ -222,6 +366,10 @@ class OpenTransactions:
 
     def _move_to_snapshot(self, txn: _OpenTransaction) -> None:
         """Move a transaction to a snapshot connection, if the database can provide one."""
+        if self._snapshot_count >= _MAX_SNAPSHOTS:  # clients that died never release theirs
+            self._release_state(
+                next(other for other in self._transactions.values() if other.db not in (None, self._db))
+            )
         if (reader := self._db.reader()) is not None:
             self._snapshot_count += 1
             assert txn.runner is not None, "the transaction must have begun to read or write"
@@ -233,6 +381,7 @@ class OpenTransactions:
             self._snapshot_count -= 1
             if not txn.has_background_query:
                 self._db.return_reader(txn.db)
+        self._reading_current.pop(txn, None)
         txn.has_background_query = False
         txn.db = txn.runner = txn.dry_run = None
 
@@ -255,6 +404,7 @@ class OpenTransactions:
             txn.steps.pop()
             _turn_foreign_keys_off(txn)
             answer = self._in_dry_run(txn, partial(self._run_step, txn, step))
+        txn.is_light = db.is_light_trial
         answer.changed = True
         answer.without_keys = not txn.transaction.foreign_keys
         # If the dry run is gone, the statement has rolled back the whole transaction, as `or rollback` does.
@@ -267,9 +417,13 @@ class OpenTransactions:
         """Run `work` in a transaction's dry run. If the dry run was rolled back, replay its statements first."""
         db = self._db
         if not db.is_on_trial(txn.dry_run):
-            txn.dry_run = db.begin_trial(db.context, foreign_keys=txn.transaction.foreign_keys)
+            if self._pipeline and txn.transaction.mode != "concurrent":
+                txn.dry_run = self._pipeline.begin_dry_run()
+            else:
+                txn.dry_run = db.begin_trial(db.context, foreign_keys=txn.transaction.foreign_keys)
             txn.runner = StepRunner(db, txn.transaction)
-            db.run_trial(txn.dry_run, partial(self._replay, txn))
+            if txn.steps:
+                db.run_trial(txn.dry_run, partial(self._replay, txn))
         return db.run_trial(txn.dry_run, work)
 
     # -- shared by reads and writes
@@ -283,12 +437,14 @@ class OpenTransactions:
         return answer
 
     def _replay(self, txn: _OpenTransaction) -> None:
-        """Replay a transaction's statements. If a result has changed, end the transaction and raise `Outdated`."""
+        """Replay a transaction's statements, and raise `Outdated` if a result has changed."""
         assert txn.runner is not None, "the transaction must have begun to read or write"
-        for number, step in enumerate(txn.steps):
-            if txn.runner.run(number, step).digest != step.digest:
-                self.end(txn.transaction.id)
-                raise Outdated(number)
+        if (number := txn.runner.first_changed(txn.steps)) is not None:
+            raise Outdated(number)
+
+
+def _retry_after(seconds: float) -> AnswerLater:
+    return AnswerLater(lambda wake: None, seconds, lambda: None)
 
 
 def _turn_foreign_keys_off(txn: _OpenTransaction) -> None:

@@ -61,11 +61,13 @@ class RaftlogDialect(SQLiteDialect_pysqlite):
                 "in raftlog:///demo"
             )
         arguments: dict[str, Any] = {}
-        for name in ("timeout", "isolation_level", "machine"):
+        for name in ("timeout", "isolation_level", "machine", "reads", "limit_factor"):
             if name in options:
                 if not isinstance(value := options.pop(name), str):
                     raise exc.ArgumentError(f"the URL has {name} more than once: give one")
                 arguments[name] = parse_duration(value) if name == "timeout" else value
+        if arguments.get("limit_factor", "").isdecimal():
+            arguments["limit_factor"] = int(arguments["limit_factor"])
         if files := {name: options.pop(name) for name in _TLS if name in options}:
             arguments["tls"] = TlsFiles(**files)  # type: ignore[arg-type]
         if options:

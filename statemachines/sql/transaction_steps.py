@@ -7,6 +7,7 @@ transaction's open savepoints with `Savepoints`.
 
 import re
 import sqlite3
+from collections.abc import Sequence
 from contextlib import closing
 from itertools import islice
 from typing import Final, Literal, NamedTuple, Self
@@ -14,7 +15,7 @@ from typing import Final, Literal, NamedTuple, Self
 import msgspec
 import xxhash
 
-from raftlog import Database, NotReplicable
+from raftlog import Database, NotReplicable, SqlScript
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
 
 _SAVEPOINT_STATEMENT = re.compile(
@@ -26,6 +27,10 @@ _SAVEPOINT_STATEMENT = re.compile(
 _SELECT = re.compile(r"(?:\s|--[^\n]*\n|/\*.*?\*/)*(?:select|values)\b", re.IGNORECASE | re.DOTALL)
 _DEFER = re.compile(r"\s*pragma\s+defer_foreign_keys\s*[=(]\s*(on|1|yes|true)\b", re.IGNORECASE)
 _RETURNING = re.compile(r"\breturning\b", re.IGNORECASE)
+_OPTIONS_LEVEL = 7
+"""The feature level from which a transaction has its own pragmas."""
+OFF: Final = frozenset(("off", "0", "no", "false"))
+"""The values that turn a pragma off."""
 _ERRORS = (
     sqlite3.IntegrityError,
     sqlite3.ProgrammingError,
@@ -50,6 +55,10 @@ class Transaction(msgspec.Struct, array_like=True, frozen=True):
     """False acts like `pragma foreign_keys = off`, except that references are still checked at the commit."""
     mode: Literal["deferred", "immediate", "concurrent"] = "deferred"
     """When the transaction acquires the write lock: at its first write, at its first statement, or never."""
+    pragmas: tuple[str, ...] = ()
+    """The `Database.TRANSACTION_PRAGMAS` that are on at the first statement. Ignored below feature level 7."""
+    limit_factor: int = 1
+    """The number by which the limits on steps and growth are multiplied. Ignored below feature level 7."""
 
 
 class Step(msgspec.Struct, array_like=True, frozen=True):
@@ -103,6 +112,17 @@ class StepAnswer(msgspec.Struct, array_like=True):
     """The declared column types, if `Step.typed` requested them."""
 
 
+class StepOptions(msgspec.Struct, array_like=True, frozen=True):
+    """How a node may run a statement of an open transaction."""
+
+    speculative: bool = False
+    """The statement writes, and may run on top of commits that are not applied yet."""
+    needs_leader: bool = False
+    """A follower raises `NotLeading` instead of using its own write lock."""
+    had_lock: bool = False
+    """The transaction has held the write lock before, so a new leader serves it ahead of new writers."""
+
+
 def digest_of(answer: StepAnswer) -> int:
     """Hash the parts of a result that a transaction may depend on.
 
@@ -124,6 +144,7 @@ class StepRunner:
         self._transaction: Final = transaction
         self._reads: Final = reads
         self._savepoints = Savepoints()
+        self._pragmas = transaction.pragmas
 
     def on_snapshot(self, reader: Database) -> "StepRunner":
         """Return a runner that continues this read-only transaction on a snapshot connection."""
@@ -137,8 +158,10 @@ class StepRunner:
         Raises:
             NotReplicable: the runner is read-only, and the statement is not allowed in a query.
         """
+        if not number and self._transaction.limit_factor > 1 and not self._reads:
+            self._db.raise_limits(self._transaction.limit_factor)
         # Time and random values derive from the transaction, so that the commit reproduces the dry run.
-        with self._db.drawing(self._transaction.time, self._transaction.id, number):
+        with self._db.drawing(self._transaction.time, self._transaction.id, number, self._pragmas):
             try:
                 answer = self._run(step)
             except (sqlite3.Error, sqlite3.Warning, ValueError, OverflowError) as error:
@@ -150,6 +173,13 @@ class StepRunner:
             answer.types = self._db.column_types(step.sql)
         return answer
 
+    def first_changed(self, steps: Sequence[Step]) -> int | None:
+        """Run statements again, and return the index of the first whose result has changed, or None."""
+        for number, step in enumerate(steps):
+            if self.run(number, step).digest != step.digest:
+                return number
+        return None
+
     def _run(self, step: Step) -> StepAnswer:
         if (savepoint := Savepoint.parse(step.sql)) is not None:
             self._savepoints.apply(savepoint)
@@ -160,6 +190,11 @@ class StepRunner:
             if not self._reads:
                 self._db.defer_foreign_keys()
             return StepAnswer(None, [], -1, 0)
+        if Database.verb(step.sql) == "pragma" and self._db.level >= _OPTIONS_LEVEL:
+            name, value = SqlScript.pragma(step.sql)
+            if value and name in Database.TRANSACTION_PRAGMAS:
+                self._pragmas = with_pragma(self._pragmas, name, value)
+                return StepAnswer(None, [], -1, 0)
         if self._reads or not _RETURNING.search(step.sql):
             return self._execute(step)
         # With `returning`, SQLite changes all rows before it returns the first. A savepoint undoes those changes if
@@ -194,6 +229,11 @@ class StepRunner:
             if cursor.rowcount < 0:  # not a write: `lastrowid` would come from another transaction
                 return StepAnswer(columns, rows, -1, 0)
             return StepAnswer(columns, rows, cursor.rowcount, cursor.lastrowid or 0)
+
+
+def with_pragma(pragmas: Sequence[str], name: str, value: str) -> tuple[str, ...]:
+    """Return the pragmas that are on after `pragma name = value`."""
+    return tuple(sorted({*pragmas} - {name} if value in OFF else {*pragmas, name}))
 
 
 class Savepoint(NamedTuple):

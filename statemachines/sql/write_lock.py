@@ -81,6 +81,14 @@ class WriteLock:
             raise AnswerLater(partial(self._enqueue, transaction, shared), 1.0, tick)
         self._writes_in_a_row = self._writes_in_a_row + 1 if shared else 0
 
+    def is_held_by(self, transaction: int) -> bool:
+        """Return whether the transaction alone holds the lock."""
+        return transaction in self._holders and not self._is_shared
+
+    @property
+    def waiter_count(self) -> int:
+        return len(self._waiters)
+
     def grant_lease(self) -> bool:
         """Grant a lease of `LEASE_SECONDS`, and return True, unless a transaction is likely to write soon."""
         needed = _WRITES_BEFORE_LEASE[self._lease_waits]

@@ -48,6 +48,7 @@ from raftlog.machine.applying.isolation import Isolation
 from raftlog.machine.applying.state_parts import digest_of_state, snapshot_version
 from raftlog.machine.command_catalog import known_parameters, unknown_part
 from raftlog.machine.event import Emitted, Position
+from raftlog.machine.leader_view import LeaderView
 from raftlog.machine.protocols import KeepsFiles, KeepsTimes, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal
 from raftlog.machine.saving.shared_file import SharedFile
@@ -229,6 +230,11 @@ class Applier:
     def machine(self) -> StateMachine:
         """The user's state machine. Callers must not change it."""
         return self._runner.machine
+
+    @property
+    def leader_view(self) -> LeaderView:
+        """The hints that the node and the state machine exchange. The object outlives a replaced state."""
+        return self._runner.leader_view
 
     @property
     def dropped_bytes(self) -> int:

@@ -22,6 +22,7 @@ from raftlog.machine.applying.faults import (
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.groups import Groups
 from raftlog.machine.idempotency import FIRST_KEY_ID
+from raftlog.machine.leader_view import LeaderView, WatchesLeader
 from raftlog.machine.protocols import BindsToSessions, ExplainsCommands, LogClock, ReadsLogClock, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.sessions import Session, Sessions
@@ -106,6 +107,7 @@ class CommandRunner:
         self._on_slow = on_slow
         self._on_fault = on_fault
         self.log_clock = LogClock()
+        self.leader_view = LeaderView()
         self.groups = Groups()
         """The state machine that holds the group list; empty except in group 0."""
         self.max_durations = MaxDurations()
@@ -138,6 +140,9 @@ class CommandRunner:
         self._binder = machine if isinstance(machine, BindsToSessions) else None
         if isinstance(machine, ReadsLogClock):
             machine.attach_log_clock(self.log_clock)
+        self.leader_view.on_change, self.leader_view.expects_commands = None, lambda: False
+        if isinstance(machine, WatchesLeader):
+            machine.attach_leader_view(self.leader_view)
         self.event_buffer = EventBuffer(machine.name, machine.emits)
         self.context = Context(
             group=self._group, outlet=self.event_buffer, level=level, bind=self.sessions.bind

@@ -11,6 +11,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.applying.faults import CallInterrupted
 from raftlog.machine.event import Position
+from raftlog.machine.protocols import HasLongQueries
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import MACHINE, AnswerBeside, AnswerLater
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS, Runner
@@ -22,6 +23,8 @@ QUERY_TIMEOUT: Final[Micros] = 30_000_000
 """How long a query may take before it is interrupted."""
 MAX_PROCESSOR_SECONDS: Final = 2.25
 """The max processor time of a query. The query blocks its state machine, and a retry would block the next node's."""
+LONG_QUERY_TIMEOUT: Final[Micros] = 900_000_000
+"""How long a query is exempt from both limits if its state machine asks for that (`HasLongQueries`)."""
 MAX_ABANDONED: Final = 8
 """The number of abandoned threads at which calls of the methods that are stuck in them are rejected."""
 
@@ -197,6 +200,10 @@ class Queries:
             return
         has_timed_out = now >= query.begun_at + QUERY_TIMEOUT
         if query.interrupted_at is None:
+            machine = self._applier.machine
+            is_long = isinstance(machine, HasLongQueries) and machine.is_long_query_running()
+            if is_long and now < query.begun_at + LONG_QUERY_TIMEOUT:
+                return
             if has_timed_out or self._runner.processor_seconds >= MAX_PROCESSOR_SECONDS:
                 self.interrupt()
         elif has_timed_out and now >= query.interrupted_at + INTERRUPT_SECONDS * 1e6:

@@ -20,6 +20,7 @@ from raftlog.node.calls.batches import CommandBatch, CommandQueue, Done, Proposa
 from raftlog.node.calls.command_versions import CommandVersions
 from raftlog.node.calls.error_replies import ErrorReplies, reject_all
 from raftlog.node.calls.forwarding import ForwardDeduplicator, Forwards, reply_to
+from raftlog.node.calls.leader_feed import LeaderFeed
 from raftlog.node.context import GroupContext
 from raftlog.node.limits import NodeLimits
 from raftlog.node.membership.leadership_transfer import ELECTION_HEARTBEATS, TransferTracker
@@ -76,6 +77,7 @@ class ProposalQueue:
         self._queue = CommandQueue(limits.queue)
         self._proposals = Proposals()
         self._forwards = Forwards(context.boot, limits.forwarded, ELECTION_HEARTBEATS * settings.heartbeat)
+        self.feed = LeaderFeed(context, raft, apply_queue)
         self._arrivals = ForwardDeduplicator()
         self._was_leading = False
         self._batching_deadline: Micros = 0
@@ -120,6 +122,8 @@ class ProposalQueue:
 
     def submit(self, commands: Sequence[Command], done: Done, origin: NodeId | None = None) -> None:
         """Queue commands for the log; `done` is called once, now or later."""
+        if self.feed.view.on_change is not None:
+            done = self.feed.track(commands, done)
         parts = split_into_batches(commands, done, origin, self._limits.entry_target)
         if not self._queue.put(parts):
             done([self._errors.busy("too many commands wait here already")] * len(commands))
@@ -234,8 +238,11 @@ class ProposalQueue:
         """Return whether enough commands are in flight that new commands should wait briefly and be batched.
 
         The threshold is three entries: one being replicated, one being written, and one being applied. In
-        measurements, fewer left processors idle, and more cost more than they gained.
+        measurements, fewer left processors idle, and more cost more than they gained. Commands also wait while the
+        state machine knows that others are about to follow.
         """
+        if self.feed.view.expects_commands():
+            return now < self._batching_deadline
         in_flight = self._proposals
         return (
             len(in_flight) >= 3 and in_flight.commands >= BATCHING_THRESHOLD and now < self._batching_deadline
@@ -329,6 +336,7 @@ class ProposalQueue:
         if self._raft.leads is self._was_leading:
             return
         self._was_leading = not self._was_leading
+        self.feed.elected_at = now
         if self._was_leading or not self._transfer.handed_over:
             self._abandon_proposals(LOST)
         elif self._proposals:

@@ -19,7 +19,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
-from raftlog import BlockingCalls, CallError, Database, SqlScript, TlsFiles, parse_duration
+from raftlog import BlockingCalls, CallError, Database, Level, SqlScript, TlsFiles, parse_duration
 from statemachines.sql.dbapi.cursor import Convert, Cursor
 from statemachines.sql.dbapi.errors import add_code, to_operational_error
 from statemachines.sql.dbapi.parameters import Parameters
@@ -151,6 +151,8 @@ class Connection:
         autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
         tls: TlsFiles | None = None,
         machine: str = "",
+        limit_factor: int = 1,
+        reads: str = "linearizable",
     ) -> None:
         """Connect to a cluster. Arguments that are not listed here mean the same as in `sqlite3`.
 
@@ -160,7 +162,14 @@ class Connection:
             factory: used by `connect` only.
             cached_statements: ignored, because the nodes cache the statements.
             machine: the name of the database, if the cluster has several.
+            limit_factor: multiplies the limits on the steps and the growth of a transaction, by up to 1,000.
+            reads: `lease` lets the leader answer reads without asking its followers (`raftlog docs read-consistency`).
         """
+        if limit_factor not in range(1, Database.MAX_LIMIT_FACTOR + 1):
+            raise ValueError(f"limit_factor must be a whole number from 1 to {Database.MAX_LIMIT_FACTOR:,}")
+        if (reads := reads.lower()) not in ("linearizable", "lease"):
+            raise ValueError(f"reads must be 'linearizable' or 'lease', not {reads!r}")
+        self._limit_factor = int(limit_factor)
         timeout = parse_duration(timeout) if isinstance(timeout, str) else timeout
         self._isolation_level = _checked_isolation_level(isolation_level)
         self._autocommit = _checked_autocommit(autocommit)
@@ -196,6 +205,8 @@ class Connection:
         self._timeout = timeout
         self._shared_client = database
         self._client = database.options(deadline=timeout)
+        if reads == "lease":
+            self._client = self._client.options(level=Level.LEASE)
         self._closed = False
 
     @property
@@ -265,7 +276,12 @@ class Connection:
                 self._commit()
 
     def rollback(self) -> None:
-        """Roll back the open transaction, if there is one."""
+        """Roll back the open transaction, if there is one.
+
+        Raises:
+            Conflict: a row count or a new id of the transaction came from a commit that was lost with its leader.
+                The transaction is rolled back all the same.
+        """
         with self._exclusive():
             if self._autocommit is not True:
                 self._rollback()
@@ -275,7 +291,8 @@ class Connection:
         if not self._closed:
             self.check()
             self._autocommit = LEGACY_TRANSACTION_CONTROL  # or `rollback` might do nothing
-            self.rollback()
+            with suppress(sqlite3.OperationalError):  # the results of the transaction no longer matter
+                self.rollback()
             self._closed = True
             self._release_client()
 
@@ -410,7 +427,7 @@ class Connection:
     def _rollback(self) -> None:
         transaction, self._transaction = self._transaction, None
         if transaction is not None:
-            transaction.abandon()
+            transaction.roll_back()
 
     def _copy(self) -> sqlite3.Connection:
         """Copy one state of the database into memory, including the uncommitted changes of this connection."""
@@ -547,6 +564,7 @@ class Connection:
                 step,
                 kind.verb,
                 foreign_keys=self._foreign_keys,
+                limit_factor=self._limit_factor,
                 lessee=self._shared_client,
                 on_counters=self._set_counters if needs_counters else None,
             )
@@ -580,7 +598,8 @@ class Connection:
     def _begin(self, mode: str) -> None:
         self._ends_with_savepoint = self._begun_by_method = self._node_has_changes = False
         self._transaction = ClientTransaction(
-            self._client, new_transaction(foreign_keys=self._foreign_keys, mode=mode)
+            self._client,
+            new_transaction(foreign_keys=self._foreign_keys, mode=mode, limit_factor=self._limit_factor),
         )
 
     def create_function(self, name: str, *_: Any, **__: Any) -> NoReturn:

@@ -7,6 +7,7 @@ commit in batches, called parts.
 
 import math
 import os
+import re
 import sqlite3
 import time
 from collections.abc import Callable, Iterator
@@ -14,18 +15,43 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from secrets import randbits
-from typing import NoReturn
+from typing import NoReturn, TypeVar
 from weakref import WeakKeyDictionary
 
 import msgspec
 
-from raftlog import BadCommand, BlockingCalls, CallError, CallForbidden, CallUnknown, Level, MachineError
+from raftlog import (
+    BadCommand,
+    BlockingCalls,
+    CallError,
+    CallForbidden,
+    CallUnknown,
+    Database,
+    Level,
+    MachineError,
+)
 from statemachines.sql.dbapi.errors import Conflict, raise_failure, to_operational_error
-from statemachines.sql.errors import Outdated, SqlError, StepsNeeded, Writes
+from statemachines.sql.errors import NotLeading, Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.machine import Sql
-from statemachines.sql.transaction_steps import Savepoint, Savepoints, Step, StepAnswer, Transaction
+from statemachines.sql.transaction_steps import (
+    Savepoint,
+    Savepoints,
+    Step,
+    StepAnswer,
+    StepOptions,
+    Transaction,
+)
 from statemachines.sql.write_lock import LEASE_SECONDS
 
+T = TypeVar("T")
+
+_CHANGE_VERBS = frozenset(("insert", "update", "delete", "replace"))
+_SAVEPOINT_VERBS = frozenset(("savepoint", "release", "rollback"))
+_RETURNING = re.compile(r"\breturning\b", re.IGNORECASE)
+_READS_ROWS = re.compile(r"\b(?:select|update|delete|in)\b", re.IGNORECASE)
+_CONFIRMATION = Step("select 1")
+_LEADER_ATTEMPTS = 3
+"""How often a request for the write lock insists on the leader, which some clients cannot reach."""
 _ID_BITS = 47
 _PART_BYTES = (1 << 20) - 4096
 """The size limit of the statements in one command, which leaves room for the command's other fields."""
@@ -73,10 +99,13 @@ class Cancellation:
 CANCELLATION = ContextVar[Cancellation | None]("cancellation", default=None)
 
 
-def new_transaction(*, foreign_keys: bool, mode: str = "deferred") -> Transaction:
+def new_transaction(
+    *, foreign_keys: bool, mode: str = "deferred", pragmas: tuple[str, ...] = (), limit_factor: int = 1
+) -> Transaction:
     """Return a transaction with a random id and the current time."""
     mode = "immediate" if mode == "exclusive" else mode
-    return Transaction(randbits(_ID_BITS) | 1, time.time_ns() // 1000, foreign_keys, mode)  # type: ignore[arg-type]
+    id, now = randbits(_ID_BITS) | 1, time.time_ns() // 1000
+    return Transaction(id, now, foreign_keys, mode, pragmas, limit_factor)  # type: ignore[arg-type]
 
 
 def run_autocommit(
@@ -85,6 +114,8 @@ def run_autocommit(
     verb: str,
     *,
     foreign_keys: bool,
+    pragmas: tuple[str, ...] = (),
+    limit_factor: int = 1,
     lessee: BlockingCalls,
     on_counters: Callable[[StepAnswer], None] | None = None,
 ) -> StepAnswer:
@@ -93,7 +124,7 @@ def run_autocommit(
     Connections with the same `lessee`, their shared client, share a lease on the write lock. If the statement
     writes, `on_counters` gets the answer of `COUNTERS` from the same command.
     """
-    transaction = new_transaction(foreign_keys=foreign_keys)
+    transaction = new_transaction(foreign_keys=foreign_keys, pragmas=pragmas, limit_factor=limit_factor)
     try:
         if verb in _READ_VERBS:
             try:
@@ -121,12 +152,16 @@ class ClientTransaction:
     """An open transaction, whose statements and result digests the client keeps until the commit.
 
     The nodes only cache the transaction, so it survives a leader change.
+
+    A write that reveals no stored values is *speculative*: it needs no read index, and may run on top of commits that
+    are not applied yet. If such a write fails or changes no row, it is repeated without speculation before the caller
+    learns of that. So the caller can see only row counts and new ids early, and `commit` and `roll_back` check them.
     """
 
     def __init__(self, client: BlockingCalls, transaction: Transaction) -> None:
         self._client = client
         self._own_writes_client = client.options(level=Level.OWN_WRITES)
-        """The client for all statements after the first, which need no newer state than the first statement saw."""
+        """The client for speculative statements, and for all statements after the first linearizable statement."""
         self._transaction = transaction
         self._process = os.getpid()
         self._steps: list[Step] = []
@@ -137,6 +172,12 @@ class ClientTransaction:
         self._parts = self._sent = 0
         """The number of batches (parts) uploaded with `Sql.send`, and the number of statements in them."""
         self._has_writes = False
+        self._is_current = False
+        """Whether a linearizable statement has run, so that the results include all earlier commits."""
+        self._is_unconfirmed = False
+        """Whether the results depend on commits that may never be applied."""
+        self._may_speculate = transaction.mode != "concurrent"
+        """False once a statement has waited for all queued commits. Repeating a later write would only waste time."""
         self._was_sent = False
         """Whether a node may know the transaction, even if no statement has returned."""
         self._unknown_outcome_error: sqlite3.OperationalError | None = None
@@ -172,7 +213,11 @@ class ClientTransaction:
                 f"a transaction is limited to {_MAX_TRANSACTION_BYTES:,} bytes of "
                 "statements and parameters: commit earlier"
             )
-        answer = self._send_step(step)
+        speculative = self._may_speculate and self._reveals_no_values(step.sql)
+        answer = self._send_step(step, speculative=speculative)
+        is_negative = answer.failure is not None or answer.changes == 0
+        if speculative and is_negative and (self._is_unconfirmed or not self._is_current):
+            answer, self._may_speculate = self._send_step(step), False
         # Keep failed statements too: the caller has seen the error, so the commit must reproduce it.
         self._steps.append(msgspec.structs.replace(step, digest=answer.digest, typed=False))
         self._sizes.append(size)
@@ -197,20 +242,46 @@ class ClientTransaction:
             answer.rows += page.rows
         return answer
 
-    def _send_step(self, step: Step) -> StepAnswer:
+    def _reveals_no_values(self, sql: str) -> bool:
+        """Return whether a statement needs the write lock, and returns nothing but a row count and its own new rows."""
+        verb = Database.verb(sql)
+        if verb in _SAVEPOINT_VERBS:
+            return self._has_writes
+        return verb in _CHANGE_VERBS and not (_RETURNING.search(sql) and _READS_ROWS.search(sql))
+
+    def _send_step(self, step: Step, *, speculative: bool = False) -> StepAnswer:
         """Send a statement to a node, with the earlier statements if the node does not know them."""
-        number = self._sent + len(self._steps)
-        client = self._own_writes_client if number else self._client
-        self._was_sent = True
+        client = self._own_writes_client if speculative or self._is_current else self._client
+        statement = self._transaction, self._sent + len(self._steps), step
+
+        def send(needs_leader: bool) -> tuple[StepAnswer, bool]:
+            options = StepOptions(speculative, needs_leader, self._has_writes)
+            try:
+                return client.call(Sql.run_step, *statement, options)
+            except StepsNeeded:
+                self._upload_parts()
+                return client.call(Sql.run_step, *statement, options, self._steps, self._parts)
+
+        self._was_sent, self._is_unconfirmed = True, False
         try:
             with _lock_wait(self._client, self._transaction):
                 try:
-                    return client.call(Sql.step, self._transaction, number, step)
-                except StepsNeeded:
-                    self._upload_parts()
-                    return client.call(Sql.step, self._transaction, number, step, self._steps, self._parts)
+                    answer, self._is_unconfirmed = _at_leader(self._client, send)
+                except BadCommand:
+                    answer = self._send_to_earlier_release(client, *statement)
         except (CallError, MachineError) as error:
             self._raise(error)
+        self._is_current |= not speculative
+        return answer
+
+    def _send_to_earlier_release(
+        self, client: BlockingCalls, transaction: Transaction, number: int, step: Step
+    ) -> StepAnswer:
+        try:
+            return client.call(Sql.step, transaction, number, step)
+        except StepsNeeded:
+            self._upload_parts()
+            return client.call(Sql.step, transaction, number, step, self._steps, self._parts)
 
     def commit(self) -> None:
         """Commit the transaction.
@@ -227,9 +298,17 @@ class ClientTransaction:
         if not self._has_writes:
             self.abandon()
             return
+        was_unconfirmed, self._is_unconfirmed = self._is_unconfirmed, False
         try:
             self._upload_parts()
-            self._client.call(Sql.transact, self._transaction, self._steps, self._parts)
+            try:
+                self._client.call(Sql.transact, self._transaction, self._steps, self._parts)
+            except Outdated:
+                if not was_unconfirmed:
+                    raise
+                # After a leader change, the commit may have overtaken the commits that it was built on.
+                self._send_step(_CONFIRMATION)
+                self._client.call(Sql.transact, self._transaction, self._steps, self._parts)
         except SqlError as error:
             raise sqlite3.IntegrityError(error.reason) from None
         except CallUnknown as error:
@@ -251,6 +330,19 @@ class ClientTransaction:
             del self._steps[:count], self._sizes[:count]
             self._parts += 1
             self._sent += count
+
+    def roll_back(self) -> None:
+        """End the transaction without its changes. The transaction has ended even if this method raises.
+
+        Raises:
+            Conflict: a row count or a new id came from a commit that has not taken place.
+            sqlite3.OperationalError: no node could confirm those results.
+        """
+        try:
+            if self._is_unconfirmed and os.getpid() == self._process:
+                self._send_step(_CONFIRMATION)
+        finally:
+            self.abandon()
 
     def abandon(self) -> None:
         """Tell a node to forget the transaction. A node that misses the request evicts the transaction later."""
@@ -284,8 +376,22 @@ def _admit(client: BlockingCalls, transaction: Transaction, lessee: BlockingCall
     wants_lease = now < asked_at + 2 * LEASE_SECONDS
     # Nodes of earlier releases have no such query, and a client may be allowed to write but not to read.
     with suppress(BadCommand, CallForbidden):
-        has_lease = client.options(level=Level.LOCAL).call(Sql.admit, transaction.id, wants_lease)
+        local = client.options(level=Level.LOCAL)
+        has_lease = _at_leader(
+            client, lambda needs_leader: local.call(Sql.admit, transaction.id, wants_lease, needs_leader)
+        )
         _ADMISSIONS[lessee] = now, has_lease
+
+
+def _at_leader(client: BlockingCalls, request: Callable[[bool], T]) -> T:
+    """Send a request for the write lock to the leader if possible. `request` gets whether to insist on the leader."""
+    for _ in range(_LEADER_ATTEMPTS):
+        try:
+            return request(True)
+        except NotLeading:
+            # This query waits until there is a leader, and its response moves the client there.
+            client.options(level=Level.LINEARIZABLE).call(Sql.leave, 0)
+    return request(False)
 
 
 @contextmanager
@@ -304,7 +410,7 @@ def _lock_wait(client: BlockingCalls, transaction: Transaction) -> Iterator[None
 
 def _leave(client: BlockingCalls, transaction: Transaction) -> None:
     with suppress(CallError):
-        client.options(deadline=1.0).call(Sql.leave, transaction.id)
+        client.options(deadline=1.0, level=Level.LOCAL).call(Sql.leave, transaction.id)
 
 
 def _raise_if_failed(answer: StepAnswer) -> StepAnswer:

@@ -5,6 +5,7 @@ import sqlite3
 import pytest
 
 from raftlog import SqlMachine, check_machine, command, encode_call
+from raftlog.sqlite.command_limits import MIGRATION_STEP_FACTOR
 from raftlog.sqlite.errors import TooManySteps
 
 
@@ -100,7 +101,7 @@ def test_references_broken_before_a_command_do_not_fail_it() -> None:
 class Large(Orders):
     """The check of all references takes more steps than a command may."""
 
-    max_steps = 300_000
+    max_steps = 300_000 // MIGRATION_STEP_FACTOR
     migrations = (
         *Orders.migrations,
         f"""create table nodes (id integer primary key, parent integer references nodes);

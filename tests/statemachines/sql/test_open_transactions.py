@@ -414,7 +414,9 @@ def test_a_statement_that_never_ends_undoes_its_transaction_and_says_so(client: 
     one = connect(client)
     one.execute("update t set n = 7")
     client.machine.db.max_steps = 100_000
-    with pytest.raises(sqlite3.OperationalError, match=r"do less at once; the whole transaction was undone"):
+    with pytest.raises(
+        sqlite3.OperationalError, match=r"do less at once; .*limit_factor.*; the whole transaction was undone"
+    ):
         one.execute(
             "insert into t (n) with recursive c (x) as (select 1 union all select x from c) select x from c"
         )

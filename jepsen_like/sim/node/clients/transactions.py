@@ -229,7 +229,7 @@ class _Calls(BlockingCalls):
         return self if level is None else _Calls(self._caller.at(level))
 
     def call(self, method: Any, /, *args: Any, **kwargs: Any) -> Any:
-        if method is Sql.step and self._caller.random.random() < _DUPLICATE_SHARE:
+        if method is Sql.run_step and self._caller.random.random() < _DUPLICATE_SHARE:
             wait_for(self._caller.call(method, *args, **kwargs))
         return wait_for(self._caller.call(method, *args, **kwargs))
 

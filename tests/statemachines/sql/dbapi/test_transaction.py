@@ -37,7 +37,7 @@ def test_the_first_statement_sees_what_other_clients_have_committed() -> None:
 def test_a_statement_that_arrives_twice_runs_once() -> None:
     class Repeating(LocalClient):
         def call(self, method: Any, *args: Any) -> Any:
-            if method is Sql.step:
+            if method is Sql.run_step:
                 super().call(method, *args)
             return super().call(method, *args)
 

@@ -1,0 +1,49 @@
+"""`LeaderView`: lets the queries of a state machine see the commands that its leader has accepted and not applied.
+
+`statemachines.sql` uses the view to run the next transaction on top of commits that are still being replicated.
+"""
+
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Protocol, runtime_checkable
+
+import msgspec
+
+
+class QueuedCommands(msgspec.Struct, eq=False):
+    """Commands that the leader has queued for the log together. They may never be applied."""
+
+    bodies: Sequence[bytes]
+    is_answered: bool = False
+    """Whether the commands were applied or rejected, or the node has lost its leadership."""
+
+
+class LeaderView:
+    """Hints that a node and its state machine exchange. They are not replicated, so no command may depend on them.
+
+    The defaults describe a state machine without a node, as in a unit test.
+    """
+
+    def __init__(self) -> None:
+        # The node sets these fields.
+        self.seconds_since_failover: Callable[[], float | None] = lambda: math.inf
+        """Returns how long ago this node took over from a leader, or None unless it leads and has caught up."""
+        self.queued: deque[QueuedCommands] = deque()
+        """New commands in log order, while `on_change` is set. The state machine removes them."""
+        self.propose_now: Callable[[], object] = lambda: None
+        """Call this on the event loop after `expects_commands` has become false."""
+        # The state machine sets these fields.
+        self.on_change: Callable[[], object] | None = None
+        """Called on the event loop, while no command or query runs, after commands were queued or answered."""
+        self.expects_commands: Callable[[], bool] = lambda: False
+        """Returns whether more commands are about to arrive, so that the queued commands should wait for them."""
+
+
+@runtime_checkable
+class WatchesLeader(Protocol):
+    """A state machine that uses a `LeaderView`."""
+
+    def attach_leader_view(self, view: LeaderView) -> None:
+        """Keep `view`, which is no part of the state."""
+        ...

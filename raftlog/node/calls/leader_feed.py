@@ -1,0 +1,56 @@
+"""`LeaderFeed`: keeps the `LeaderView` of a replica's state machine up to date."""
+
+import math
+from collections.abc import Sequence
+
+from raftlog.core.entry import Command
+from raftlog.core.ids import Micros
+from raftlog.core.raft import Raft
+from raftlog.machine.leader_view import QueuedCommands
+from raftlog.machine.result import Result
+from raftlog.machine.state_machine import MACHINE
+from raftlog.node.applying.apply_queue import ApplyQueue
+from raftlog.node.calls.batches import Done
+from raftlog.node.context import GroupContext
+
+
+class LeaderFeed:
+    """Reports the commands that a leader queues and answers, if the state machine has asked for them."""
+
+    def __init__(self, context: GroupContext, raft: Raft, apply_queue: ApplyQueue) -> None:
+        self._context = context
+        self._raft = raft
+        self._apply_queue = apply_queue
+        self.view = apply_queue.applier.leader_view
+        self.view.seconds_since_failover = self._seconds_since_failover
+        self.view.propose_now = context.schedule_run
+        self.elected_at: Micros = 0
+        self.has_changes = False
+        """Whether the state machine has yet to be notified."""
+
+    def track(self, commands: Sequence[Command], done: Done) -> Done:
+        """Add commands to the view, and return a replacement for `done` that marks them as answered."""
+        bodies = [command.body for command in commands if command.machine == MACHINE]
+        if not bodies or not self._raft.leads:
+            return done
+        queued = QueuedCommands(bodies)
+        self.view.queued.append(queued)
+        self.notify()
+
+        def answered(results: Sequence[Result]) -> None:
+            queued.is_answered = self.has_changes = True
+            done(results)
+
+        return answered
+
+    def notify(self) -> None:
+        """Call the view's `on_change`. While a command or query runs, leave that to the run after its end."""
+        self.has_changes = self._apply_queue.running
+        if not self.has_changes and self.view.on_change is not None:
+            self.view.on_change()
+
+    def _seconds_since_failover(self) -> float | None:
+        term = self._raft.state.term
+        if not self._raft.leads or self._apply_queue.applier.applied.term != term:
+            return None
+        return math.inf if term == 1 else (self._context.clock.monotonic() - self.elected_at) / 1e6
