@@ -2,7 +2,8 @@
 
 The public API, by task:
 
-- Call a cluster: `Client`, `BlockingClient`, `TlsFiles`, `Ok`, `Outcome`, `Level` (`raftlog docs client`).
+- Call a cluster: `Client`, `BlockingClient`, `ClientLimits`, `TlsFiles`, `Ok`, `Outcome`, `Level` (`raftlog docs
+  client`).
 - Write a state machine: `Machine`, `SqlMachine`, `command`, `query`, `Context`, `MachineError` (`raftlog docs
   state-machines`).
 - Give a state machine its own files, times or versions: `KeepsFiles`, `SharesFiles`, `ComparedInParts`,
@@ -83,6 +84,7 @@ if TYPE_CHECKING:
         BlockingCalls,
         BlockingClient,
         Client,
+        ClientLimits,
         Compacted,
         HistoryChanged,
         Level,
@@ -112,6 +114,7 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "ArchiveError": "raftlog.archive",
             "BlockingCalls": "raftlog.client",
             "BlockingClient": "raftlog.client",
+            "ClientLimits": "raftlog.client",
             "CheckFailed": "raftlog.checks.determinism",
             "Client": "raftlog.client",
             "IncompleteCheckWarning": "raftlog.checks.detectors.timeout",
@@ -173,6 +176,7 @@ __all__ = [
     "CallUnknown",
     "CheckFailed",
     "Client",
+    "ClientLimits",
     "Compacted",
     "ComparedInParts",
     "ConsolePage",

@@ -42,6 +42,11 @@ class ClientLimits:
     """Seconds for which the client stays with a working node after failing to reach the leader that the node named."""
     drain: float = 0.5
     """Seconds to wait for outstanding results before moving from a follower to the leader."""
+    blocking_links: int = 1
+    """The max number of direct connections per state machine on which a `BlockingClient`'s threads send by themselves.
+
+    Further threads share one connection, which batches their calls. That gives more throughput, but a higher latency.
+    """
 
     def __post_init__(self) -> None:
         if not 0 < self.frame_bytes <= self.window_bytes:

@@ -90,8 +90,10 @@ class ObjectChecker:
         if kind in self._plain_types:
             return None
         if (inner := self._classes.get(kind)) is not None:
-            losses = (checker.find_data_loss(getattr(value, name, None)) for name, checker in inner)
-            return _first(losses) or _undeclared_attribute(value)
+            for name, checker in inner:
+                if (loss := checker.find_data_loss(getattr(value, name, None))) is not None:
+                    return loss
+            return _undeclared_attribute(value)
         if (kind is tuple or kind is list) and self._items is not None and not self._parts:
             return self._items._loss_in_items(value)
         if kind is dict:
@@ -202,7 +204,7 @@ def _undeclared_attribute(value: object) -> str | None:
 
 
 def _first(problems: Iterable[str | None]) -> str | None:
-    return next((problem for problem in problems if problem is not None), None)
+    return next(filter(None, problems), None)
 
 
 def _alternatives(nodes: Iterable[shapes.Type]) -> Iterator[shapes.Type]:

@@ -462,8 +462,7 @@ class Node:
             done(None)
         elif self._draining:
             done(replica.closing())
-        else:
-            replica.read(level, done)
+        elif replica.read(level, done):
             self.scheduler.schedule(group)
 
     def query(self, group: GroupId, machine: int, body: bytes) -> "Result | asyncio.Future[Result]":

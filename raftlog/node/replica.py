@@ -243,12 +243,13 @@ class Replica:
         self._perform_ready(now)
         return self._deferral.needs_run(now)
 
-    def read(self, level: Level, done: ReadDone) -> None:
-        """Queue a read that has just arrived."""
+    def read(self, level: Level, done: ReadDone) -> bool:
+        """Answer or queue a read that has just arrived, and return whether the replica needs a run."""
         if self._reads.full:
             done(self._errors.busy("too many reads wait here already"))
         else:
             self._reads.add_read(level, done, self.context.clock.monotonic())
+        return bool(self._reads)
 
     def query(self, machine: int, body: bytes, ask_again: Ask | None = None) -> Answer:
         """Run a query against the current state, or return the error reply from `query_refusal`."""

@@ -176,7 +176,9 @@ class Sql(LinkedTables):
         # SQLite cannot switch foreign keys inside a transaction, so decide before the first statement.
         if not transaction.foreign_keys:
             self.db.suspend_foreign_keys()
-        elif any(self.db.drops_parent(step.sql) for step in steps if step.digest is None):
+        elif any(
+            self.db.drops_parent(step.sql) for step in steps if step.digest is None and _DROP.search(step.sql)
+        ):
             self._allow_cascade(step.sql for step in steps)
             self.db.suspend_foreign_keys()
         runner, new_answers = StepRunner(self.db, transaction), list[StepAnswer]()

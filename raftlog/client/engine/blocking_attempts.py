@@ -24,8 +24,6 @@ from raftlog.transport.struct_codec import BadFrame
 RunOnLoop: TypeAlias = Callable[[Coroutine[Any, Any, Result]], Result]
 """A function that runs a coroutine on the engine's event loop, and blocks until the coroutine ends."""
 
-MAX_LINKS = 1
-"""Max blocking links per engine. Further concurrent callers use the engine's link, which batches their calls."""
 CALLS_BEFORE_LINK = 10
 """How many calls must have found no link before a link is opened, so that a short program opens none."""
 _REDIAL_SECONDS = 10.0
@@ -154,7 +152,7 @@ class BlockingAttempts:
 
     def _can_dial(self) -> bool:
         return (
-            len(self._owners) < MAX_LINKS
+            len(self._owners) < self._limits.blocking_links
             and self._engine.is_connected
             and self._engine.time >= self._dial_after
             and self._dialer.reaches_directly(self._engine.address)

@@ -1,6 +1,7 @@
 """`Queries`: runs a group's queries on the state machine's thread, and interrupts overdue queries."""
 
 import asyncio
+import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -249,7 +250,7 @@ class Queries:
 
     def _ask_later(self, ask: Callable[[], Answer], later: AnswerLater) -> "asyncio.Future[Result]":
         """Postpone a query until the state machine wakes it or the wait times out, then run the query again."""
-        loop = asyncio.get_running_loop()
+        loop, loop_thread = asyncio.get_running_loop(), threading.get_ident()
 
         def postpone(done: Callable[[Result], None]) -> None:
             def ask_again(*, timed_out: bool) -> None:
@@ -261,12 +262,20 @@ class Queries:
                 timer.cancel()
                 if question in self._postponed:
                     self._postponed.remove(question)
-                    self.waiting.append(question._replace(ask=partial(ask_again, timed_out=timed_out)))
+                    self.waiting.append(
+                        WaitingQuery(partial(ask_again, timed_out=timed_out), question.refuse)
+                    )
                     self._on_end()
+
+            def wake() -> None:
+                if threading.get_ident() == loop_thread:
+                    end_wait(False)
+                else:
+                    loop.call_soon_threadsafe(end_wait, False)
 
             question = WaitingQuery(partial(ask_again, timed_out=False), lambda: done(_ASK_AGAIN))
             self._postponed.append(question)
             timer = loop.call_later(later.seconds, end_wait, True)
-            later.wait(lambda: loop.call_soon_threadsafe(end_wait, False))
+            later.wait(wake)
 
         return future_of_callback(postpone)

@@ -7,11 +7,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from raftlog import BlockingClient, CallError, TlsFiles
+from raftlog import BlockingClient, CallError, ClientLimits, TlsFiles
 from statemachines.sql.machine import Sql
 
 Key = tuple[int, Path | tuple[str, ...], TlsFiles | None, str]
 """The process id, cluster location, TLS files and state machine name. A forked process needs its own clients."""
+_LIMITS = ClientLimits(blocking_links=32)
+"""All writers wait for the holder of the write lock, so its latency matters more than batching."""
 
 
 class SharedClients:
@@ -34,7 +36,7 @@ class SharedClients:
         with self._lock:
             client, count = self._open.get(key, (None, 0))
             if client is None:
-                client = BlockingClient(key[1], tls=tls, machine=key[3]).__enter__()
+                client = BlockingClient(key[1], tls=tls, machine=key[3], limits=_LIMITS).__enter__()
                 with suppress(CallError):
                     client.call(Sql.leave, 0)  # discover the leader: only its write lock counts
             self._open[key] = client, count + 1
