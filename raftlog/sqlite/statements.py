@@ -362,9 +362,10 @@ class Statements:
         """Return to the ordinary limits, and count growth from the present size of the database."""
         limits = CommandLimits()
         if self._level >= SQL_TRANSACTION_OPTIONS:
-            limits = CommandLimits(
-                self.max_growth, self._page_count(), self._execute_own("pragma page_size").fetchone()[0]
+            pages, page_bytes = (
+                self._execute_anew(f"pragma page_{name}").fetchone()[0] for name in ("count", "size")
             )
+            limits = CommandLimits(self.max_growth, pages, page_bytes)
         self._set_max_pages(limits.max_pages)
         self._limits = limits
 
@@ -376,11 +377,8 @@ class Statements:
             self._rules.max_steps = max(self._rules.max_steps, limits.step_factor * self.max_steps)
             self._set_max_pages(limits.max_pages)
 
-    def _page_count(self) -> int:
-        return int(self._execute_own("pragma page_count").fetchone()[0])
-
     def _set_max_pages(self, pages: int) -> None:
-        self._execute_own(f"pragma max_page_count = {pages}").fetchall()
+        self._execute_anew(f"pragma max_page_count = {pages}").fetchall()
 
     def _stay_in_transaction(self) -> None:
         """Handle a transaction that `or rollback` has ended: restart the command alone, or begin a new transaction."""

@@ -283,7 +283,7 @@ class Transactions(Statements):
                 self._raise_fatal_error()
             if self._rules.changes_schema or not self._connection.in_transaction:
                 raise NeedsOwnTransaction
-            if self._page_count() > self._limits.max_shared_pages:
+            if self._execute_own("pragma page_count").fetchone()[0] > self._limits.max_shared_pages:
                 raise NeedsOwnTransaction
         except BaseException as error:
             if self._connection.in_transaction:

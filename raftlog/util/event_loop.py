@@ -63,7 +63,7 @@ class LazyTimer:
             self._on_end()
 
 
-def future_of_callback(function: Callable[[Callable[[T], None]], None]) -> "asyncio.Future[T]":
+def future_of_callback(function: Callable[[Callable[[T], None]], object]) -> "asyncio.Future[T]":
     """Call a callback-style function at once, and return a future for the value that it passes to its callback.
 
     The value is discarded if the future has been cancelled.
