@@ -52,6 +52,10 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     """The fraction of commands that increment a counter, or write a value and then raise (node tier)."""
     open: float = 0.0
     """The fraction of SQL transactions that clients keep open (node tier)."""
+    connections: int = 0
+    """The number of connections on which each client runs bursts of SQL transactions (node tier)."""
+    deferred_keys: bool = False
+    """Whether the foreign key in the tables of those bursts is checked at the commit."""
 
 
 class Snapshotting(msgspec.Struct, frozen=True, kw_only=True):

@@ -86,7 +86,9 @@ GATES: Mapping[Tier, tuple[str, ...]] = {tier: tuple(_gates(tier)) for tier in F
 _LATER = """
     machine/key-value machine/sql machine/topics effect/transaction-undone event/last-release-left fault/readdress
     event/addresses-agreed effect/backup-taken effect/new-cluster-from-backup effect/new-cluster-from-survivor
-    effect/open-transaction-committed effect/open-transaction-refused
+    effect/open-transaction-committed effect/open-transaction-refused effect/speculative-result
+    effect/speculative-rejection effect/burst-committed effect/burst-autocommit effect/burst-rolled-back
+    effect/burst-deferred-key-broken effect/burst-conflict-under-lock
 """
 LATER_GATES: Mapping[Tier, tuple[str, ...]] = {
     "core": GATES["core"],

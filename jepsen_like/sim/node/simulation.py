@@ -157,7 +157,7 @@ class Simulation:
         until = plan.span / 1e6
         clients = plan.workload.clients + plan.workload.watchers
         names = [f"c{number}" for number in range(1, clients + 1)]
-        calls = _TRANSACTION_CALLS if plan.workload.open else 1
+        calls = _TRANSACTION_CALLS if plan.workload.open or plan.workload.connections else 1
         latest = until + calls * plan.workload.deadline / 1e6 + 2 * OUTCOME_GRACE
         works = {name: self._run_client(name, self.workload.run_client, until) for name in names}
         if table is not None:

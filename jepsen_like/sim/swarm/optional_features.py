@@ -35,6 +35,14 @@ def open_transactions(seed: int) -> float:
     return Random(f"{seed}/node/open transactions").choice((0.0, 0.3, 0.8))
 
 
+def sql_bursts(seed: int) -> tuple[int, bool]:
+    """Return each client's number of connections for bursts of SQL transactions, and whether keys are deferred."""
+    if machine(seed) != "sql":
+        return 0, False
+    random = Random(f"{seed}/node/sql bursts")
+    return random.choice((1, 2, 2, 3)), random.random() < 0.7
+
+
 def operator_actions(
     seed: int, names: tuple[str, ...], span: Micros
 ) -> tuple[tuple[str, ...], list[AnyFault]]:

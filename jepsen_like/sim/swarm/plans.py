@@ -17,6 +17,7 @@ from jepsen_like.sim.swarm.optional_features import (
     open_transactions,
     operator_actions,
     slot,
+    sql_bursts,
 )
 from jepsen_like.sim.swarm.random_choices import SECOND, TIME_BEFORE_FAULTS
 from jepsen_like.sim.swarm.scenarios import scenarios
@@ -84,6 +85,7 @@ def generate_cluster_plan(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan
     faults += acts
     if tier == "node":
         faults += group_changes(seed, span)
+    connections, deferred_keys = sql_bursts(seed) if tier == "node" else (0, False)
     # The arguments that use `random` share one generator, so reordering them would change existing plans.
     return Plan(
         seed=seed,
@@ -111,6 +113,8 @@ def generate_cluster_plan(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan
             session=session(separate("sessions"), tier),
             others=other_calls,
             open=open_transactions(seed) if tier == "node" else 0.0,
+            connections=connections,
+            deferred_keys=deferred_keys,
         ),
         faults=tuple(
             sorted((*mixture(random, tier, names, span), *faults, *drifts), key=lambda fault: fault.at)

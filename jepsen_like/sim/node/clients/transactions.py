@@ -1,36 +1,34 @@
-"""The SQL workload: transactions that append to lists and read them, checked for strict serializability."""
+"""The SQL workload: transactions that append to lists and read them, checked for strict serializability.
+
+`sql_bursts` runs concurrently, on other tables of the same database.
+"""
 
 import asyncio
 import sqlite3
 from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
 from random import Random
-from typing import Any, Literal
+from typing import Any
 
 from jepsen_like.check import History, check_list_append
 from jepsen_like.sim.machines.sql import Tables
-from jepsen_like.sim.node.blocking import run_blocking, wait_for
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
+from jepsen_like.sim.node.clients.sql_bursts import Bursts
+from jepsen_like.sim.node.clients.sql_driver import SqlDriver, commit
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Workload
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.workloads.list_append import Appends
-from raftlog import BlockingCalls
 from raftlog.machine.calls import CallError, CallFailed, CallUnknown
 from raftlog.transport.client.consistency import Level
-from statemachines.sql import Rows, Sql, SqlError, Statement
-from statemachines.sql.dbapi import Conflict
-from statemachines.sql.dbapi.transaction import ClientTransaction
-from statemachines.sql.transaction_steps import Step, StepAnswer, Transaction
+from statemachines.sql import Rows, SqlError, Statement
+from statemachines.sql.dbapi import Connection
 
-_MODES: tuple[Literal["deferred", "immediate", "concurrent"], ...] = (
-    "deferred",
-    "deferred",
-    "immediate",
-    "concurrent",
-)
-_DUPLICATE_SHARE = 0.1
-"""The fraction of statements that are sent twice, as after a lost response."""
+_Rows = Sequence[Sequence[Any]]
+
+_MODES = ("deferred", "deferred", "immediate", "concurrent")
 _MAX_LIST_LENGTH = 32
 """The maximum length of a list. Lists stay short, because a query with many SQLite steps runs in real time."""
 _APPEND = """
@@ -61,11 +59,17 @@ class Transactions:
         self._levels = levels
         self._appends = Appends(keys=workload.keys, length=_MAX_LIST_LENGTH)
         self._acknowledged: dict[str, set[int]] = {}
+        self._bursts = Bursts(workload, levels)
         self.history = History()
 
     async def run_client(self, caller: Caller, until: float) -> None:
         """Run transactions until `until`. Subscriber clients do nothing, because the database emits no events."""
-        if int(caller.name[1:]) <= self._workload.clients:
+        if int(caller.name[1:]) > self._workload.clients:
+            return
+        driver = SqlDriver(caller)
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(self._workload.connections):
+                tasks.create_task(self._bursts.run_connection(driver, until))
             await call_repeatedly(caller, self._workload.rate, until, self._call_any)
 
     async def _call_any(self, caller: Caller) -> None:
@@ -74,7 +78,8 @@ class Transactions:
                 caller.group.poison -= 1
                 await caller.call(Tables.exhaust)
             elif self._workload.open and caller.random.random() < self._workload.open:
-                await self._run_interactive(caller, self._appends.next(caller.random, 0).value)
+                driver, actions = SqlDriver(caller), self._appends.next(caller.random, 0).value
+                await driver.run(partial(self._run_interactive, driver, actions))
             else:
                 fails = caller.random.random() < self._workload.others / 2
                 await self._run(caller, self._appends.next(caller.random, 0).value, fails=fails)
@@ -110,31 +115,32 @@ class Transactions:
                 raise Violation(
                     "client", f"{caller.name}: a transaction that violates a constraint succeeded"
                 )
-            self._record_success(caller, actions, answers)
+            self._record_success(caller, actions, [answer.rows for answer in answers])
 
-    async def _run_interactive(self, caller: Caller, actions: list[Any]) -> None:
+    def _run_interactive(self, driver: SqlDriver, actions: list[Any], connection: Connection) -> None:
         """Run an interactive transaction with pauses between statements, then commit, roll back or abandon it."""
+        caller = driver.caller
         random, count = caller.random, caller.world.effects.count
         end = random.choices(("committed", "rolled-back", "abandoned"), (8, 1, 1))[0]
         self.history.invoke(caller.name, "txn", actions, time=caller.nanos)
-        transaction, answers = OpenTransaction(caller), list[StepAnswer]()
+        answers: list[_Rows] = []
         try:
+            connection.execute(f"begin {random.choice(_MODES)}")
             for kind, key, element in actions:
-                await asyncio.sleep(random.choice(_PAUSES))
+                driver.sleep(random.choice(_PAUSES))
                 if random.random() < 0.1:
                     for sql in _UNDONE:
-                        await transaction.run(Step(sql.format(key)))
-                read = kind == "r"
-                step = Step(_READ, [key]) if read else Step(_APPEND, [key, element])
-                answers.append(await transaction.run(step))
-                if read:
+                        connection.execute(sql.format(key))
+                if kind == "r":
+                    answers.append(connection.execute(_READ, [key]).fetchall())
                     _check_own_appends(caller, actions[: len(answers)], answers[-1])
-            if end == "committed":
-                await transaction.commit()
+                else:
+                    answers.append(connection.execute(_APPEND, [key, element]).fetchall())
+            if end == "committed" and not commit(connection):
+                end = "in-doubt"
         except sqlite3.Error as error:
-            if error.__cause__ is None and not isinstance(error, Conflict):
-                raise Violation("client", f"{caller.name}: a statement fails: {error}") from error
-            end = "in-doubt" if transaction.in_doubt else "refused"
+            driver.check_error(error)
+            end = "refused"
         count(f"open-transaction-{end}")
         if end == "committed":
             self._record_success(caller, actions, answers)
@@ -143,7 +149,8 @@ class Transactions:
         else:
             self.history.fail(caller.name, time=caller.nanos)
         if end in ("refused", "rolled-back"):
-            await transaction.roll_back()
+            with suppress(sqlite3.OperationalError):
+                connection.rollback()
 
     async def _send(self, caller: Caller, statements: list[Statement]) -> list[Rows]:
         if any(statement.sql != _READ for statement in statements):
@@ -151,14 +158,12 @@ class Transactions:
         lease = self._levels is not None and self._levels.random() < self._workload.leases
         return await (caller.at(Level.LEASE) if lease else caller).call(Tables.select, statements)
 
-    def _record_success(
-        self, caller: Caller, actions: list[Any], answers: Sequence[Rows | StepAnswer]
-    ) -> None:
+    def _record_success(self, caller: Caller, actions: list[Any], answers: Sequence[_Rows]) -> None:
         seen = []
         for (kind, key, element), answer in zip(actions, answers, strict=True):
             if kind != "r":
                 self._acknowledged.setdefault(key, set()).add(element)
-            seen.append([kind, key, [row[0] for row in answer.rows] if kind == "r" else element])
+            seen.append([kind, key, [row[0] for row in answer] if kind == "r" else element])
         self.history.ok(caller.name, seen, time=caller.nanos)
 
     # -- after the faults
@@ -169,6 +174,7 @@ class Transactions:
 
     async def audit(self, caller: Caller) -> None:
         """Check that every list contains all elements of acknowledged transactions."""
+        await self._bursts.audit(caller)
         known = {key: set(elements) for key, elements in sorted(self._acknowledged.items())}
         keys = list(known)
         for at in range(0, len(keys), _READS_AT_ONCE):
@@ -184,63 +190,16 @@ class Transactions:
         """Check that the history is strictly serializable."""
         if anomalies := check_list_append(self.history).anomalies:
             raise Violation("list-append", str(anomalies[0]))
+        self._bursts.check()
 
 
-class OpenTransaction:
-    """An interactive SQL transaction that runs the DB-API's real `ClientTransaction` in a simulated client.
-
-    If a method raises, the transaction did not commit, unless `in_doubt` says that the outcome is unknown.
-    """
-
-    def __init__(self, caller: Caller) -> None:
-        random = caller.random
-        self.in_doubt = False
-        begun = Transaction(random.getrandbits(47) | 1, caller.nanos // 1_000, True, random.choice(_MODES))
-        self._client = ClientTransaction(_Calls(caller), begun)
-
-    async def run(self, step: Step) -> StepAnswer:
-        """Execute one statement in the transaction."""
-        return await run_blocking(lambda: self._client.run(step))
-
-    async def commit(self) -> None:
-        """Commit the transaction. After an unknown outcome, check that a careless second commit is rejected."""
-        try:
-            await run_blocking(self._client.commit)
-        except sqlite3.Error as error:
-            self.in_doubt = isinstance(error.__cause__, CallUnknown)
-            if not self.in_doubt:
-                raise
-            await run_blocking(self._client.commit)
-            raise Violation("client", "a commit with an unknown outcome was sent again") from error
-
-    async def roll_back(self) -> None:
-        """Roll back the transaction, so that the nodes discard its state."""
-        await run_blocking(self._client.abandon)
-
-
-class _Calls(BlockingCalls):
-    """A blocking adapter around a `Caller`, for code inside `run_blocking`."""
-
-    def __init__(self, caller: Caller) -> None:
-        self._caller = caller
-
-    def options(self, *, level: Level | None = None, **others: object) -> "_Calls":
-        """Return an adapter with the given consistency level. The other options are ignored."""
-        return self if level is None else _Calls(self._caller.at(level))
-
-    def call(self, method: Any, /, *args: Any, **kwargs: Any) -> Any:
-        if method is Sql.run_step and self._caller.random.random() < _DUPLICATE_SHARE:
-            wait_for(self._caller.call(method, *args, **kwargs))
-        return wait_for(self._caller.call(method, *args, **kwargs))
-
-
-def _check_own_appends(caller: Caller, actions: list[Any], answer: StepAnswer) -> None:
+def _check_own_appends(caller: Caller, actions: list[Any], answer: _Rows) -> None:
     """Check that the last read in `actions` ends with the transaction's own appends, each exactly once.
 
     The history check cannot see this for a transaction that later fails, for example when the commit validates the
     read.
     """
-    key, seen = actions[-1][1], [row[0] for row in answer.rows]
+    key, seen = actions[-1][1], [row[0] for row in answer]
     appended = [element for kind, into, element in actions if kind != "r" and into == key]
     if appended and (seen[-len(appended) :] != appended or len(set(seen)) != len(seen)):
         raise Violation("list-append", f"{caller.name} has appended {appended} to {key}, and reads {seen}")
