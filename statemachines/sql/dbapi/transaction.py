@@ -178,6 +178,8 @@ class ClientTransaction:
         """Whether the results depend on commits that may never be applied."""
         self._may_speculate = transaction.mode != "concurrent"
         """False once a statement has waited for all queued commits. Repeating a later write would only waste time."""
+        self._needs_leader = True
+        """False once the leader was out of reach. Insisting on the leader again would release the follower's lock."""
         self._was_sent = False
         """Whether a node may know the transaction, even if no statement has returned."""
         self._unknown_outcome_error: sqlite3.OperationalError | None = None
@@ -255,7 +257,8 @@ class ClientTransaction:
         statement = self._transaction, self._sent + len(self._steps), step
 
         def send(needs_leader: bool) -> tuple[StepAnswer, bool]:
-            options = StepOptions(speculative, needs_leader, self._has_writes)
+            self._needs_leader &= needs_leader
+            options = StepOptions(speculative, self._needs_leader, self._has_writes)
             try:
                 return client.call(Sql.run_step, *statement, options)
             except StepsNeeded:

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from raftlog import CallUnknown, Level
+from raftlog import AnswerLater, CallUnknown, LeaderView, Level
 from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, dbapi, machine
 from tests.statemachines.sql.in_process_client import LocalClient, connect
@@ -48,6 +48,19 @@ def test_a_statement_that_arrives_twice_runs_once() -> None:
     assert connection.execute("select n from t").fetchall() == [(2,)]
     connection.commit()
     assert rows(client) == [(2,)]
+
+
+def test_a_transaction_that_cannot_reach_the_leader_keeps_the_lock_of_its_follower() -> None:
+    client, view = LocalClient(), LeaderView()
+    view.seconds_since_failover = lambda: None
+    client.machine.attach_leader_view(view)
+    holder = with_table(client)
+    holder.execute("update t set n = 1")
+    with pytest.raises(AnswerLater):
+        connect(client).execute("update t set n = 2")
+    queries = client.queries
+    holder.execute("update t set n = 3")
+    assert client.queries == queries + 1, "a request that insists on the leader releases the follower's lock"
 
 
 def test_a_commit_with_an_unknown_outcome_is_not_sent_again() -> None:
