@@ -102,7 +102,11 @@ def _with_lighter_load(plan: Plan) -> Plan:
             plan.settings, election_timeout=timeout, heartbeat=timeout // 4, max_unapplied=1 << 25
         ),
         workload=replace(
-            work, clients=min(work.clients, 2), rate=min(work.rate, 5.0), watchers=min(work.watchers, 1)
+            work,
+            clients=min(work.clients, 2),
+            rate=min(work.rate, 5.0),
+            watchers=min(work.watchers, 1),
+            connections=min(work.connections, 1),
         ),
         # Nodes that drop entries and snapshots faster than they can send them cannot be archived at all.
         snapshot=replace(

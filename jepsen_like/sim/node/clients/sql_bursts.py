@@ -13,10 +13,13 @@ from contextlib import suppress
 from random import Random
 from typing import cast
 
+import msgspec
+
 from jepsen_like.sim.machines.sql import Tables
 from jepsen_like.sim.node.clients.callers import Caller
 from jepsen_like.sim.node.clients.sql_driver import SqlDriver, commit
 from jepsen_like.sim.node.clients.sql_replay import Executed, Observation, check_replay, execute
+from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.plan import Plan, Workload
 from jepsen_like.sim.verdict import Violation
 from raftlog.machine.calls import CallFailed, CallUnknown
@@ -128,8 +131,6 @@ class Bursts:
             parent = _MISSING_ORDER if random.random() < 0.2 else order
             is_broken = not attempt.execute(_ADD_LINE, token, parent).error and parent == _MISSING_ORDER
         self._maybe_contend(attempt)
-        if random.random() < 0.002:  # rare, because the write lock stays held for seconds
-            return "abandoned"
         if random.random() < 0.8:
             return self._commit(attempt, is_broken=is_broken)
         attempt.connection.rollback()
@@ -172,18 +173,21 @@ class Bursts:
                 raise Violation("sql-replay", f"{caller.name} does not find {observation}")
         self._tokens = tokens
 
-    def check(self) -> None:
+    def check(self, group: SimGroup) -> None:
         """Check all results against a replay. A group that was removed before the audit cannot be checked."""
         if self._tokens is None:
             return
-        commits = []
+        commits, log = [], group.committed_log()
         for token in dict.fromkeys(self._tokens):
             if (observation := self._commits.get(token)) is None:
                 raise Violation("sql-replay", f"transaction {token} did not commit, but its order is stored")
             first, *others = observation.statements
             if not others and first.new_id is None:  # an autocommit write whose response was lost
                 first = first._replace(new_id=self._tokens.index(token) + 1)
-            commits.append(observation._replace(statements=(first, *others)))
+            parameters = next(seen.parameters for seen in observation.statements if seen.sql == _ADD_ORDER)
+            encoded = msgspec.msgpack.encode(_ADD_ORDER) + msgspec.msgpack.encode(parameters)
+            index = next(entry.index for entry in log if encoded in entry.payload)
+            commits.append(observation._replace(statements=(first, *others), index=index))
         check_replay(self._schema, commits, self._observations)
 
 
@@ -217,7 +221,8 @@ class _Attempt:
     def observe(self, kind: str) -> Observation:
         """Return the results up to now, named for the event that vouches for them."""
         name = f"the {kind} of transaction {self.token} at {self._caller.name}"
-        return Observation(name, self._start, self._caller.world.loop.time(), tuple(self.statements))
+        now, commit_index = self._caller.world.loop.time(), len(self._caller.group.checker.log)
+        return Observation(name, self._start, now, tuple(self.statements), commit_index)
 
 
 def _burst_times(plan: Plan) -> Iterator[float]:

@@ -38,6 +38,8 @@ class Observation(NamedTuple):
     start: float
     end: float
     statements: tuple[Executed, ...]
+    index: int = 0
+    """The cluster's commit index at `end`. For a commit, the index of the first entry that contains it."""
 
     def __str__(self) -> str:
         return f"{self.name} ({self.start:.6f}s to {self.end:.6f}s): {'; '.join(map(str, self.statements))}"
@@ -60,13 +62,14 @@ def check_replay(schema: str, commits: Sequence[Observation], observations: Iter
     Raises:
         Violation: a result is stale, or comes from a state that never existed.
     """
-    pending = sorted(observations, key=lambda observation: observation.end)
+    pending = sorted(observations, key=lambda observation: (observation.end, observation.index))
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
         db.executescript(f"pragma foreign_keys = on; {schema}")
         for position, commit in enumerate(commits):
             first_end = min(later.end for later in commits[position:])
             pending = _unexplained(db, pending, first_end)
-            if pending and pending[0].end < commit.start:
+            # Clients send a lost commit again, so most speculative states exist in the end. That is too late.
+            if pending and (pending[0].end < commit.start or pending[0].index < commit.index):
                 break
             if first_end < commit.start:
                 raise Violation("sql-replay", f"a commit that had already returned is ordered after {commit}")

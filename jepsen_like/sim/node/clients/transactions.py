@@ -190,7 +190,7 @@ class Transactions:
         """Check that the history is strictly serializable."""
         if anomalies := check_list_append(self.history).anomalies:
             raise Violation("list-append", str(anomalies[0]))
-        self._bursts.check()
+        self._bursts.check(group)
 
 
 def _check_own_appends(caller: Caller, actions: list[Any], answer: _Rows) -> None:

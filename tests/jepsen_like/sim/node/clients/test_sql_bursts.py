@@ -21,7 +21,8 @@ def with_bursts(*faults: AnyFault) -> Plan:
 
 
 def test_a_commit_that_breaks_a_deferred_key_causes_no_conflict() -> None:
-    result = run(with_bursts())
+    # With a single node, every client uses the same write lock.
+    result = run(replace(with_bursts(), voters=1))
     assert result.outcome == "passed", result.problem
     assert result.coverage["effect/speculative-result"] > 50
     assert result.coverage["effect/burst-deferred-key-broken"] > 3
