@@ -4,6 +4,8 @@
 - `workloads`: runs the matching workload against each group.
 - `registers`, `watchers`: key-value operations and event subscribers.
 - `transactions`: SQL list-append transactions.
+- `sql_bursts`, `sql_replay`: SQL writers that build on queued commits, and the oracle for their results.
+- `sql_driver`: runs the DB-API driver deterministically.
 - `producers`, `transactional_producers`: topic producers and consumers.
 - `linked_table`: a table that links copy to a topic and a second table.
 """

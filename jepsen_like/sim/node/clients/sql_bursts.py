@@ -187,7 +187,7 @@ class Bursts:
             parameters = next(seen.parameters for seen in observation.statements if seen.sql == _ADD_ORDER)
             encoded = msgspec.msgpack.encode(_ADD_ORDER) + msgspec.msgpack.encode(parameters)
             index = next(entry.index for entry in log if encoded in entry.payload)
-            commits.append(observation._replace(statements=(first, *others), index=index))
+            commits.append(observation._replace(statements=(first, *others), log_index=index))
         check_replay(self._schema, commits, self._observations)
 
 

@@ -38,7 +38,7 @@ class Observation(NamedTuple):
     start: float
     end: float
     statements: tuple[Executed, ...]
-    index: int = 0
+    log_index: int = 0
     """The cluster's commit index at `end`. For a commit, the index of the first entry that contains it."""
 
     def __str__(self) -> str:
@@ -62,14 +62,14 @@ def check_replay(schema: str, commits: Sequence[Observation], observations: Iter
     Raises:
         Violation: a result is stale, or comes from a state that never existed.
     """
-    pending = sorted(observations, key=lambda observation: (observation.end, observation.index))
+    pending = sorted(observations, key=lambda observation: (observation.end, observation.log_index))
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
         db.executescript(f"pragma foreign_keys = on; {schema}")
         for position, commit in enumerate(commits):
             first_end = min(later.end for later in commits[position:])
             pending = _unexplained(db, pending, first_end)
             # Clients send a lost commit again, so most speculative states exist in the end. That is too late.
-            if pending and (pending[0].end < commit.start or pending[0].index < commit.index):
+            if pending and (pending[0].end < commit.start or pending[0].log_index < commit.log_index):
                 break
             if first_end < commit.start:
                 raise Violation("sql-replay", f"a commit that had already returned is ordered after {commit}")

@@ -36,10 +36,10 @@ def test_a_result_without_a_state_is_found(observations: list[Observation]) -> N
 
 
 def test_a_result_from_an_entry_that_was_committed_only_later_is_found() -> None:
-    commits, seen = [insert(10, 20, id=1)._replace(index=5)], count(11, 12, rows=1)
-    check_replay(SCHEMA, commits, [seen._replace(index=5)])
+    commits, seen = [insert(10, 20, id=1)._replace(log_index=5)], count(11, 12, rows=1)
+    check_replay(SCHEMA, commits, [seen._replace(log_index=5)])
     with pytest.raises(Violation, match="no state explains"):
-        check_replay(SCHEMA, commits, [seen._replace(index=4)])
+        check_replay(SCHEMA, commits, [seen._replace(log_index=4)])
 
 
 def test_commits_against_real_time_are_found() -> None:
