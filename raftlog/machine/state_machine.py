@@ -324,7 +324,8 @@ class AnswerLater(BaseException):
         """Describe what the query waits for.
 
         Args:
-            wait: receives a callback, to be called from any thread once a retry is worthwhile.
+            wait: receives a callback, to be called from any thread once a retry is worthwhile. The callback returns
+                False if the client has disconnected, in which case there is no retry.
             seconds: the timeout.
             on_timeout: called just before the retry if the timeout has expired.
         """

@@ -31,7 +31,7 @@ from raftlog.machine.state_machine import GROUPS, StateMachine
 from raftlog.node.applying.apply_queue import APPLY_SLICE
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS, Watchdog
-from raftlog.node.applying.queries import Answer, Answers, LateResult, deliver_answer
+from raftlog.node.applying.queries import Answer, Answers, IsWanted, LateResult, always_wanted, deliver_answer
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
@@ -465,32 +465,36 @@ class Node:
         elif replica.read(level, done):
             self.scheduler.schedule(group)
 
-    def query(self, group: GroupId, machine: int, body: bytes) -> "Result | asyncio.Future[Result]":
+    def query(
+        self, group: GroupId, machine: int, body: bytes, is_wanted: IsWanted = always_wanted
+    ) -> "Result | asyncio.Future[Result]":
         """Run one query against local state. Return the result, or a future if the query must wait or is slow."""
         if (replica := self._replicas.get(group)) is None:
             return self.no_group_reply(group)
         if machine == GROUPS:
             return self._directory_reply()
-        ask_again = partial(self._query_again, group)
+        ask_again = partial(self._query_again, group, is_wanted)
         if replica.apply_queue.running and not replica.apply_queue.overruns(self.clock.monotonic()):
             return replica.query_later(partial(ask_again, machine, body))
-        answer = replica.query(machine, body, ask_again)
+        answer = replica.query(machine, body, ask_again, is_wanted)
         deliver_answer(answer, self.counts.queries.add_one)
         return replica.answer_when_confirmed(answer) if replica.quarantine else answer
 
-    def _query_again(self, group: GroupId, machine: int, body: bytes) -> Answer:
+    def _query_again(self, group: GroupId, is_wanted: IsWanted, machine: int, body: bytes) -> Answer:
         """Run a postponed query. The state may have advanced meanwhile, so the result carries its position."""
         position = self.position(group)
 
         def located(result: Result) -> Result:
             return LateResult(result.kind, result.body, position) if type(result) is Result else result
 
-        answer = self.query(group, machine, body)
+        answer = self.query(group, machine, body, is_wanted)
         if isinstance(answer, Result):
             return located(answer)
         return future_of_callback(lambda done: deliver_answer(answer, lambda result: done(located(result))))
 
-    def query_many(self, group: GroupId, calls: Sequence[tuple[int, bytes]]) -> "Answers | None":
+    def query_many(
+        self, group: GroupId, calls: Sequence[tuple[int, bytes]], is_wanted: IsWanted = always_wanted
+    ) -> "Answers | None":
         """Run as many of the (machine number, body) queries as fit in one time slice, and return their results.
 
         Return None if the queries cannot be batched now; the caller must then pass each to `query`.
@@ -498,7 +502,9 @@ class Node:
         replica = self._replicas.get(group)
         if replica is None or replica.quarantine or replica.query_refusal() or GROUPS in map(_first, calls):
             return None
-        answers = replica.apply_queue.queries.ask_many(calls, partial(self._query_again, group))
+        answers = replica.apply_queue.queries.ask_many(
+            calls, partial(self._query_again, group, is_wanted), is_wanted
+        )
         if isinstance(answers, list):
             self._count_answers(answers)
         else:

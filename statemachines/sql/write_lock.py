@@ -124,17 +124,17 @@ class WriteLock:
         self._wake_next()
 
     def _wake_next(self) -> None:
-        if self._holders or not self._waiters:
-            return
-        first, (shared, _) = next(iter(self._waiters.items()))
-        admitted = (
-            [transaction for transaction, waiter in self._waiters.items() if waiter.shared]
-            if shared
-            else [first]
-        )
-        self._hand_over(admitted, shared=shared)
-        for transaction in admitted:
-            self._waiters.pop(transaction).wake()
+        while self._waiters and not self._holders:
+            first, (shared, _) = next(iter(self._waiters.items()))
+            admitted = (
+                [transaction for transaction, waiter in self._waiters.items() if waiter.shared]
+                if shared
+                else [first]
+            )
+            self._hand_over(admitted, shared=shared)
+            for transaction in admitted:
+                if self._waiters.pop(transaction).wake() is False:  # its client has disconnected
+                    del self._holders[transaction]
 
     def _hand_over(self, transactions: list[int], *, shared: bool) -> None:
         self._holders, self._is_shared = dict.fromkeys(transactions), shared

@@ -39,8 +39,15 @@ Answers: TypeAlias = "list[Answer] | asyncio.Future[list[Answer]]"
 """The answers to the first queries of a batch, at least one. Only the last answer may be a future."""
 Ask: TypeAlias = Callable[[int, bytes], Answer]
 """Runs a query, given the machine number and the encoded call."""
+IsWanted: TypeAlias = Callable[[], bool]
+"""Returns whether a query's client is still connected. Thread-safe."""
 
 _ASK_AGAIN = refusal(Kind.FAILED, "this node has cancelled the waiting query: ask again", retry_after=100_000)
+
+
+def always_wanted() -> bool:
+    """The `IsWanted` of a caller that cannot disconnect."""
+    return True
 
 
 def deliver_answer(answer: Answer, done: Callable[[Result], None]) -> None:
@@ -61,9 +68,12 @@ class LateResult(Result, frozen=True, array_like=True, gc=False):
 class _Query:
     """A batch of queries that has started to run."""
 
-    __slots__ = ("answers", "ask_again", "begun_at", "calls", "done", "interrupted_at")
+    __slots__ = ("answers", "ask_again", "begun_at", "calls", "done", "interrupted_at", "is_wanted")
 
-    def __init__(self, calls: Sequence[tuple[int, bytes]], begun_at: Micros, ask_again: Ask) -> None:
+    def __init__(
+        self, calls: Sequence[tuple[int, bytes]], begun_at: Micros, ask_again: Ask, is_wanted: IsWanted
+    ) -> None:
+        self.is_wanted = is_wanted
         self.calls = calls
         self.ask_again = ask_again
         self.begun_at = begun_at
@@ -135,9 +145,11 @@ class Queries:
         for query in waiting:
             query.refuse()
 
-    def ask(self, machine: int, body: bytes, ask_again: Ask | None = None) -> Answer:
+    def ask(
+        self, machine: int, body: bytes, ask_again: Ask | None = None, is_wanted: IsWanted = always_wanted
+    ) -> Answer:
         """Run a query, and return its result or a future. `ask_again` reruns the query if it is postponed."""
-        query = self._begin([(machine, body)], ask_again or self.ask)
+        query = self._begin([(machine, body)], ask_again or self.ask, is_wanted)
         if self.running is None:
             return self._last_answer(query)
 
@@ -146,15 +158,17 @@ class Queries:
 
         return future_of_callback(tell)
 
-    def ask_many(self, calls: Sequence[tuple[int, bytes]], ask_again: Ask) -> Answers:
+    def ask_many(
+        self, calls: Sequence[tuple[int, bytes]], ask_again: Ask, is_wanted: IsWanted = always_wanted
+    ) -> Answers:
         """Run as many queries as fit in one time slice. Switching threads costs more than most single queries."""
-        query = self._begin(calls, ask_again)
+        query = self._begin(calls, ask_again, is_wanted)
         if self.running is None:
             return self._answers_of(query)
         return future_of_callback(partial(setattr, query, "done"))
 
-    def _begin(self, calls: Sequence[tuple[int, bytes]], ask_again: Ask) -> _Query:
-        query = self.running = _Query(calls, self._clock.monotonic(), ask_again)
+    def _begin(self, calls: Sequence[tuple[int, bytes]], ask_again: Ask, is_wanted: IsWanted) -> _Query:
+        query = self.running = _Query(calls, self._clock.monotonic(), ask_again, is_wanted)
         if self._runner.run(partial(self._answer, query), partial(self._end, query)):
             self.running = None
         return query
@@ -223,7 +237,7 @@ class Queries:
         """Answer the running query, if there is one, with a fault, without waiting for its thread."""
         if (query := self.running) is not None:
             # A copy, because the thread may still append answers that were computed concurrently with commands.
-            self.running = failed = _Query(query.calls, query.begun_at, query.ask_again)
+            self.running = failed = _Query(query.calls, query.begun_at, query.ask_again, query.is_wanted)
             failed.answers += [answer for answer in tuple(query.answers) if isinstance(answer, Result)]
             if len(failed.answers) < len(query.calls):
                 failed.answers.append(FAULT)
@@ -244,11 +258,15 @@ class Queries:
                         raise
                     return refusal(Kind.FAILED, shortage, retry_after=1_000_000)
             case AnswerLater() as later:
-                return self._ask_later(partial(query.ask_again, *query.calls[len(query.answers) - 1]), later)
+                return self._ask_later(
+                    partial(query.ask_again, *query.calls[len(query.answers) - 1]), later, query.is_wanted
+                )
             case answer:
                 return answer
 
-    def _ask_later(self, ask: Callable[[], Answer], later: AnswerLater) -> "asyncio.Future[Result]":
+    def _ask_later(
+        self, ask: Callable[[], Answer], later: AnswerLater, is_wanted: IsWanted
+    ) -> "asyncio.Future[Result]":
         """Postpone a query until the state machine wakes it or the wait times out, then run the query again."""
         loop, loop_thread = asyncio.get_running_loop(), threading.get_ident()
 
@@ -256,7 +274,7 @@ class Queries:
             def ask_again(*, timed_out: bool) -> None:
                 if timed_out:
                     later.on_timeout()  # not in the timer's callback, which could race with a command
-                deliver_answer(ask(), done)
+                deliver_answer(ask() if is_wanted() else _ASK_AGAIN, done)
 
             def end_wait(timed_out: bool) -> None:
                 timer.cancel()
@@ -267,11 +285,12 @@ class Queries:
                     )
                     self._on_end()
 
-            def wake() -> None:
+            def wake() -> bool:
                 if threading.get_ident() == loop_thread:
                     end_wait(False)
                 else:
                     loop.call_soon_threadsafe(end_wait, False)
+                return is_wanted()
 
             question = WaitingQuery(partial(ask_again, timed_out=False), lambda: done(_ASK_AGAIN))
             self._postponed.append(question)

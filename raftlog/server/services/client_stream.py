@@ -21,7 +21,7 @@ from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node import Node
-from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, LateResult
+from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, IsWanted, LateResult
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.responses import pack_frames, too_large
@@ -87,7 +87,9 @@ class ClientStream:
         self._has_work = asyncio.Event()
         self._has_room = asyncio.Event()
         self._checks = CallChecks(node, limits, permit)
-        self._queries = StreamQueries(node, limits, self._checks, self._answer, self._has_work.set)
+        self._queries = StreamQueries(
+            node, limits, self._checks, self._answer, self._has_work.set, lambda: not self._link_ended
+        )
 
     async def run(self) -> None:
         """Serve until the client has closed its side and received all results, or until the link breaks.
@@ -399,6 +401,7 @@ class StreamQueries:
         checks: CallChecks,
         answer: OnResults,
         wake: Callable[[], None],
+        is_connected: IsWanted,
     ) -> None:
         """Create the queue. `answer` receives results, and `wake` is called when queries become `ready`."""
         self._node = node
@@ -406,6 +409,7 @@ class StreamQueries:
         self._checks = checks
         self._answer = answer
         self._wake = wake
+        self._is_connected = is_connected
         self.ready: deque[tuple[ReceivedFrame, int, Sequence[Query]]] = deque()
         """Batches of queries that may run on the current state, each with the call number of its first query."""
 
@@ -458,7 +462,9 @@ class StreamQueries:
         forbidden = self._checks.forbidden(group, AccessRole.READ, queries)
         if len(queries) > 1 and not forbidden and received.size <= self._limits.command_bytes:
             if (
-                batch_results := self._node.query_many(group, list(map(_machine_and_body, queries)))
+                batch_results := self._node.query_many(
+                    group, list(map(_machine_and_body, queries)), self._is_connected
+                )
             ) is not None:
                 return batch_results
         answers: list[Answer] = []
@@ -501,7 +507,7 @@ class StreamQueries:
     def _query(self, group: GroupId, query: Query) -> Answer:
         if len(query.body) > self._limits.command_bytes:
             return self._checks.over_limit(query.body)
-        return self._node.query(group, query.machine, query.body)
+        return self._node.query(group, query.machine, query.body, self._is_connected)
 
     def _within_limit(self, results: Sequence[Result]) -> list[Result]:
         limit = self._limits.frame_bytes - 1024

@@ -165,10 +165,10 @@ class FakeNode:
         self.levels.append(level)
         asyncio.get_running_loop().call_later(self.delay(), lambda: done(self.intercept_read(level)))
 
-    def query(self, group: GroupId, machine: int, body: bytes) -> Result:
+    def query(self, group: GroupId, machine: int, body: bytes, is_wanted=None) -> Result:
         return self.log.machine.query(body)
 
-    def query_many(self, group: GroupId, calls: object) -> None:
+    def query_many(self, group: GroupId, calls: object, is_wanted=None) -> None:
         return None
 
     def position(self, group: GroupId) -> Position:

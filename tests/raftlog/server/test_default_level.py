@@ -20,10 +20,10 @@ from tests.support.servers import HERE, member
 async def test_queries_without_a_level_are_linearizable(tmp_path, monkeypatch):
     levels, read, query = [], Node.read, Node.query
 
-    def without_lookups(node, group, machine, body):
+    def without_lookups(node, group, machine, *arguments):
         if machine == GROUPS:  # which machines there are, any node may say
             levels.pop()
-        return query(node, group, machine, body)
+        return query(node, group, machine, *arguments)
 
     monkeypatch.setattr(Node, "query", without_lookups)
     monkeypatch.setattr(

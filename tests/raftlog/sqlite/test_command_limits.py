@@ -82,7 +82,7 @@ def test_an_old_log_replays_with_the_limits_of_its_feature_level(client):
 
 
 @pytest.mark.parametrize(
-    ("written", "free", "is_limit"),
+    "written, free, is_limit",
     [(1 << 30, 1 << 30, True), (1 << 30, 4096, False), (4096, 1 << 30, False)],
 )
 def test_a_full_disk_is_not_taken_for_the_limit(tmp_path, monkeypatch, written, free, is_limit):

@@ -108,7 +108,7 @@ def test_the_next_writer_does_not_see_a_rolled_back_writer(leader):
 
 
 @pytest.mark.parametrize(
-    ("statement", "rows", "count"),
+    "statement, rows, count",
     [
         ("select name from item", [], -1),
         ("insert into item (name) values ('a')", [], 1),

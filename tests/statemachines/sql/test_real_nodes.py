@@ -1,5 +1,6 @@
 """Transactions on real nodes whose leader dies."""
 
+import asyncio
 import subprocess
 import sys
 import threading
@@ -8,9 +9,12 @@ from typing import Any
 import pytest
 from sqlalchemy import create_engine, text
 
-from raftlog import BlockingClient
+from raftlog import BlockingClient, Client
 from statemachines.sql import Sql, Statement, dbapi
 from statemachines.sql.changes import Changes
+from statemachines.sql.transaction_steps import Step, Transaction
+from tests.support.polling import until
+from tests.support.servers import member
 
 pytestmark = pytest.mark.real
 MACHINE = "statemachines.sql:Sql"
@@ -134,3 +138,26 @@ def test_a_subscriber_gets_each_change_once_when_the_leader_dies(raft_cluster: A
         deleting.start()
         assert next(changes).before == {"id": 1, "n": 1}, "it waits for the next one"
         deleting.join()
+
+
+@pytest.mark.medium
+async def test_the_write_lock_skips_the_waiters_of_a_client_that_is_gone(tmp_path, monkeypatch):
+    monkeypatch.setattr("statemachines.sql.write_lock.MAX_IDLE_SECONDS", 3600)
+
+    def write(client, id):
+        return client.outcome(Sql.step, Transaction(id, 0), 0, Step("create table t (n)"))
+
+    async with member(tmp_path, Sql) as server, Client([server.advertised], deadline=3600) as client:
+        await write(client, 1)
+        lock = server.node.replica(0).applier.machine.db.kept.write_lock
+        async with Client([server.advertised], deadline=3600) as gone:
+            lost = asyncio.gather(write(gone, 2), write(gone, 3))
+            await until(lambda: lock.waiter_count == 2)
+            waiters = list(lock._waiters.values())
+        await lost
+        await until(lambda: not any(waiter.wake() for waiter in waiters))
+        waiting = asyncio.create_task(write(client, 4))
+        await until(lambda: lock.waiter_count == 3)
+        await client.call(Sql.leave, 1)
+        assert lock.is_held_by(4)
+        await waiting

@@ -68,11 +68,13 @@ class Node:
     def read(self, group: GroupId, level: Level, done: Callable[[Result | None], None]) -> None:
         self.reads.append((level, done))
 
-    def query(self, group: GroupId, machine: int, body: bytes) -> "Result | asyncio.Future[Result]":
+    def query(
+        self, group: GroupId, machine: int, body: bytes, is_wanted=None
+    ) -> "Result | asyncio.Future[Result]":
         self.queried += 1
         return self.late.get(body) or Result(Kind.OK, body * self.answer_size)
 
-    def query_many(self, group: GroupId, calls: object) -> None:
+    def query_many(self, group: GroupId, calls: object, is_wanted=None) -> None:
         return None
 
     def position(self, group: GroupId) -> Position:
