@@ -1,6 +1,7 @@
 """The SQLAlchemy dialect `raftlog://`, which is the SQLite dialect on top of `statemachines.sql.dbapi`.
 
-SQLAlchemy finds the dialect through an entry point. Every transaction is serializable, including its reads.
+SQLAlchemy finds the dialect through an entry point. Every transaction is serializable, including its reads. With
+`transactions=sqlite3` in the URL, a transaction begins at its first write instead, as with Python's `sqlite3`.
 
 Example:
     create_engine("raftlog://10.0.0.1:7001")
@@ -35,6 +36,7 @@ class RaftlogDialect(SQLiteDialect_pysqlite):
     driver = "raftlog"
     supports_statement_cache = True
     is_async: ClassVar[bool] = False  # type: ignore[misc]
+    _begins_at_first_write = False
 
     @classmethod
     def import_dbapi(cls) -> ModuleType:
@@ -61,11 +63,14 @@ class RaftlogDialect(SQLiteDialect_pysqlite):
                 "in raftlog:///demo"
             )
         arguments: dict[str, Any] = {}
-        for name in ("timeout", "isolation_level", "machine", "reads", "limit_factor"):
+        for name in ("timeout", "isolation_level", "machine", "reads", "limit_factor", "transactions"):
             if name in options:
                 if not isinstance(value := options.pop(name), str):
                     raise exc.ArgumentError(f"the URL has {name} more than once: give one")
                 arguments[name] = parse_duration(value) if name == "timeout" else value
+        if (mode := arguments.pop("transactions", "serializable").lower()) not in ("serializable", "sqlite3"):
+            raise exc.ArgumentError(f"transactions must be 'serializable' or 'sqlite3', not {mode!r}")
+        self._begins_at_first_write = mode == "sqlite3"  # each engine has its own dialect object
         if arguments.get("limit_factor", "").isdecimal():
             arguments["limit_factor"] = int(arguments["limit_factor"])
         if files := {name: options.pop(name) for name in _TLS if name in options}:
@@ -79,8 +84,8 @@ class RaftlogDialect(SQLiteDialect_pysqlite):
         return lambda connection: None
 
     def do_begin(self, dbapi_connection: Any) -> None:
-        """Begin a transaction that includes reads. Python's `sqlite3` would wait for the first write."""
-        if dbapi_connection.isolation_level is not None:
+        """Begin a transaction that includes reads, unless the URL has `transactions=sqlite3`."""
+        if dbapi_connection.isolation_level is not None and not self._begins_at_first_write:
             dbapi_connection.begin()
 
     def set_isolation_level(self, dbapi_connection: DBAPIConnection, level: IsolationLevel) -> None:

@@ -4,10 +4,11 @@ import asyncio
 import queue
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlalchemy import create_engine, text
+from sqlalchemy import create_engine, exc, text
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
 from raftlog import AnswerLater
@@ -99,3 +100,53 @@ async def test_the_async_engine_streams_rows(client: WaitingClient) -> None:
     async with engine.connect() as db:
         assert [n async for (n,) in await db.stream(text("select n from t order by n"))] == [1, 2]
     await engine.dispose()
+
+
+def read_then_update(url: str) -> tuple[int, int, int]:
+    """Let four threads read a row and then update it. Return the errors, and counters computed in SQL and Python."""
+    engine, all_have_read = create_engine(url, connect_args={"timeout": PATIENCE}), threading.Barrier(4)
+    with engine.begin() as db:
+        db.execute(text("create table counters as select 0 as in_sql, 0 as in_python"))
+
+    def fails(_: int) -> bool:
+        try:
+            with engine.begin() as db:
+                seen = db.scalar(text("select in_python from counters"))
+                all_have_read.wait(PATIENCE)
+                db.execute(text("update counters set in_sql = in_sql + 1, in_python = :n"), {"n": seen + 1})
+        except exc.OperationalError:
+            return True
+        return False
+
+    with ThreadPoolExecutor(4) as threads:
+        errors = sum(sum(threads.map(fails, range(4))) for _ in range(15))
+    with engine.connect() as db:
+        in_sql, in_python = db.execute(text("select * from counters")).one()
+    engine.dispose()
+    return errors, in_sql, in_python
+
+
+def test_sqlite3_mode_has_the_results_of_sqlite(client: WaitingClient, tmp_path: Path) -> None:
+    expected = read_then_update(f"sqlite:///{tmp_path}/plain.db")
+    assert read_then_update("raftlog:///anywhere?transactions=sqlite3") == expected == (0, 60, 15)
+
+
+@pytest.mark.parametrize("scheme", ["raftlog", "sqlite+raftlog"])
+def test_the_default_mode_loses_no_update(client: WaitingClient, scheme: str) -> None:
+    assert read_then_update(f"{scheme}:///anywhere") == (45, 15, 15)
+
+
+async def test_the_async_engine_begins_at_the_first_write(client: WaitingClient) -> None:
+    engine = create_async_engine("raftlog:///anywhere?transactions=sqlite3")
+    async with engine.connect() as db:
+        assert await db.scalar(text("select count(*) from t")) == 0
+        await insert(engine, 1)
+        assert (await db.execute(text("update t set n = 2"))).rowcount == 1
+        await db.rollback()
+        assert await db.scalar(text("select n from t")) == 1
+    await engine.dispose()
+
+
+def test_an_unknown_mode_is_rejected() -> None:
+    with pytest.raises(exc.ArgumentError, match="'serializable' or 'sqlite3'"):
+        create_engine("raftlog:///anywhere?transactions=lazy")
