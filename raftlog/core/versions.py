@@ -21,7 +21,7 @@ LEVEL = 7
 - Level 6: a cluster may have many groups (`MANY_GROUPS`), and state machines have timers (`HAS_TIMERS`).
 - Level 7: in `Sql`, dropping a table runs the foreign key actions of the tables that refer to it. Also
   `FILLS_DEFAULTS`, `BEGINS_HISTORY`, `REPORTS_CLOCK`, `SETS_SQL_HEADER`, `TYPES_OF_RETURNING`,
-  `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS` and `KNOWS_CALLERS`.
+  `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS` and `KNOWS_CALLERS`.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -59,6 +59,8 @@ DJANGO_6_FUNCTIONS = 7
 """The first level at which SQL has the functions that Django 6 adds to SQLite, such as `any_value` and `uuidv4`."""
 SQL_TRANSACTION_OPTIONS = 7
 """The first level at which SQL transactions have their own pragmas and limits, and a command's growth is limited."""
+PROGRAM_FUNCTIONS = 7
+"""The first level at which SQL has a class's `sql_functions`, and the functions of Airflow, MLflow and peewee."""
 KNOWS_CALLERS = 7
 """The first level at which a session belongs to its caller, and commands may have idempotency keys."""
 BEGINS_HISTORY = 7
