@@ -8,7 +8,7 @@ results, which replicas compare, so their wording must not change.
 import sqlite3
 import time
 
-from raftlog.core.versions import SETS_SQL_HEADER, TRANSACTIONS
+from raftlog.core.versions import SETS_SQL_HEADER, SQL_TRANSACTION_OPTIONS, TRANSACTIONS
 from raftlog.machine.state_machine import Context
 from raftlog.sqlite.deferred_keys import PROBE
 from raftlog.sqlite.errors import NoValue
@@ -267,6 +267,8 @@ class StatementRules:
         """Return why a statement must not write to a shadow table, or None. Only its virtual table may write there."""
         if action == sqlite3.SQLITE_READ:
             return None
+        if action == sqlite3.SQLITE_PRAGMA and self.context.level >= SQL_TRANSACTION_OPTIONS:
+            return None  # such as `table_info`, which programs run on every table
         for name in self.shadow_tables.intersection(names):
             if name.lower() in normalise(self.statement).lower():
                 return f"{name} belongs to a virtual table"

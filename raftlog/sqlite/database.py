@@ -6,13 +6,15 @@ This module adds the scratch file, scripts, concurrent readers and snapshots to 
 import os
 import sqlite3
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from typing import Final
 
 import msgspec
 
+from raftlog.core.versions import PROGRAM_FUNCTIONS
 from raftlog.machine.state_machine import Context
 from raftlog.sqlite.authorizer import HEADER_PRAGMAS
 from raftlog.sqlite.command_limits import CACHE_BYTES, MAX_FACTOR, MAX_GROWTH
@@ -31,6 +33,7 @@ from raftlog.sqlite.scripts import ScriptStep, SqlScript
 from raftlog.sqlite.sql_text import normalise
 from raftlog.sqlite.statements import DEFAULT_APPLICATION_ID, TRANSACTION_PRAGMAS
 from raftlog.sqlite.transactions import Transactions
+from raftlog.sqlite.user_functions import SqlFunction, UserFunctions
 
 _PAGE_BYTES = 4096
 _WAL_CHECKPOINT_PAGES = 1000
@@ -87,6 +90,7 @@ class Database(Transactions):
         # Seed the random numbers of queries. An in-memory database uses a fixed seed, so that simulations repeat.
         super().__init__(max_steps, Random(os.urandom(16) if folder or pinned else 0))
         self.max_growth = max_growth
+        self._class_functions: Sequence[SqlFunction] = ()
         self._schema_cookie = 0
         """SQLite's counter of schema changes, as a pooled reader last saw it."""
         self._folder: Final = folder
@@ -138,6 +142,50 @@ class Database(Transactions):
             (application_id,) = self._connection.execute("pragma application_id").fetchone()
         for setting in _SETTINGS:
             self._connection.execute(f"pragma {setting.format(application_id=application_id)}")
+
+    def _install_rules(self) -> DeterministicFunctions:
+        self._user_functions = UserFunctions(self._connection)
+        return super()._install_rules()
+
+    def _set_level(self, level: int) -> None:
+        super()._set_level(level)
+        self._use_functions(self._class_functions)
+
+    def _use_functions(self, functions: Sequence[SqlFunction]) -> None:
+        self._class_functions = functions
+        if self._user_functions.install(functions if self._level >= PROGRAM_FUNCTIONS else ()):
+            # SQLite resolves the functions of indexes and generated columns while it loads the schema.
+            self._execute_anew("pragma writable_schema = reset")
+            self._types.clear()
+
+    @property
+    def functions(self) -> Sequence[SqlFunction]:
+        """The class's SQL functions that are enabled."""
+        return self._class_functions
+
+    def set_functions(self, functions: Sequence[SqlFunction]) -> None:
+        """Replace the class's SQL functions, for later statements and later readers. `SqlMachine` calls this."""
+        if functions == self._class_functions:
+            return
+        if not self._in_command:
+            self.finish_commands()
+        self._close_cursors()
+        self._use_functions(functions)
+
+    def finish_commands(self) -> None:
+        """Commit all commands so far, so that none is ever redone with other SQL functions."""
+        self.end_trial()
+        self._publish()
+
+    @classmethod
+    def builtin_functions(cls) -> set[str]:
+        """Return the names of the SQL functions that SQLite and raftlog provide."""
+        with closing(cls(None, 0)) as database:
+            return {name for name, *_ in database._execute_own("pragma function_list").fetchall()}
+
+    def explained(self, error: sqlite3.Error) -> BaseException:
+        failure, self._user_functions.node_failure = self._user_functions.node_failure, None
+        return failure or super().explained(error)
 
     def script(self, script: str, *, sets_header: bool = False) -> list[ScriptStep]:
         """Return the statements of a script to run, in order, within the current command.
@@ -242,6 +290,7 @@ class Database(Transactions):
         """Return a read-only view of the current state for one slow query in another thread. Needs a scratch file."""
         assert self._file is not None, "an in-memory database cannot have a second connection"
         reader = Database(None, max_steps, pinned=self._pin(self._file))
+        reader._use_functions(self._class_functions)
         reader.time, reader.slow = self.time, self.slow
         return reader
 
@@ -261,6 +310,7 @@ class Database(Transactions):
                 None, self.max_steps, pinned=PinnedDatabase(self._file, self._descriptor, pooled=True)
             )
             reader._execute_own("commit")
+        reader._use_functions(self._class_functions)
         reader._execute_own("begin")
         reader._execute_own("select 1 from sqlite_schema").fetchone()
         if (cookie := reader._execute_own("pragma schema_version").fetchone()[0]) != reader._schema_cookie:

@@ -16,6 +16,7 @@ from typing import Any, ClassVar
 
 import xxhash
 
+from raftlog.core.versions import PROGRAM_FUNCTIONS
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
 from raftlog.machine.leader_view import LeaderView
@@ -31,6 +32,7 @@ from raftlog.sqlite.database import Database
 from raftlog.sqlite.database_file import DatabaseView
 from raftlog.sqlite.errors import NeedsThread
 from raftlog.sqlite.statements import SlowStatement
+from raftlog.sqlite.user_functions import SqlFunction
 
 _INNER_INDEX, _INNER_TABLE, _INDEX, _TABLE = 2, 5, 10, 13
 """The type bytes of b-tree pages."""
@@ -86,6 +88,8 @@ class SqlMachine(Machine):
     """
 
     migrations: ClassVar[Sequence[str]] = ()
+    sql_functions: ClassVar[Sequence[SqlFunction]] = ()
+    """Python functions and aggregates that this class's SQL can call."""
     max_steps: ClassVar[int] = 20_000_000
     """Max SQLite VM steps per command. The default takes a few tenths of a second.
 
@@ -109,7 +113,8 @@ class SqlMachine(Machine):
         emits: Sequence[type[Event]] | None = None,
         predecessor: type[StateMachine] | None = None,
     ) -> None:
-        version = len(cls.migrations) or 1
+        _check_functions(cls)
+        version = len(cls.migrations) or max((entry.since for entry in cls.sql_functions), default=1)
         if cls.__dict__.get("version", version) != version:
             raise MachineRefused(
                 f"the version of {cls.__name__} is the number of its migrations: instead of setting it, add one, which "
@@ -227,6 +232,7 @@ class SqlMachine(Machine):
 
     def restore(self, chunks: Iterable[bytes], version: int) -> None:
         self.db.replace(chunks)
+        self._enable_functions(version)
 
     def use_scratch_folder(self, folder: Path) -> None:
         self._folder = folder
@@ -236,7 +242,7 @@ class SqlMachine(Machine):
             self._database.close()
 
     def reach_version(self, version: int) -> None:
-        """Run the pending migrations up to `version` in one transaction, without limits."""
+        """Run the pending migrations up to `version` in one transaction without limits, and enable its functions."""
         if self._database is None:
             self._database = self._open_database()
         database = self._database
@@ -244,18 +250,44 @@ class SqlMachine(Machine):
 
         def migrate(_: Context) -> None:
             for at in due:
+                database.set_functions(self._functions_at(at + 1))
                 database.run_script(self.migrations[at])
                 database.schema_version = at + 1
 
-        if due:
-            database.set_limits(sys.maxsize, sys.maxsize)
-            try:
-                database.command(migrate, database.context)
-            finally:
-                database.set_limits(self.max_steps, self.max_growth)
+        if not due:
+            self._enable_functions(version)
+            return
+        context, previous_functions = database.context, database.functions
+        if self._functions_at(version):
+            # The level of the last command may lag on some replicas, but every node that loads this class has it.
+            context.level = max(context.level, PROGRAM_FUNCTIONS)
+        if self.sql_functions or previous_functions:
+            database.finish_commands()
+        database.set_limits(sys.maxsize, sys.maxsize)
+        try:
+            database.command(migrate, context)
+        except BaseException:
+            database.set_functions(previous_functions)
+            raise
+        finally:
+            database.set_limits(self.max_steps, self.max_growth)
+
+    def _enable_functions(self, version: int) -> None:
+        """Enable the SQL functions of `version`, except those whose migration has failed."""
+        if self.sql_functions and self.migrations:
+            version = min(version, self.db.schema_version)
+        self.db.set_functions(self._functions_at(version))
+
+    @classmethod
+    def _functions_at(cls, version: int) -> Sequence[SqlFunction]:
+        entries = (entry for entry in cls.sql_functions if entry.since <= max(version, 1))
+        return tuple(sorted(entries, key=lambda entry: entry.since))
 
     def _succeed(self, old: StateMachine) -> None:
-        """Take over the predecessor's database without copying it, and call `migrate` if the class defines it."""
+        """Take over the predecessor's database without copying it, and call `migrate` if the class defines it.
+
+        `migrate` still has the predecessor's SQL functions. `reach_version` follows, and enables those of this class.
+        """
         if not isinstance(old, SqlMachine):
             super()._succeed(old)
             return
@@ -266,6 +298,22 @@ class SqlMachine(Machine):
 
     def snapshot_version(self, version: int) -> int:
         return min(self.version, version)
+
+
+def _check_functions(machine: type[SqlMachine]) -> None:
+    """Raise `MachineRefused` if the class's `sql_functions` are invalid."""
+    builtins = Database.builtin_functions() if machine.sql_functions else ()
+    entries: Iterable[object] = machine.sql_functions
+    for entry in entries:
+        if not isinstance(entry, SqlFunction) or not callable(entry.function) or entry.since < 1:
+            problem = f'{entry!r}: write a list of SqlFunction("name", function, since=1)'
+        elif entry.name.lower() in builtins:
+            problem = f"{entry.name}, which is a built-in function: choose another name"
+        elif 0 < len(machine.migrations) < entry.since:
+            problem = f"{entry.name} since version {entry.since}: add a migration for it, which may be empty"
+        else:
+            continue
+        raise MachineRefused(f"{machine.__name__}.sql_functions has {problem}")
 
 
 def _should_roll_back(result: Result) -> bool:

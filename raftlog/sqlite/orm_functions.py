@@ -1,7 +1,7 @@
 """The SQL functions that Django and SQLAlchemy expect on an SQLite connection, in deterministic versions.
 
 `OrmFunctions` registers them from feature level 5 on, and those of Django 6 from level 7 on. This module implements the
-text and math functions and the aggregates. The others are in `datetime_functions` and `regexp`.
+text and math functions and the aggregates. The others are in `datetime_functions`, `program_functions` and `regexp`.
 """
 
 import hashlib
@@ -12,11 +12,13 @@ import statistics
 from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Any
+from uuid import UUID
 
-from raftlog.core.versions import DJANGO_6_FUNCTIONS, TRANSACTIONS
+from raftlog.core.versions import DJANGO_6_FUNCTIONS, PROGRAM_FUNCTIONS, TRANSACTIONS
 from raftlog.sqlite.authorizer import StatementRules
 from raftlog.sqlite.datetime_functions import DATETIME_FUNCTIONS
 from raftlog.sqlite.errors import NoValue
+from raftlog.sqlite.program_functions import Percentile, date_part, date_trunc, like_to_glob
 from raftlog.sqlite.regexp import regular_expression
 
 
@@ -27,12 +29,36 @@ class OrmFunctions:
         """Register nothing yet. `rules` supplies the command's context and receives the reason for a failed call."""
         self._connection = connection
         self._rules = rules
-        self._has_django_5 = self._has_django_6 = False
+        self._has_django_5 = self._has_django_6 = self._has_program_functions = False
 
     def set_level(self, level: int) -> None:
         """Register the SQL functions that a feature level has, and remove the functions of higher levels."""
         self._set_django_5(level >= TRANSACTIONS)
         self._set_django_6(level >= DJANGO_6_FUNCTIONS)
+        self._set_program_functions(level >= PROGRAM_FUNCTIONS)
+
+    def _set_program_functions(self, present: bool) -> None:
+        if present == self._has_program_functions:
+            return
+        self._has_program_functions = present
+        functions: dict[tuple[str, int], Callable[..., Any]] = {
+            ("date_part", 2): date_part,
+            ("date_trunc", 2): date_trunc,
+            ("raftlog_glob", 1): like_to_glob,
+            ("raftlog_glob", 2): like_to_glob,
+        }
+        aggregates: dict[tuple[str, int], Callable[[], Any]] = (
+            {} if "percentile" in _builtin_function_names() else {("percentile", 2): Percentile}
+        )
+        if not present:
+            for name, arguments in [*functions, *aggregates, ("uuid4", 0)]:
+                self._connection.create_window_function(name, arguments, None)  # it removes any kind
+            return
+        for key, function in functions.items():
+            self._connection.create_function(*key, partial(self._call, key[0], function), deterministic=True)
+        for key, aggregate in aggregates.items():
+            self._connection.create_aggregate(*key, aggregate)
+        self._connection.create_function("uuid4", 0, lambda: str(UUID(self._uuid4())))  # Airflow's
 
     def _set_django_6(self, present: bool) -> None:
         if present == self._has_django_6:
