@@ -103,6 +103,7 @@ if TYPE_CHECKING:
     from raftlog.sqlite.errors import NeedsThread, NotReplicable
     from raftlog.sqlite.machine import SqlMachine
     from raftlog.sqlite.scripts import SqlScript
+    from raftlog.sqlite.user_functions import SqlFunction
     from raftlog.transport.tls import TlsFiles
     from raftlog.util.units import format_duration, format_size, parse_duration, parse_size
     from raftlog.util.worker import ParentProcess, Worker, WorkerEnded
@@ -137,6 +138,7 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "ParentProcess": "raftlog.util.worker",
             "Past": "raftlog.archive",
             "Seconds": "raftlog.cli.parameters",
+            "SqlFunction": "raftlog.sqlite.user_functions",
             "SqlMachine": "raftlog.sqlite.machine",
             "SqlScript": "raftlog.sqlite.scripts",
             "Subscription": "raftlog.client",
@@ -227,6 +229,7 @@ __all__ = [
     "SharedFile",
     "SharesFiles",
     "Skipped",
+    "SqlFunction",
     "SqlMachine",
     "SqlScript",
     "StateMachine",

@@ -5,8 +5,8 @@
   `statements` (single statements).
 - `database_file`: the scratch file, read views and snapshot streams.
 - `authorizer`: rejects nondeterministic statements and limits their steps.
-- `deterministic_functions`, `orm_functions`, `datetime_functions`, `regexp`: SQL functions that return the same value
-  on all replicas.
+- `deterministic_functions`, `orm_functions`, `program_functions`, `datetime_functions`, `regexp`: SQL functions that
+  return the same value on all replicas. `user_functions`: the functions that a class adds.
 - `scripts`, `sql_text`: split scripts into commands, and tokenize SQL.
 - `errors`: the exceptions of this package.
 """
