@@ -3,6 +3,7 @@
 - `connection`, `cursor`: the DB-API classes.
 - `transaction`, `retry`: the client side of transactions, and retries after conflicts.
 - `parameters`, `pragmas`, `errors`: parameter binding, pragmas and errors as in `sqlite3`.
+- `functions`, `case_sensitive_like`: registered functions, and the rewriting of `LIKE`.
 - `shared_clients`: one cluster client for all connections of a process.
 
 Example:

@@ -16,14 +16,26 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
 from urllib.parse import parse_qsl, unquote, urlsplit
+from weakref import WeakSet
 
 import msgspec
 
-from raftlog import BlockingCalls, CallError, Database, Level, SqlScript, TlsFiles, parse_duration
+from raftlog import (
+    BlockingCalls,
+    CallError,
+    CallForbidden,
+    Database,
+    Level,
+    SqlScript,
+    TlsFiles,
+    parse_duration,
+)
+from statemachines.sql.dbapi.case_sensitive_like import replace_like, restore_like
 from statemachines.sql.dbapi.cursor import Convert, Cursor
 from statemachines.sql.dbapi.errors import add_code, to_operational_error
+from statemachines.sql.dbapi.functions import RegisteredFunctions
 from statemachines.sql.dbapi.parameters import Parameters
-from statemachines.sql.dbapi.pragmas import LocalPragmas, is_local
+from statemachines.sql.dbapi.pragmas import FLAGS, LocalPragmas, is_local, parse_flag
 from statemachines.sql.dbapi.shared_clients import CLIENTS
 from statemachines.sql.dbapi.transaction import COUNTERS, ClientTransaction, new_transaction, run_autocommit
 from statemachines.sql.dump import dump
@@ -75,6 +87,8 @@ _TOKEN = re.compile(
     re.IGNORECASE | re.VERBOSE | re.DOTALL,
 )
 _REPLACED_CALL = re.compile(r"\(/\*raftlog (.*?)\*/.*?/\*\*/\)", re.DOTALL)
+_CLIENTS_WITH_FLAGS = WeakSet[BlockingCalls]()
+"""The shared clients whose cluster is known to have the feature level for `FLAGS`."""
 
 LIMITS = {
     sqlite3.SQLITE_LIMIT_LENGTH: _MAX_STATEMENT_BYTES,
@@ -185,6 +199,9 @@ class Connection:
         self.level = "SERIALIZABLE"
         """The name of the isolation level, for libraries that ask."""
         self._foreign_keys = True
+        self._flags = set[str]()
+        """The `FLAGS` that are on."""
+        self._functions = RegisteredFunctions()
         self._ends_with_savepoint = False
         """Whether a `savepoint` statement began the transaction, so that releasing that savepoint commits."""
         self._begun_by_method = False
@@ -295,6 +312,32 @@ class Connection:
                 self.rollback()
             self._closed = True
             self._release_client()
+
+    def create_function(
+        self, name: str, narg: int = -1, func: object = None, *, deterministic: bool = False
+    ) -> None:
+        """Accept a function, which is never called: statements use the nodes' function of that name, or fail.
+
+        `raftlog.SqlFunction` installs a function on the nodes. The name of a function that is built into SQLite
+        causes a `RuntimeWarning`.
+        """
+        self.check()
+        self._functions.register("function", name, func)
+
+    def create_aggregate(self, name: str, n_arg: int, aggregate_class: object) -> None:
+        """Accept an aggregate, like `create_function`."""
+        self.check()
+        self._functions.register("function", name, aggregate_class)
+
+    def create_window_function(self, name: str, num_params: int, aggregate_class: object, /) -> None:
+        """Accept a window function, like `create_function`."""
+        self.check()
+        self._functions.register("function", name, aggregate_class)
+
+    def create_collation(self, name: str, compare: object, /) -> None:
+        """Accept a collation, which is never called: the nodes have only SQLite's built-in collations."""
+        self.check()
+        self._functions.register("collation", name, compare)
 
     def set_trace_callback(self, trace_callback: Callable[[str], object] | None) -> None:
         """Call a function with the text of each statement that a cursor runs. Placeholders are not expanded."""
@@ -417,6 +460,7 @@ class Connection:
                 yield
             except sqlite3.Error as error:
                 add_code(error)
+                self._functions.add_advice(error)
                 raise
 
     def _commit(self) -> None:
@@ -463,12 +507,17 @@ class Connection:
         replaces_calls = kind.calls_connection_function and kind.function is None
         if replaces_calls:
             step = msgspec.structs.replace(step, sql=replace_calls(step.sql, self._expressions(step)))
+        replaces_like = kind.is_query_or_dml and "case_sensitive_like" in self._flags
+        if replaces_like:
+            step = msgspec.structs.replace(step, sql=replace_like(step.sql))
         try:
             answer = self._run(step, kind)
         except sqlite3.IntegrityError:
             if kind.changes_rows or kind.changes_rows_after_with:
                 self._changes = 0
             raise
+        if replaces_like and answer.columns:
+            answer.columns = [restore_like(column) for column in answer.columns]
         if replaces_calls and answer.columns:
             answer.columns = [restore_calls(column) for column in answer.columns]
         if step.rows != [] and (kind.changes_rows or kind.changes_rows_after_with):
@@ -527,6 +576,8 @@ class Connection:
             raise sqlite3.NotSupportedError("VACUUM INTO cannot write a file from a cluster: use backup()")
         if kind.verb in ("", "vacuum"):
             return empty_result
+        if kind.flag:
+            return self._run_flag_pragma(kind.flag, step.sql)
         if kind.sets_header and self._transaction is not None:
             self._refresh_feature_level()
         # Transaction control. The nodes never see these statements.
@@ -564,6 +615,7 @@ class Connection:
                 step,
                 kind.verb,
                 foreign_keys=self._foreign_keys,
+                pragmas=self._transaction_pragmas,
                 limit_factor=self._limit_factor,
                 lessee=self._shared_client,
                 on_counters=self._set_counters if needs_counters else None,
@@ -579,6 +631,56 @@ class Connection:
             if self._transaction.ended:
                 self._transaction = None
         return answer
+
+    @property
+    def _transaction_pragmas(self) -> tuple[str, ...]:
+        return tuple(name for name in Database.TRANSACTION_PRAGMAS if name in self._flags)
+
+    def _run_flag_pragma(self, name: str, sql: str) -> StepAnswer:
+        """Read or set one of the `FLAGS`."""
+        if self._transaction is None:
+            self._flags.discard("defer_foreign_keys")  # the other flags outlast a transaction
+        value = parse_flag(name, sql)
+        if value is None and name != "case_sensitive_like":  # which SQLite cannot read either
+            return StepAnswer([name], [[int(name in self._flags)]], -1, 0)
+        if value is not None and value != (name in self._flags):
+            self._switch_flag(name, on=value)
+        return StepAnswer(None, [], -1, 0)
+
+    def _switch_flag(self, name: str, *, on: bool) -> None:
+        # A node never stops deferring foreign keys, because SQLite would forget the violations so far.
+        defers_keys = on and name == "defer_foreign_keys"
+        if on and not defers_keys:
+            self._require_flags(name)
+        transaction = self._transaction
+        if transaction is None or not (defers_keys or name in Database.TRANSACTION_PRAGMAS):
+            self._flags ^= {name}
+        elif self._begun_by_method and transaction.is_empty and not defers_keys:
+            # Keep the transaction empty, so that `pragma foreign_keys` can still follow.
+            self._rollback()
+            self._flags ^= {name}
+            self.begin()
+        else:
+            transaction.run(Step(f"pragma {name} = {on:d}"))
+            self._flags ^= {name}
+
+    def _require_flags(self, name: str) -> None:
+        """Raise unless the cluster has feature level 7. Below that, nodes silently ignore a transaction's pragmas."""
+        if self._shared_client in _CLIENTS_WITH_FLAGS:
+            return
+        # Only a command sees the level in force. This command changes nothing, so it needs no write lock.
+        probe = Step("pragma recursive_triggers = 1")
+        try:
+            [answer] = self._client.call(Sql.transact, new_transaction(foreign_keys=True), [probe])
+        except CallForbidden:
+            return  # the client can only read, and no node silently ignores a flag in a query
+        except CallError as error:
+            raise to_operational_error(error) from error
+        if answer.failure is not None:
+            raise sqlite3.OperationalError(
+                f"PRAGMA {name} needs feature level 7: upgrade every node, see `raftlog status`"
+            )
+        _CLIENTS_WITH_FLAGS.add(self._shared_client)
 
     def _refresh_feature_level(self) -> None:
         """Commit an empty command, because a node's dry runs use the feature level of its last command."""
@@ -597,20 +699,17 @@ class Connection:
 
     def _begin(self, mode: str) -> None:
         self._ends_with_savepoint = self._begun_by_method = self._node_has_changes = False
+        self._flags.discard("defer_foreign_keys")
         self._transaction = ClientTransaction(
             self._client,
-            new_transaction(foreign_keys=self._foreign_keys, mode=mode, limit_factor=self._limit_factor),
+            new_transaction(
+                foreign_keys=self._foreign_keys,
+                mode=mode,
+                pragmas=self._transaction_pragmas,
+                limit_factor=self._limit_factor,
+            ),
         )
 
-    def create_function(self, name: str, *_: Any, **__: Any) -> NoReturn:
-        """Raise `NotSupportedError`, because the nodes cannot call a function in this process."""
-        raise sqlite3.NotSupportedError(
-            f"{name} would have to run on every node: define it in your own SqlMachine"
-        )
-
-    create_aggregate = _unsupported("create_aggregate", "aggregate the fetched rows")
-    create_window_function = _unsupported("create_window_function", "aggregate the fetched rows")
-    create_collation = _unsupported("create_collation", "store a sort key in a column")
     set_authorizer = _unsupported("set_authorizer", "restrict access with tokens")
     set_progress_handler = _unsupported("set_progress_handler", "pass a timeout to connect()")
     interrupt = _unsupported("interrupt", "pass a timeout to connect()")
@@ -681,6 +780,9 @@ class StatementInfo(NamedTuple):
     """The statement starts with `with`, and inserts, updates or deletes. Its `rowcount` is -1."""
     calls_connection_function: bool = False
     """The statement itself calls a function such as `last_insert_rowid()`. Triggers and views do not count."""
+    is_query_or_dml: bool = False
+    flag: str = ""
+    """The name of the pragma, if the statement reads or sets one of the `FLAGS`."""
 
 
 @lru_cache(2000)
@@ -706,6 +808,8 @@ def classify(sql: str) -> StatementInfo:
         changes_rows_after_with=verb == "with" and main_verb in _CHANGE_VERBS,
         calls_connection_function=main_verb in _CHANGE_VERBS + _QUERY_VERBS
         and any(token["call"] for token in _TOKEN.finditer(first)),
+        is_query_or_dml=main_verb in _CHANGE_VERBS + _QUERY_VERBS,
+        flag=pragma if pragma in FLAGS else "",
     )
 
 

@@ -1,21 +1,22 @@
-"""Client-side emulation of the pragmas that configure a file or a process, and so have no effect on a cluster."""
+"""Client-side emulation of the pragmas that configure a file or a process, and so have no effect on a cluster.
+
+`FLAGS` are the pragmas that do have an effect. The connection keeps their values, and applies them to its statements.
+"""
 
 import sqlite3
 from contextlib import closing
-from functools import cache
+from functools import cache, lru_cache
 
 from raftlog import Database, SqlScript
 from statemachines.sql.transaction_steps import StepAnswer
 from statemachines.sql.values import Value
 
+FLAGS = (*Database.TRANSACTION_PRAGMAS, "case_sensitive_like", "defer_foreign_keys")
 _MODES = {
     "journal_mode": ("delete", "truncate", "persist", "memory", "wal", "off"),
     "locking_mode": ("normal", "exclusive"),
 }
-_ALWAYS_OFF = (
-    "case_sensitive_like", "ignore_check_constraints", "legacy_alter_table", "query_only", "recursive_triggers",
-    "reverse_unordered_selects", "writable_schema",
-)  # fmt: skip
+_ALWAYS_OFF = ("ignore_check_constraints", "query_only", "reverse_unordered_selects", "writable_schema")
 _WITHOUT_EFFECT = (
     "collation_list", "compile_options", "database_list", "function_list", "module_list", "pragma_list",
     "read_uncommitted", "trusted_schema",
@@ -25,13 +26,24 @@ _WITHOUT_EFFECT = (
 def is_local(statement: str) -> bool:
     """Return whether a statement is a pragma that the client answers without a node."""
     name, value = SqlScript.pragma(statement)
-    if not name or name in Database.HEADER_PRAGMAS:
+    if not name or name in Database.HEADER_PRAGMAS or name in FLAGS:
         return False
     if name in _WITHOUT_EFFECT or (name in _ALWAYS_OFF and value in ("", "off", "0", "false", "no")):
         return True
     script = SqlScript()
     script.add(statement)
     return bool(script.settings) or _is_unknown(name)
+
+
+@lru_cache(100)
+def parse_flag(name: str, statement: str) -> bool | None:
+    """Return the value to which a statement sets one of the `FLAGS`, or None if the statement only reads it."""
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
+        database.execute("begin")
+        if database.execute(statement).description or not SqlScript.pragma(statement)[1]:
+            return None
+        probe = "select 'a' not like 'A'" if name == "case_sensitive_like" else f"pragma {name}"
+        return bool(database.execute(probe).fetchone()[0])
 
 
 def _is_unknown(name: str) -> bool:
