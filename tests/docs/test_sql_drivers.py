@@ -1,9 +1,14 @@
-"""Runs the examples of docs/sql-drivers.md on a node."""
+"""Runs the examples of docs/sql-drivers.md on a node, and those of docs/sql-programs.md."""
+
+import sqlite3
+from types import SimpleNamespace
 
 import pytest
 
 from raftlog.client.cluster_file import FORMAT, ClusterFile, NodeEntry
-from tests.docs.pages import run_blocks
+from statemachines.sql.dbapi.shared_clients import CLIENTS
+from tests.docs.pages import python_blocks, run_blocks
+from tests.statemachines.sql.in_process_client import LocalClient
 from tests.support.processes import initialise_cluster, running_node
 
 
@@ -20,3 +25,16 @@ def test_the_examples_run(tmp_path, monkeypatch):
         assert connection.execute("select * from account").fetchall() == [("ann", 90), ("ben", 35)]
         names["engine"].dispose()
         connection.close()
+
+
+def test_the_examples_for_programs_run(monkeypatch):
+    client, names = LocalClient(), {}
+    monkeypatch.setattr(CLIENTS, "acquire", lambda *_: (None, client))
+    # peewee passes these arguments on to `sqlite3.connect`.
+    names["peewee"] = SimpleNamespace(SqliteDatabase=sqlite3.connect)
+    names["sqlite_utils"] = SimpleNamespace(Database=lambda connection: connection)
+    for block in python_blocks("docs/sql-programs.md"):
+        exec(block, names)  # noqa: S102 - the manual's own code
+    client.machine = names["MySql"]()
+    for connection in names["models"], names["tables"]:
+        assert connection.execute("select title('ann')").fetchone() == ("Ann",)
