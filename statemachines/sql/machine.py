@@ -13,11 +13,22 @@ import re
 import sqlite3
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext
+from functools import partial
 from typing import ClassVar, cast
 
 import msgspec
 
-from raftlog import Context, Database, LeaderView, Machine, NotReplicable, Result, command, query
+from raftlog import (
+    AnswerBeside,
+    Context,
+    Database,
+    LeaderView,
+    Machine,
+    NotReplicable,
+    Result,
+    command,
+    query,
+)
 from statemachines.sql.cdc import FollowedTables
 from statemachines.sql.errors import NotLeading, Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.link_commands import LinkedTables
@@ -236,7 +247,10 @@ class Sql(LinkedTables):
         parts: int = 0,
     ) -> tuple[StepAnswer, bool]:
         """Run a statement like `step`. Also return whether its result depends on commits that are not applied yet."""
-        return self._run_step(transaction, number, step, options, before, parts)
+        try:
+            return self._run_step(transaction, number, step, options, before, parts)
+        except AnswerBeside as slow_read:
+            raise AnswerBeside(partial(_as_confirmed, slow_read.work)) from None
 
     @query(errors=[Outdated, NotLeading])
     def admit(self, transaction: int, wants_lease: bool = False, needs_leader: bool = False) -> bool:
@@ -436,6 +450,12 @@ class Sql(LinkedTables):
                 return Rows(columns, rows, max(cursor.rowcount, 0), cursor.lastrowid or 0), left
         except (sqlite3.Error, sqlite3.Warning, ValueError, OverflowError) as error:
             raise SqlError(str(error), number) from error
+
+
+def _as_confirmed(read: Callable[[], Result]) -> Result:
+    """Run a slow read, and convert its result from that of `Sql.step` to that of `Sql.run_step`."""
+    result = read()
+    return Result(result.kind, msgspec.msgpack.encode((msgspec.Raw(result.body), False)))
 
 
 def add_part(db: Database, transaction: int, part: int, steps: Sequence[Step], now: int) -> None:

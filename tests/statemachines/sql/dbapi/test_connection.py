@@ -1,6 +1,7 @@
 """The DB-API module does what Python's `sqlite3` does, and its transactions leave nothing on the nodes."""
 
 import sqlite3
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -74,3 +75,11 @@ def test_random_programs_have_the_results_of_sqlite3(seed: int, request: pytest.
         assert outcome(ours, sql) == outcome(theirs, sql), "\n".join(done)
     view, copy = (b"".join(each.write(each.capture())) for each in (client.machine, *client.replicas))
     assert view == copy, "what was tried and undone left a trace on one node"
+
+
+def test_a_slow_read_in_a_transaction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.sqlite.transactions._MAX_INLINE_TIME", 0)
+    connection = connect(LocalClient(tmp_path))
+    connection.begin()
+    count = "with n (i) as (select 1 union all select i + 1 from n limit 1000) select count(*) from n"
+    assert connection.execute(count).fetchall() == [(1000,)]
