@@ -305,7 +305,7 @@ def _check_functions(machine: type[SqlMachine]) -> None:
     builtins = Database.builtin_functions() if machine.sql_functions else ()
     entries: Iterable[object] = machine.sql_functions
     for entry in entries:
-        if not isinstance(entry, SqlFunction) or not callable(entry.function) or entry.since < 1:
+        if not isinstance(entry, SqlFunction) or entry.since < 1:
             problem = f'{entry!r}: write a list of SqlFunction("name", function, since=1)'
         elif entry.name.lower() in builtins:
             problem = f"{entry.name}, which is a built-in function: choose another name"
