@@ -5,6 +5,7 @@
   `statements` (single statements).
 - `database_file`: the scratch file, read views and snapshot streams.
 - `authorizer`: rejects nondeterministic statements and limits their steps.
+- `command_limits`: the limits on steps and growth. `deferred_keys`: predicts whether a dry run could commit.
 - `deterministic_functions`, `orm_functions`, `program_functions`, `datetime_functions`, `regexp`: SQL functions that
   return the same value on all replicas. `user_functions`: the functions that a class adds.
 - `scripts`, `sql_text`: split scripts into commands, and tokenize SQL.
