@@ -156,6 +156,11 @@ class OpenTransactions:
             AnswerBeside: the statement is a slow read, and continues in a background thread.
         """
         txn = self._find(transaction, number, earlier_steps)
+        if txn.steps and options.previous_digest not in (None, txn.steps[-1].digest):
+            # This node's response was lost, and the client has received a different result from another node.
+            txn.steps.pop()
+            self._release_state(txn)
+            txn = self._find(transaction, number, earlier_steps)
         self._pipeline.end_stale_dry_run()
         try:
             may_read = not (

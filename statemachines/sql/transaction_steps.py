@@ -121,6 +121,8 @@ class StepOptions(msgspec.Struct, array_like=True, frozen=True):
     """A follower raises `NotLeading` instead of using its own write lock."""
     had_lock: bool = False
     """The transaction has held the write lock before, so a new leader serves it ahead of new writers."""
+    previous_digest: int | None = None
+    """The digest of the previous statement's result, as the client has received it."""
 
 
 def digest_of(answer: StepAnswer) -> int:

@@ -255,10 +255,11 @@ class ClientTransaction:
         """Send a statement to a node, with the earlier statements if the node does not know them."""
         client = self._own_writes_client if speculative or self._is_current else self._client
         statement = self._transaction, self._sent + len(self._steps), step
+        previous_digest = self._steps[-1].digest if self._steps else None
 
         def send(needs_leader: bool) -> tuple[StepAnswer, bool]:
             self._needs_leader &= needs_leader
-            options = StepOptions(speculative, self._needs_leader, self._has_writes)
+            options = StepOptions(speculative, self._needs_leader, self._has_writes, previous_digest)
             try:
                 return client.call(Sql.run_step, *statement, options)
             except StepsNeeded:

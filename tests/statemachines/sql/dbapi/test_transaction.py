@@ -63,6 +63,20 @@ def test_a_transaction_that_cannot_reach_the_leader_keeps_the_lock_of_its_follow
     assert client.queries == queries + 1, "a request that insists on the leader releases the follower's lock"
 
 
+def test_a_node_does_not_continue_from_a_result_that_the_client_never_received() -> None:
+    class RetryingElsewhere(LocalClient):
+        def call(self, method: Any, *args: Any) -> Any:
+            result = super().call(method, *args)
+            return other.call(method, *args) if method is Sql.run_step and args[1] == 0 else result
+
+    client, other = RetryingElsewhere(), LocalClient()
+    with_table(other).executescript("insert into t values (2, 0)")
+    connection = with_table(client)
+    assert connection.execute("insert into t (n) values (1)").lastrowid == 3
+    with pytest.raises(dbapi.Conflict):
+        connection.execute("select id from t")
+
+
 def test_a_commit_with_an_unknown_outcome_is_not_sent_again() -> None:
     class LosingResponses(LocalClient):
         loses = False
