@@ -157,7 +157,9 @@ class StatementRules:
 
     def count_steps(self) -> int:
         """Count steps as SQLite's progress handler. Return 1 to interrupt the statement at the limit."""
-        self.steps += STEPS_PER_CHECK * self.counts_steps
+        if not self.counts_steps:
+            return 0  # never interrupt raftlog's own statements, such as the rollback after a limit
+        self.steps += STEPS_PER_CHECK
         return int(self.exceeded_limit)
 
     def charge_steps(self, steps: int) -> None:

@@ -132,8 +132,7 @@ def run_autocommit(
             except Writes:
                 pass
         try:
-            with _lock_wait(client, transaction):
-                _admit(client, transaction, lessee)
+            _wait_for_lock(client, transaction, partial(_admit, client, transaction, lessee))
             steps = [step] if on_counters is None else [step, COUNTERS]
             answers = client.call(Sql.transact, transaction, steps)
         except BaseException:
@@ -266,13 +265,16 @@ class ClientTransaction:
                 self._upload_parts()
                 return client.call(Sql.run_step, *statement, options, self._steps, self._parts)
 
+        def request() -> tuple[StepAnswer, bool]:
+            try:
+                return _at_leader(self._client, send)
+            except BadCommand:
+                return self._send_to_earlier_release(client, *statement), False
+
+        # After an error or a cancellation, the rollback confirms nothing: it would wait again, and hide that error.
         self._was_sent, self._is_unconfirmed = True, False
         try:
-            with _lock_wait(self._client, self._transaction):
-                try:
-                    answer, self._is_unconfirmed = _at_leader(self._client, send)
-                except BadCommand:
-                    answer = self._send_to_earlier_release(client, *statement)
+            answer, self._is_unconfirmed = _wait_for_lock(self._client, self._transaction, request)
         except (CallError, MachineError) as error:
             self._raise(error)
         self._is_current |= not speculative
@@ -398,12 +400,13 @@ def _at_leader(client: BlockingCalls, request: Callable[[bool], T]) -> T:
     return request(False)
 
 
-@contextmanager
-def _lock_wait(client: BlockingCalls, transaction: Transaction) -> Iterator[None]:
-    """Surround a request that may wait for the write lock: allow cancelling it, and explain its timeout."""
+def _wait_for_lock(client: BlockingCalls, transaction: Transaction, request: Callable[[], T]) -> T:
+    """Run a request that may wait for the write lock: allow cancelling it, and explain its timeout."""
     try:
-        with (CANCELLATION.get() or Cancellation()).watch(partial(_leave, client, transaction)):
-            yield
+        if (cancellation := CANCELLATION.get()) is None:
+            return request()
+        with cancellation.watch(partial(_leave, client, transaction)):
+            return request()
     except CallError as error:
         if not error.timed_out:
             raise
