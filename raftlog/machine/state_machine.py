@@ -325,7 +325,8 @@ class AnswerLater(BaseException):
 
         Args:
             wait: receives a callback, to be called from any thread once a retry is worthwhile. The callback returns
-                False if the client has disconnected, in which case there is no retry.
+                False if the client has disconnected, in which case there is no retry. With `dismiss=True`, the client
+                is told to send the query again, which only a live client does.
             seconds: the timeout.
             on_timeout: called just before the retry if the timeout has expired.
         """

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Self, cast
 
-from raftlog import Client
+from raftlog import CallFailed, Client
 from statemachines.sql.cdc import ChangesLost, ChangesPage
 from statemachines.sql.change_recorder import WAIT_SECONDS
 from statemachines.sql.errors import SqlError
@@ -100,7 +100,16 @@ class Changes:
             await self.confirm()
         while not self._ready:
             polling_client = self._client.options(deadline=WAIT_SECONDS + self._client.deadline)
-            page, position = await polling_client.call_with_position(Sql.changes, self._name, self._position)
+            try:
+                page, position = await polling_client.call_with_position(
+                    Sql.changes, self._name, self._position
+                )
+            except CallFailed as error:
+                if not error.timed_out:
+                    raise
+                # Each slow command restarts the long poll, so a timeout counts only if a plain query fails too.
+                await self._fetch_history()
+                continue
             self._check_history(position.history)
             if page.is_long:
                 await self._read_long_values(page)

@@ -93,7 +93,7 @@ def dump(database: sqlite3.Connection) -> Iterator[str]:
 
 def dump_file(content: bytes) -> Iterator[str]:
     """Yield the statements that recreate the database in the content of an SQLite file."""
-    with closing(sqlite3.connect(":memory:")) as database:
+    with closing(sqlite3.Connection(":memory:")) as database:
         # Clear the header's WAL flags: an in-memory database cannot use a write-ahead log.
         database.deserialize(content[:18] + b"\1\1" + content[20:])
         yield from dump(database)
@@ -141,7 +141,10 @@ def rewrite_virtual_tables(statements: list[str]) -> list[str]:
 
 def _rows_from_shadow_tables(virtual: Sequence[re.Match[str]], inserts: Iterable[str]) -> Iterator[str]:
     """Replay shadow table inserts in a scratch database, and yield equivalent inserts into the virtual tables."""
-    with closing(sqlite3.connect(":memory:")) as database, closing(sqlite3.connect(":memory:")) as fresh:
+    with (
+        closing(sqlite3.Connection(":memory:")) as database,
+        closing(sqlite3.Connection(":memory:")) as fresh,
+    ):
         strides = count()
         database.set_progress_handler(lambda: next(strides) > _MAX_PROGRESS_CALLS, _PROGRESS_STEPS)
         for definition in virtual:

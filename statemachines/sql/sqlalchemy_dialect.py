@@ -71,8 +71,6 @@ class RaftlogDialect(SQLiteDialect_pysqlite):
         if (mode := arguments.pop("transactions", "serializable").lower()) not in ("serializable", "sqlite3"):
             raise exc.ArgumentError(f"transactions must be 'serializable' or 'sqlite3', not {mode!r}")
         self._begins_at_first_write = mode == "sqlite3"  # each engine has its own dialect object
-        if arguments.get("limit_factor", "").isdecimal():
-            arguments["limit_factor"] = int(arguments["limit_factor"])
         if files := {name: options.pop(name) for name in _TLS if name in options}:
             arguments["tls"] = TlsFiles(**files)  # type: ignore[arg-type]
         if options:

@@ -25,7 +25,7 @@ _MAX_REMEMBERED = 10_000
 
 class _Waiter(NamedTuple):
     shared: bool
-    wake: Callable[[], object]
+    wake: Callable[..., object]
 
 
 class WriteLock:
@@ -50,6 +50,7 @@ class WriteLock:
         self._activity = 0
         """Incremented whenever a holder shows that it is alive."""
         self._held_seconds = self._idle_seconds = 0
+        self._evicted_generation = -1
         self._writes_in_a_row = 0
         self._leases_granted = 0
         self._lease_waits = 0
@@ -159,6 +160,12 @@ class WriteLock:
             self._idle_seconds = max(self._idle_seconds, idle_seconds + 1)
         if self._idle_seconds >= MAX_IDLE_SECONDS or self._held_seconds >= MAX_HOLD_SECONDS:
             self._holders.clear()
+            # Two evictions in a row suggest a frozen client, each of whose waiting threads would stall the lock too.
+            if generation == self._evicted_generation + 1:
+                waiters, self._waiters = self._waiters, {}
+                for waiter in waiters.values():
+                    waiter.wake(dismiss=True)
+            self._evicted_generation = generation
             self._wake_next()
 
 

@@ -271,10 +271,12 @@ class Queries:
         loop, loop_thread = asyncio.get_running_loop(), threading.get_ident()
 
         def postpone(done: Callable[[Result], None]) -> None:
+            is_dismissed = False
+
             def ask_again(*, timed_out: bool) -> None:
                 if timed_out:
                     later.on_timeout()  # not in the timer's callback, which could race with a command
-                deliver_answer(ask() if is_wanted() else _ASK_AGAIN, done)
+                deliver_answer(ask() if is_wanted() and not is_dismissed else _ASK_AGAIN, done)
 
             def end_wait(timed_out: bool) -> None:
                 timer.cancel()
@@ -285,7 +287,9 @@ class Queries:
                     )
                     self._on_end()
 
-            def wake() -> bool:
+            def wake(*, dismiss: bool = False) -> bool:
+                nonlocal is_dismissed
+                is_dismissed |= dismiss
                 if threading.get_ident() == loop_thread:
                     end_wait(False)
                 else:

@@ -6,6 +6,8 @@
 - `functions`, `case_sensitive_like`: registered functions, and the rewriting of `LIKE`.
 - `shared_clients`: one cluster client for all connections of a process.
 
+Programs may replace `sqlite3.connect` with `connect`, so the driver opens its own databases with `sqlite3.Connection`.
+
 Example:
     connection = dbapi.connect("10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001")
     with connection:

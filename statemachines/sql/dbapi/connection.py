@@ -66,6 +66,7 @@ _NON_DML_VERBS = (
 )
 """First words of the statements that `executemany` rejects."""
 _UPSERT = re.compile(r"\bdo\s+update\b", re.IGNORECASE)
+_DEFAULT_TIMEOUT = 30.0
 _FACTORY_POSITION = 4
 """The position of `factory` among the arguments of `connect` that follow `database`."""
 _MAX_STATEMENT_BYTES = 1_000_000
@@ -154,7 +155,7 @@ class Connection:
     def __init__(
         self,
         database: Target,
-        timeout: float | str = 30.0,
+        timeout: float | str = _DEFAULT_TIMEOUT,
         detect_types: int = 0,
         isolation_level: str | None = "",
         check_same_thread: bool = False,
@@ -165,7 +166,7 @@ class Connection:
         autocommit: bool | int = LEGACY_TRANSACTION_CONTROL,
         tls: TlsFiles | None = None,
         machine: str = "",
-        limit_factor: int = 1,
+        limit_factor: int | str = 1,
         reads: str = "linearizable",
     ) -> None:
         """Connect to a cluster. Arguments that are not listed here mean the same as in `sqlite3`.
@@ -179,9 +180,11 @@ class Connection:
             limit_factor: multiplies the limits on the steps and the growth of a transaction, by up to 1,000.
             reads: `lease` lets the leader answer reads without asking its followers (`raftlog docs read-consistency`).
         """
+        if isinstance(limit_factor, str) and limit_factor.strip().isdecimal():
+            limit_factor = int(limit_factor)
         if limit_factor not in range(1, Database.MAX_LIMIT_FACTOR + 1):
             raise ValueError(f"limit_factor must be a whole number from 1 to {Database.MAX_LIMIT_FACTOR:,}")
-        if (reads := reads.lower()) not in ("linearizable", "lease"):
+        if (reads := str(reads).strip().lower()) not in ("linearizable", "lease"):
             raise ValueError(f"reads must be 'linearizable' or 'lease', not {reads!r}")
         self._limit_factor = int(limit_factor)
         timeout = parse_duration(timeout) if isinstance(timeout, str) else timeout
@@ -219,6 +222,8 @@ class Connection:
             self._release_client = partial(CLIENTS.release, key)
         elif machine:
             database = database.machine(machine)
+        if timeout == 0:  # `sqlite3` would not wait for a lock, but every request needs time
+            timeout = _DEFAULT_TIMEOUT
         self._timeout = timeout
         self._shared_client = database
         self._client = database.options(deadline=timeout)
@@ -484,7 +489,7 @@ class Connection:
             finally:
                 if self._transaction is None:
                     reader.close()
-        copy = sqlite3.connect(":memory:", isolation_level=None)
+        copy = sqlite3.Connection(":memory:", isolation_level=None)
         script = SqlScript(whole=True, pragmas=Database.HEADER_PRAGMAS)
         for statement in statements:
             script.add(statement)

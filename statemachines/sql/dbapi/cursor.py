@@ -228,7 +228,7 @@ def _floats_to_sqlite_text(rows: list[list[Value]], converters: Sequence[Convert
     cells = [(row, column) for column in columns for row in rows if isinstance(row[column], float)]
     if not cells:
         return
-    with closing(sqlite3.connect(":memory:")) as database:
+    with closing(sqlite3.Connection(":memory:")) as database:
         for row, at in cells:
             (row[at],) = database.execute("select cast(? as text)", (row[at],)).fetchone()
 
@@ -237,5 +237,5 @@ def _floats_to_sqlite_text(rows: list[list[Value]], converters: Sequence[Convert
 def _cursor_with_columns(columns: tuple[str, ...]) -> sqlite3.Cursor:
     """Return a real `sqlite3` cursor with these column names, because `sqlite3.Row` accepts no other cursor."""
     names = ", ".join('null as "' + name.replace('"', '""') + '"' for name in columns)
-    with closing(sqlite3.connect(":memory:", check_same_thread=False)) as connection:
+    with closing(sqlite3.Connection(":memory:", check_same_thread=False)) as connection:
         return connection.execute(f"select {names}")

@@ -48,5 +48,5 @@ class RegisteredFunctions:
 
 @cache
 def _builtin_names(kind: Kind) -> frozenset[str]:
-    with closing(sqlite3.connect(":memory:")) as database:
+    with closing(sqlite3.Connection(":memory:")) as database:
         return frozenset(name.lower() for (name,) in database.execute(f"select name from pragma_{kind}_list"))

@@ -38,7 +38,7 @@ def is_local(statement: str) -> bool:
 @lru_cache(100)
 def parse_flag(name: str, statement: str) -> bool | None:
     """Return the value to which a statement sets one of the `FLAGS`, or None if the statement only reads it."""
-    with closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
+    with closing(sqlite3.Connection(":memory:", isolation_level=None)) as database:
         database.execute("begin")
         if database.execute(statement).description or not SqlScript.pragma(statement)[1]:
             return None
@@ -55,7 +55,7 @@ def _is_unknown(name: str) -> bool:
 
 @cache
 def _known_pragmas() -> frozenset[str]:
-    with closing(sqlite3.connect(":memory:")) as database:
+    with closing(sqlite3.Connection(":memory:")) as database:
         return frozenset(name for (name,) in database.execute("pragma pragma_list"))
 
 
@@ -89,7 +89,7 @@ class LocalPragmas:
             elif name not in _MODES and value.isdecimal():
                 self._values[name] = int(value)
             return StepAnswer([name], [[self._values[name]]], -1, 0)
-        with closing(sqlite3.connect(":memory:")) as database:
+        with closing(sqlite3.Connection(":memory:")) as database:
             if name in self._settings:
                 database.execute(self._settings[name])
             cursor = database.execute(statement)

@@ -142,7 +142,12 @@ def run_autocommit(
             on_counters(answers[1])
         return _raise_if_failed(answers[0])
     except SqlError as error:
-        raise sqlite3.IntegrityError(error.reason) from None
+        advice = (
+            ""
+            if foreign_keys
+            else "; every commit checks references: run related statements in one transaction"
+        )
+        raise sqlite3.IntegrityError(error.reason + advice) from None
     except (CallError, MachineError) as error:
         raise to_operational_error(error) from error
 

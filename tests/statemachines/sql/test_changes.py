@@ -6,7 +6,9 @@ from typing import Any
 
 import pytest
 
-from raftlog import AnswerLater, Context, Kind, Position, encode_call
+from raftlog import AnswerLater, CallFailed, Context, Kind, Position, encode_call
+from raftlog.machine.calls import DEADLINE_PASSED
+from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, SqlError, Statement, cdc
 from statemachines.sql.changes import Change, Changes
 from tests.statemachines.sql.in_process_client import LocalClient, connect
@@ -270,3 +272,22 @@ def test_replicas_are_equal(client: LocalClient) -> None:
 def test_clusters_of_older_releases_do_not_know_it() -> None:
     body = encode_call(Sql.follow, "mailer", ["t"])
     assert Sql().apply(body, Context(index=1, level=4)) == Sql().apply(b"", Context(index=1, level=4))
+
+
+def test_a_long_poll_that_times_out_is_repeated_only_while_the_cluster_responds(client: LocalClient) -> None:
+    stream = follow(client)
+
+    def time_out(count):
+        last = client.queries + count
+
+        def before_query(number):
+            if number <= last:
+                raise CallFailed("Sql.changes", Refusal(DEADLINE_PASSED))
+
+        client.before_query = before_query
+
+    time_out(1)
+    assert step(stream) is None
+    time_out(2)
+    with pytest.raises(CallFailed):
+        step(stream)

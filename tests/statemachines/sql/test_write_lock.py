@@ -11,11 +11,14 @@ class Lock(WriteLock):
     def __init__(self) -> None:
         super().__init__()
         self.woken: list[int] = []
+        self.dismissed: list[int] = []
 
     def queue(self, transaction: int, *, shared: bool = False) -> AnswerLater:
         with pytest.raises(AnswerLater) as later:
             self.acquire(transaction, shared=shared)
-        later.value.wait(lambda: self.woken.append(transaction))
+        later.value.wait(
+            lambda dismiss=False: (self.dismissed if dismiss else self.woken).append(transaction)
+        )
         return later.value
 
 
@@ -80,3 +83,14 @@ def test_a_transaction_waits_for_the_last_lease_and_makes_leases_rarer() -> None
     lock.acquire(3)
     lock.release(3)
     assert not any(write() for _ in range(100))
+
+
+def test_waiters_must_ask_again_after_two_evictions_in_a_row() -> None:
+    lock = Lock()
+    lock.acquire(1)
+    lock.queue(2)
+    lock.queue(3)
+    for _ in range(2 * MAX_IDLE_SECONDS):
+        lock.queue(4).on_timeout()
+    assert (lock.woken, lock.dismissed) == ([2], [3, 4])
+    lock.acquire(4)

@@ -83,3 +83,15 @@ def test_a_slow_read_in_a_transaction(tmp_path: Path, monkeypatch: pytest.Monkey
     connection.begin()
     count = "with n (i) as (select 1 union all select i + 1 from n limit 1000) select count(*) from n"
     assert connection.execute(count).fetchall() == [(1000,)]
+
+
+def test_the_driver_works_in_place_of_sqlite3_connect(monkeypatch) -> None:
+    class Client(LocalClient):
+        def options(self, deadline=1.0, **_):
+            assert deadline > 0
+            return self
+
+    monkeypatch.setattr(sqlite3, "connect", dbapi.connect)
+    connection = sqlite3.connect(Client(), timeout=0, limit_factor="10")
+    connection.row_factory = sqlite3.Row
+    assert connection.execute("pragma busy_timeout").fetchone()["timeout"] == 0
