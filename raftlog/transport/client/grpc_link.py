@@ -244,6 +244,8 @@ class DialedLink:
                 # The node has sent its last frame. The gRPC stream's status says why.
                 self._direct_in.abort()
                 self._direct_in = None
+                # Read only after the status, or the read could outlive this event loop, and gRPC would log that.
+                await self._call.code()
                 frame = await self._call.read()
         except ConnectionError as error:
             raise LinkBroken(str(error)) from None
