@@ -37,7 +37,7 @@ def scratch_directory(place: pathlib.Path | None = None) -> Iterator[pathlib.Pat
     with tempfile.TemporaryDirectory(
         prefix="raftlog-bench-", dir=place or (_DISK if _DISK.is_dir() else None)
     ) as temporary:
-        yield pathlib.Path(temporary)
+        yield pathlib.Path(temporary).resolve()
 
 
 class ProgressBar:

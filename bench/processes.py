@@ -43,6 +43,7 @@ class Child:
                 stdout=subprocess.PIPE,
                 stderr=stderr,
                 bufsize=0,
+                cwd=source,  # a node looks for its state machine in the working directory first
                 # gRPC writes a line about every connection that its peer closes.
                 env={
                     **os.environ,
