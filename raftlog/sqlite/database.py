@@ -37,7 +37,8 @@ from raftlog.sqlite.user_functions import SqlFunction, UserFunctions
 
 _PAGE_BYTES = 4096
 _WAL_CHECKPOINT_PAGES = 1000
-_MAX_IDLE_READERS = 16
+_MAX_IDLE_READERS = 64
+"""The callers of a whole entry start reading together, and a new connection costs a millisecond."""
 _MAX_SHOWN_CHARACTERS = 200
 """Max characters of a statement in a log message."""
 
