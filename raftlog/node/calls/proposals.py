@@ -31,6 +31,8 @@ BATCHING_THRESHOLD = 32
 """The number of in-flight commands at which the leader starts to delay new commands in order to batch them."""
 MAX_BATCHING_DELAY: Micros = 20_000
 """The max delay for batching, so that entries are still pipelined on a high-latency network."""
+MAX_EXPECTED_DELAY: Micros = 50_000
+"""The max time between two entries while the state machine expects more commands (`LeaderView.expects_commands`)."""
 LOST = "this node lost its leadership before the command was committed"
 FORWARD_TIMEOUT = 5
 """Election timeouts after which an unanswered forward times out."""
@@ -81,6 +83,7 @@ class ProposalQueue:
         self._arrivals = ForwardDeduplicator()
         self._was_leading = False
         self._batching_deadline: Micros = 0
+        self._expected_deadline: Micros = 0
         self._write_deadline: Micros | None = None
         """Until when queued commands wait for an in-flight write; None if none have waited since the last entry."""
         self._held_back_until: Micros | None = None
@@ -220,6 +223,8 @@ class ProposalQueue:
         """Return the time until which to delay the queued commands, or None to propose them now."""
         if self._waits_for_a_write(now):
             return self._write_deadline
+        if self.feed.view.expects_commands() and now < self._expected_deadline:
+            return self._expected_deadline
         return self._batching_deadline if self._should_batch(now) else None
 
     def _waits_for_a_write(self, now: Micros) -> bool:
@@ -238,11 +243,8 @@ class ProposalQueue:
         """Return whether enough commands are in flight that new commands should wait briefly and be batched.
 
         The threshold is three entries: one being replicated, one being written, and one being applied. In
-        measurements, fewer left processors idle, and more cost more than they gained. Commands also wait while the
-        state machine knows that others are about to follow.
+        measurements, fewer left processors idle, and more cost more than they gained.
         """
-        if self.feed.view.expects_commands():
-            return now < self._batching_deadline
         in_flight = self._proposals
         return (
             len(in_flight) >= 3 and in_flight.commands >= BATCHING_THRESHOLD and now < self._batching_deadline
@@ -266,6 +268,7 @@ class ProposalQueue:
                 self._proposals.add(id, commands, batches)
                 self._counts.count_proposed(id.index, len(commands), now)
                 self._batching_deadline = now + MAX_BATCHING_DELAY
+                self._expected_deadline = now + MAX_EXPECTED_DELAY
             case Busy(retry_after=retry_after):
                 reject_all(batches, self._errors.busy("too much is uncommitted", retry_after))
             case NoSpace(nodes=nodes, retry_after=retry_after):
