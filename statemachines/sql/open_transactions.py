@@ -325,9 +325,8 @@ class OpenTransactions:
             txn.db, txn.revision = self._db, self._db.revision
             txn.runner = StepRunner(txn.db, txn.transaction, reads=True)
             self._reading_current[txn] = None
-        if (
-            txn.db is self._db and self._db.has_trial
-        ):  # a query on the main connection would roll the dry run back
+        # A query on the main connection would roll back the writers' dry run.
+        if txn.db is self._db and self._db.has_trial:
             self._move_to_snapshot(txn)
         assert txn.db is not None, "the transaction has a state to read"
         if needs_replay and txn.steps:

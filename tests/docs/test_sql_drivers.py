@@ -34,7 +34,11 @@ def test_the_examples_for_programs_run(monkeypatch):
     names["peewee"] = SimpleNamespace(SqliteDatabase=sqlite3.connect)
     names["sqlite_utils"] = SimpleNamespace(Database=lambda connection: connection)
     for block in python_blocks("docs/sql-programs.md"):
-        exec(block, names)  # noqa: S102 - the manual's own code
+        with monkeypatch.context() as patch:  # one block replaces this function, which the node needs
+            patch.setattr(sqlite3, "connect", sqlite3.connect)
+            exec(block, names)  # noqa: S102 - the manual's own code
+            if "sqlite3.connect =" in block:
+                other = sqlite3.connect("other.db")
     client.machine = names["MySql"]()
-    for connection in names["models"], names["tables"]:
+    for connection in names["models"], names["tables"], other:
         assert connection.execute("select title('ann')").fetchone() == ("Ann",)
