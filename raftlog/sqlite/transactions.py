@@ -335,7 +335,8 @@ class Transactions(Statements):
         self._rules.begin(self._rules.context, self.max_steps)
         try:
             self._reset_limits()
-            self._raise_limits(migration=self._without_foreign_keys)
+            if self._without_foreign_keys:
+                self._raise_limits(migration=True)
             try:
                 value = self._run_work(work)
             except Exception:

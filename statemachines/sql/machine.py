@@ -313,7 +313,7 @@ class Sql(LinkedTables):
         """The open transactions on this node. They are local, and not part of the replicated state."""
         db = self.db
         if db.kept is None:
-            db.kept = OpenTransactions(db, self._leader_view or LeaderView())
+            db.kept = OpenTransactions(db, self._leader_view)
         return cast(OpenTransactions, db.kept)
 
     def attach_leader_view(self, view: LeaderView) -> None:
@@ -453,7 +453,7 @@ class Sql(LinkedTables):
 
 
 def _as_confirmed(read: Callable[[], Result]) -> Result:
-    """Run a slow read, and convert its result from that of `Sql.step` to that of `Sql.run_step`."""
+    """Run a slow read, and wrap its encoded `StepAnswer` in the pair `(answer, False)` that `Sql.run_step` returns."""
     result = read()
     return Result(result.kind, msgspec.msgpack.encode((msgspec.Raw(result.body), False)))
 

@@ -66,7 +66,6 @@ FAILOVER_SECONDS = 0.6
 """How long a new leader serves only the writers that its predecessor had admitted, whose clients reconnect by then."""
 _FAILOVER_POLL_SECONDS = 0.01
 _MIN_WAITERS_TO_BATCH = 2
-_PLAIN_OPTIONS = StepOptions()
 
 
 class _Commit(msgspec.Struct, array_like=True, tag="transact"):
@@ -142,7 +141,7 @@ class OpenTransactions:
         number: int,
         step: Step,
         earlier_steps: Sequence[Step] | None,
-        options: StepOptions = _PLAIN_OPTIONS,
+        options: StepOptions,
     ) -> tuple[StepAnswer, bool]:
         """Run a transaction's next step (SQL statement), which has the index `number`.
 

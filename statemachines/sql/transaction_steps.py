@@ -26,7 +26,7 @@ _SAVEPOINT_STATEMENT = re.compile(
 )
 _SELECT = re.compile(r"(?:\s|--[^\n]*\n|/\*.*?\*/)*(?:select|values)\b", re.IGNORECASE | re.DOTALL)
 _DEFER = re.compile(r"\s*pragma\s+defer_foreign_keys\s*[=(]\s*(on|1|yes|true)\b", re.IGNORECASE)
-_RETURNING = re.compile(r"\breturning\b", re.IGNORECASE)
+RETURNING = re.compile(r"\breturning\b", re.IGNORECASE)
 _OPTIONS_LEVEL = 7
 """The feature level from which a transaction has its own pragmas."""
 OFF: Final = frozenset(("off", "0", "no", "false"))
@@ -197,7 +197,7 @@ class StepRunner:
             if value and name in Database.TRANSACTION_PRAGMAS:
                 self._pragmas = with_pragma(self._pragmas, name, value)
                 return StepAnswer(None, [], -1, 0)
-        if self._reads or not _RETURNING.search(step.sql):
+        if self._reads or not RETURNING.search(step.sql):
             return self._execute(step)
         # With `returning`, SQLite changes all rows before it returns the first. A savepoint undoes those changes if
         # the result turns out to be too large.

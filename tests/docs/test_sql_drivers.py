@@ -1,4 +1,4 @@
-"""Runs the examples of docs/sql-drivers.md on a node, and those of docs/sql-programs.md."""
+"""Runs the examples of docs/sql-drivers.md on a node, and the examples of docs/sql-programs.md in this process."""
 
 import sqlite3
 from types import SimpleNamespace

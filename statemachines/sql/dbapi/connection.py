@@ -37,10 +37,16 @@ from statemachines.sql.dbapi.functions import RegisteredFunctions
 from statemachines.sql.dbapi.parameters import Parameters
 from statemachines.sql.dbapi.pragmas import FLAGS, LocalPragmas, is_local, parse_flag
 from statemachines.sql.dbapi.shared_clients import CLIENTS
-from statemachines.sql.dbapi.transaction import COUNTERS, ClientTransaction, new_transaction, run_autocommit
+from statemachines.sql.dbapi.transaction import (
+    CHANGE_VERBS,
+    COUNTERS,
+    ClientTransaction,
+    new_transaction,
+    run_autocommit,
+)
 from statemachines.sql.dump import dump
 from statemachines.sql.machine import Sql
-from statemachines.sql.transaction_steps import Step, StepAnswer
+from statemachines.sql.transaction_steps import OFF, Step, StepAnswer
 from statemachines.sql.values import Value
 
 LEGACY_TRANSACTION_CONTROL = -1
@@ -49,7 +55,6 @@ LEGACY_TRANSACTION_CONTROL = -1
 Location = str | bytes | os.PathLike[str] | Sequence[str]
 Target = Location | BlockingCalls
 
-_OFF = frozenset(("off", "0", "no", "false"))
 _COLUMN_TYPE = re.compile(r"\[([^][]*)\]")
 _ISOLATION_LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE", "CONCURRENT")
 _NON_DML_VERBS = (
@@ -77,7 +82,6 @@ _CONNECTION_FUNCTION = re.compile(
     (?:\s*(?:as\s+)?(?P<alias>\w+|"[^"]+"))?\s*;?\s*\Z""",
     re.IGNORECASE | re.VERBOSE,
 )
-_CHANGE_VERBS = ("insert", "update", "delete", "replace")
 _QUERY_VERBS = ("select", "values")
 _TOKEN = re.compile(
     r"""
@@ -604,7 +608,7 @@ class Connection:
             if not kind.foreign_keys:
                 return StepAnswer(["foreign_keys"], [[int(self._foreign_keys)]], -1, 0)
             if self._transaction is None or (self._begun_by_method and self._transaction.is_empty):
-                self._foreign_keys = kind.foreign_keys not in _OFF
+                self._foreign_keys = kind.foreign_keys not in OFF
                 if self._transaction is not None:
                     self._transaction = None
                     self.begin()
@@ -803,17 +807,17 @@ def classify(sql: str) -> StatementInfo:
     return StatementInfo(
         verb=verb,
         has_several_statements=len(statements) > 1,
-        changes_rows=verb in _CHANGE_VERBS,
+        changes_rows=verb in CHANGE_VERBS,
         ends_transaction=verb in ("commit", "end") or (verb == "rollback" and "to" not in words[1:3]),
         mode=next((word for word in words[1:2] if word in _MODES), "deferred"),
         foreign_keys=value if pragma == "foreign_keys" else None,
         is_local_pragma=is_local(first),
         sets_header=pragma in Database.HEADER_PRAGMAS and bool(value),
         function=(call["name"].lower(), (call["alias"] or call["call"]).strip('"')) if call else None,
-        changes_rows_after_with=verb == "with" and main_verb in _CHANGE_VERBS,
-        calls_connection_function=main_verb in _CHANGE_VERBS + _QUERY_VERBS
+        changes_rows_after_with=verb == "with" and main_verb in CHANGE_VERBS,
+        calls_connection_function=main_verb in CHANGE_VERBS + _QUERY_VERBS
         and any(token["call"] for token in _TOKEN.finditer(first)),
-        is_query_or_dml=main_verb in _CHANGE_VERBS + _QUERY_VERBS,
+        is_query_or_dml=main_verb in CHANGE_VERBS + _QUERY_VERBS,
         flag=pragma if pragma in FLAGS else "",
     )
 
@@ -840,7 +844,7 @@ def _verb_after_with(statement: str) -> str:
         if token["code"] is None:
             continue
         word = token["code"].lower()
-        if depth == 0 and previous == ")" and word in _CHANGE_VERBS + _QUERY_VERBS:
+        if depth == 0 and previous == ")" and word in CHANGE_VERBS + _QUERY_VERBS:
             return word
         depth += (word == "(") - (word == ")")
         previous = word

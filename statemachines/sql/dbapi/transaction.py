@@ -29,11 +29,13 @@ from raftlog import (
     Database,
     Level,
     MachineError,
+    Method,
 )
 from statemachines.sql.dbapi.errors import Conflict, raise_failure, to_operational_error
 from statemachines.sql.errors import NotLeading, Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.machine import Sql
 from statemachines.sql.transaction_steps import (
+    RETURNING,
     Savepoint,
     Savepoints,
     Step,
@@ -45,9 +47,8 @@ from statemachines.sql.write_lock import LEASE_SECONDS
 
 T = TypeVar("T")
 
-_CHANGE_VERBS = frozenset(("insert", "update", "delete", "replace"))
+CHANGE_VERBS = ("insert", "update", "delete", "replace")
 _SAVEPOINT_VERBS = frozenset(("savepoint", "release", "rollback"))
-_RETURNING = re.compile(r"\breturning\b", re.IGNORECASE)
 _READS_ROWS = re.compile(r"\b(?:select|update|delete|in)\b", re.IGNORECASE)
 _CONFIRMATION = Step("select 1")
 _LEADER_ATTEMPTS = 3
@@ -253,7 +254,7 @@ class ClientTransaction:
         verb = Database.verb(sql)
         if verb in _SAVEPOINT_VERBS:
             return self._has_writes
-        return verb in _CHANGE_VERBS and not (_RETURNING.search(sql) and _READS_ROWS.search(sql))
+        return verb in CHANGE_VERBS and not (RETURNING.search(sql) and _READS_ROWS.search(sql))
 
     def _send_step(self, step: Step, *, speculative: bool = False) -> StepAnswer:
         """Send a statement to a node, with the earlier statements if the node does not know them."""
@@ -264,17 +265,13 @@ class ClientTransaction:
         def send(needs_leader: bool) -> tuple[StepAnswer, bool]:
             self._needs_leader &= needs_leader
             options = StepOptions(speculative, self._needs_leader, self._has_writes, previous_digest)
-            try:
-                return client.call(Sql.run_step, *statement, options)
-            except StepsNeeded:
-                self._upload_parts()
-                return client.call(Sql.run_step, *statement, options, self._steps, self._parts)
+            return self._call_step(client, Sql.run_step, *statement, options)
 
         def request() -> tuple[StepAnswer, bool]:
             try:
                 return _at_leader(self._client, send)
-            except BadCommand:
-                return self._send_to_earlier_release(client, *statement), False
+            except BadCommand:  # the node runs an earlier release
+                return self._call_step(client, Sql.step, *statement), False
 
         # After an error or a cancellation, the rollback confirms nothing: it would wait again, and hide that error.
         self._was_sent, self._is_unconfirmed = True, False
@@ -285,14 +282,13 @@ class ClientTransaction:
         self._is_current |= not speculative
         return answer
 
-    def _send_to_earlier_release(
-        self, client: BlockingCalls, transaction: Transaction, number: int, step: Step
-    ) -> StepAnswer:
+    def _call_step(self, client: BlockingCalls, query: Method[..., ..., T], *arguments: object) -> T:
+        """Call `Sql.step` or `Sql.run_step`, and repeat the query with the earlier statements if the node asks."""
         try:
-            return client.call(Sql.step, transaction, number, step)
+            return client.call(query, *arguments)
         except StepsNeeded:
             self._upload_parts()
-            return client.call(Sql.step, transaction, number, step, self._steps, self._parts)
+            return client.call(query, *arguments, self._steps, self._parts)
 
     def commit(self) -> None:
         """Commit the transaction.

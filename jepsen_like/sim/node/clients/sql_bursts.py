@@ -192,7 +192,7 @@ class Bursts:
 
 
 class _Attempt:
-    """One transaction, and the results that its program has received."""
+    """Runs the statements of one transaction, and records their results for the oracle `sql-replay`."""
 
     def __init__(self, caller: Caller, connection: Connection, token: int) -> None:
         self._caller = caller
