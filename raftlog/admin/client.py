@@ -17,6 +17,8 @@ from raftlog.admin.codec import (
     ARCHIVE_RESPONSE,
     LOG_REQUEST,
     LOG_RESPONSE,
+    PLACEMENT_CHANGE,
+    PLACEMENT_STATUS,
     RUNNING_CLASS,
     StatusReply,
     change_message,
@@ -43,6 +45,8 @@ from raftlog.admin.values import (
 from raftlog.core.ids import ClusterId, GroupId, Index, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.membership_change import Change
+from raftlog.core.placement import PlacementChange
+from raftlog.node.placement.status import PlacementStatus
 from raftlog.pb import admin_pb2 as pb
 from raftlog.transport.grpc_errors import DENIED, GRPC_FAILURES, connection_lost, end_reason
 from raftlog.transport.grpc_options import open_channel
@@ -266,7 +270,14 @@ class Operator:
         return NodeId(pb.JoinReply.FromString(await self._call(address, "Join", request, _TIMEOUT)).node_id)
 
     async def add_machine(
-        self, address: str, name: str, spec: str, *, only_check: bool = False
+        self,
+        address: str,
+        name: str,
+        spec: str,
+        *,
+        only_check: bool = False,
+        shards: int = 0,
+        replicas: int = 0,
     ) -> AddedMachine:
         """Ask a node to add a state machine to its cluster or, with `only_check`, just to check the class.
 
@@ -277,7 +288,9 @@ class Operator:
                 safe.
             Refused: the state machine cannot be added. Nothing was changed.
         """
-        request = pb.AddMachineRequest(name=name, spec=spec, only_check=only_check)
+        request = pb.AddMachineRequest(
+            name=name, spec=spec, only_check=only_check, shards=shards, replicas=replicas
+        )
         reply = pb.AddMachineReply.FromString(await self._call(address, "AddMachine", request, 10 * _TIMEOUT))
         listed = reply.machine
         return AddedMachine(
@@ -287,6 +300,11 @@ class Operator:
             code=reply.code,
             releases=dict(reply.releases),
         )
+
+    async def change_placement(self, address: str, change: PlacementChange) -> PlacementStatus:
+        """Ask the leader to change how replicas are placed, and return the new plan. Raises like `add_machine`."""
+        request = PLACEMENT_CHANGE.message(change)
+        return PLACEMENT_STATUS.decode(await self._call(address, "ChangePlacement", request, 10 * _TIMEOUT))
 
     async def remove_machine(self, address: str, name: str) -> GroupId:
         """Remove a state machine with all its data, and return its former group. Raises like `add_machine`."""

@@ -22,13 +22,16 @@ from raftlog.core.digests import WrongStateRecord
 from raftlog.core.ids import ClusterId, EntryId, Index, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt, decode_membership, encode_membership
 from raftlog.core.membership_change import AddLearner, Change, Demote, Describe, Promote, Remove, Replace
+from raftlog.core.placement import PlacementChange
 from raftlog.core.ready import ChangeRefusal, ChangeRefused, Proposed
 from raftlog.core.versions import Versions
+from raftlog.node.placement.status import PlacementStatus
 from raftlog.pb import admin_pb2 as pb
 from raftlog.transport.struct_codec import StructCodec
 
 StatusReply = pb.StatusReply
 GroupStatus = pb.GroupStatus
+ListedMachine = pb.ListedMachine
 ArchiveStatus = pb.ArchiveStatus
 
 
@@ -41,6 +44,8 @@ LOG_RESPONSE = StructCodec(LogResponse, pb.ReadLogReply)
 RUNNING_CLASS = StructCodec(RunningClass, pb.ReadClassReply)
 ARCHIVE_REPORT = StructCodec(ArchiveReport, pb.ReportArchiveRequest)
 ARCHIVE_RESPONSE = StructCodec(ArchiveResponse, pb.ReportArchiveReply)
+PLACEMENT_CHANGE = StructCodec(PlacementChange, pb.PlacementChange)
+PLACEMENT_STATUS = StructCodec(PlacementStatus, pb.PlacementStatus)
 _members = StructCodec(Member, pb.Member)
 member_message, read_member = _members.message, _members.read
 _snapshots = StructCodec(TakenSnapshot, pb.SnapshotOf)

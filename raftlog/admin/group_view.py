@@ -1,11 +1,11 @@
 """`GroupView`: the cluster-wide status of one Raft group, assembled from the status replies of the nodes."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from raftlog.admin import GroupStatus, StatusReply
-from raftlog.admin.codec import read_member
+from raftlog.admin.codec import ListedMachine, read_member
 from raftlog.core.ids import META_GROUP, GroupId, Index
 from raftlog.core.membership import Member
 from raftlog.machine.directory import MachineDirectory, ServedMachine
@@ -29,7 +29,9 @@ class GroupView:
     """The name of the state machine's class."""
     replicas: Sequence[ReplicaStatus]
     absent: Sequence[StatusReply]
-    """The nodes that run group 0 but not this group."""
+    """The nodes that run group 0 but not this group, although they should."""
+    listed: ListedMachine = field(default_factory=ListedMachine)
+    """The group's shard number and placement, if it has any."""
 
     @property
     def leader(self) -> ReplicaStatus | None:
@@ -57,6 +59,9 @@ class GroupView:
         """Whether a majority of the voters follows one leader."""
         with_leader = [replica.status for replica in self.replicas if replica.status.leader]
         voters = max((len(status.voters) for status in with_leader), default=0)
+        # A new replica of a placed group replays old memberships, which may be larger.
+        if self.listed.replicas:
+            voters = min(voters, len(self.newest.voters))
         highest_term = max((status.term for status in with_leader), default=0)
         return 0 < voters < 2 * sum(status.term == highest_term for status in with_leader)
 
@@ -73,9 +78,14 @@ class GroupView:
     def pending_change(self, cluster: GroupStatus) -> str:
         """Describe how this group's committed membership differs from the cluster's, or return "" if it does not.
 
-        `cluster` is a status of group 0, whose members all other groups follow.
+        `cluster` is a status of group 0, whose members all other groups follow. A placed group only has to drop
+        former members and adopt new addresses; its other moves are no membership change of the cluster.
         """
         own = self.newest
+        if self.listed.replicas:
+            ids = {member.id for member in own.members}
+            shared = [member for member in cluster.members if member.id in ids]
+            return ", ".join(_differences(own, GroupStatus(members=shared, voters=own.voters)))
         if differences := _differences(own, cluster):
             return ", ".join(differences)
         if own.outgoing or own.decided_index != own.membership_index:
@@ -96,32 +106,40 @@ def group_views(answers: Iterable[object]) -> list[GroupView]:
         return []
     most_advanced = max(nodes, key=lambda node: (bool(node.machines), node.groups[0].applied))
     first = most_advanced.groups[0].machine
-    listed = [
-        (listed_machine.group, listed_machine.name, listed_machine.machine)
-        for listed_machine in most_advanced.machines
+    listed = most_advanced.machines or [
+        ListedMachine(group=META_GROUP, name=default_name(first), machine=first)
     ]
     running = [(node, {status.group: status for status in node.groups}) for node in nodes]
     return [
         GroupView(
-            group=GroupId(group),
-            name=name,
-            machine=machine,
+            group=GroupId(entry.group),
+            name=entry.name,
+            machine=entry.machine,
             replicas=[
-                ReplicaStatus(node, statuses[group]) for node, statuses in running if group in statuses
+                ReplicaStatus(node, statuses[entry.group])
+                for node, statuses in running
+                if entry.group in statuses
             ],
-            absent=[node for node, statuses in running if group not in statuses],
+            absent=[
+                node for node, statuses in running if entry.group not in statuses and _should_run(node, entry)
+            ],
+            listed=entry,
         )
-        for group, name, machine in listed or [(META_GROUP, default_name(first), first)]
+        for entry in listed
     ]
 
 
+def _should_run(node: StatusReply, entry: ListedMachine) -> bool:
+    return not entry.replicas or (node.node_id in entry.nodes and node.node_id in entry.wanted)
+
+
 def select_groups(views: Sequence[GroupView], name: str | None) -> list[GroupView]:
-    """Return the view of the named state machine, or all views if `name` is None. Raises NoSuchMachine."""
+    """Return the views of the named state machine or shard, or all views if `name` is None. Raises NoSuchMachine."""
     if name is None:
         return list(views)
     served = (ServedMachine(group=view.group, name=view.name, classes=(view.machine,)) for view in views)
-    group = MachineDirectory(tuple(served)).named(name).group
-    return [view for view in views if view.group == group]
+    groups = {machine.group for machine in MachineDirectory(tuple(served)).groups_named(name)}
+    return [view for view in views if view.group in groups]
 
 
 def machines_suffix(names: Sequence[str], total: int) -> str:

@@ -7,9 +7,11 @@ from itertools import pairwise
 from typing import TypeVar
 
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
+from raftlog.admin.codec import ListedMachine
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
 from raftlog.admin.status import describe_archive, known_archives
 from raftlog.admin.values import AddedMachine
+from raftlog.core.group_list import without_shard
 from raftlog.core.ids import GroupId
 from raftlog.core.membership import Member
 from raftlog.machine.naming import MachineFlag, default_name
@@ -33,6 +35,10 @@ class MachineRow:
     """The leader's name. Empty if no responding node leads."""
     runs_on: tuple[str, ...]
     """The names of the responding nodes that run the state machine."""
+    shards: int = 0
+    """The number of shards, or 0. A sharded state machine has no single leader, and `group` is its first shard."""
+    replicas: int = 0
+    """The number of nodes for each group, or 0 if the state machine is on all nodes."""
 
 
 async def list_machines(members: Members) -> list[MachineRow]:
@@ -42,20 +48,22 @@ async def list_machines(members: Members) -> list[MachineRow]:
     leading = next((reply for reply in replies if reply.node_id == view.leader), None)
     if leading is None:
         raise Unled("the leader has stopped responding: try again")
-    listed = [
-        (listed_machine.name, listed_machine.group, listed_machine.machine, listed_machine.spec)
-        for listed_machine in leading.machines
-    ]
+    listed = leading.machines or [ListedMachine(name=default_name(view.machine), machine=view.machine)]
     return [
         MachineRow(
-            name=name,
-            group=GroupId(group),
-            machine=machine,
-            spec=spec,
-            leader=_leader_name(replies, group),
-            runs_on=tuple(sorted(reply.name for reply in replies if _runs_group(reply, group))),
+            name=without_shard(entry.name),
+            group=GroupId(entry.group),
+            machine=entry.machine,
+            spec=entry.spec,
+            leader="" if entry.shards else _leader_name(replies, entry.group),
+            runs_on=tuple(
+                sorted(reply.name for reply in replies if _runs_machine(reply, entry.group, entry.shards))
+            ),
+            shards=entry.shards,
+            replicas=entry.replicas,
         )
-        for name, group, machine, spec in listed or [(default_name(view.machine), 0, view.machine, "")]
+        for entry in listed
+        if not entry.shard
     ]
 
 
@@ -65,8 +73,12 @@ async def add_machine(
     *,
     timeout: float,
     on_warning: Callable[[str], None] = lambda text: None,
+    shards: int = 0,
+    replicas: int = 0,
 ) -> AddedMachine:
-    """Add a state machine, and wait until all responding members run it and know its leader.
+    """Add a state machine, and wait until the responding members that should run it know its leader.
+
+    With `shards` or `replicas`, each group is placed on `replicas` nodes, by default 3.
 
     Every responding member must be able to run the class. `on_warning` is called for each member that could not be
     checked. The call is idempotent.
@@ -79,14 +91,24 @@ async def add_machine(
     view = await members.view()
     if reason := view.membership.versions.why_single_group():
         raise ChangeNotDone(reason)
+    # An earlier release would ignore the two numbers, and add the state machine to all nodes.
+    if (shards or replicas) and (reason := view.membership.versions.why_no_placement()):
+        raise ChangeNotDone(reason)
     await _check_on_all(members, view.membership.members, flag, on_warning)
-    added = await _request_from_leader(
-        members, lambda address: members.operator.add_machine(address, flag.name, flag.spec), timeout
+    added = await request_from_leader(
+        members,
+        lambda address: members.operator.add_machine(
+            address, flag.name, flag.spec, shards=shards, replicas=replicas
+        ),
+        timeout,
     )
 
     def is_led(reply: StatusReply) -> bool:
-        group = next((status for status in reply.groups if status.group == added.group), None)
-        return group is not None and (bool(group.leader) or group.outsider)
+        entries = [entry for entry in reply.machines if 0 <= entry.group - added.group < (shards or 1)]
+        own = {entry.group for entry in entries if not entry.replicas or reply.node_id in entry.nodes}
+        return bool(entries) and own <= {
+            status.group for status in reply.groups if status.leader or status.outsider
+        }
 
     if late := await _wait_for_all(members, is_led, timeout):
         raise ChangeUnknown(f"{added.name} is added, and does not run on {late} yet: see `raftlog status`")
@@ -106,13 +128,15 @@ async def remove_machine(members: Members, name: str, *, timeout: float) -> Grou
             f"{', '.join(candidate.name for candidate in rows)}"
         )
     try:
-        await _request_from_leader(
+        await request_from_leader(
             members, lambda address: members.operator.remove_machine(address, row.name), timeout
         )
     except ChangeNotDone:
         if any(candidate.group == row.group for candidate in await list_machines(members)):
             raise  # if the group is gone, an earlier attempt succeeded and its response was lost
-    if late := await _wait_for_all(members, lambda reply: not _runs_group(reply, row.group), timeout):
+    if late := await _wait_for_all(
+        members, lambda reply: not _runs_machine(reply, row.group, row.shards), timeout
+    ):
         raise ChangeUnknown(f"{row.name} is removed, and still runs on {late}: see `raftlog status`")
     return row.group
 
@@ -173,7 +197,7 @@ async def _check_on_all(
             )
 
 
-async def _request_from_leader(members: Members, request: Callable[[str], Awaitable[T]], timeout: float) -> T:
+async def request_from_leader(members: Members, request: Callable[[str], Awaitable[T]], timeout: float) -> T:
     """Send an idempotent request to the leader, and retry until there is a response or the timeout expires."""
     deadline = asyncio.get_running_loop().time() + timeout
     while True:
@@ -207,8 +231,8 @@ async def _replies(members: Members) -> list[StatusReply]:
     return list({answer.node_id: answer for answer in answers if isinstance(answer, StatusReply)}.values())
 
 
-def _runs_group(reply: StatusReply, group: int) -> bool:
-    return any(status.group == group for status in reply.groups)
+def _runs_machine(reply: StatusReply, first: int, shards: int) -> bool:
+    return any(0 <= status.group - first < (shards or 1) for status in reply.groups)
 
 
 def _leader_name(replies: Sequence[StatusReply], group: int) -> str:

@@ -2,23 +2,36 @@
 
 The list is replicated in group 0, where the `Groups` state machine changes it. Each node keeps a copy in its data
 directory.
+
+The encoded list is hashed, so a list without placement must have the same bytes in every release. Later fields are
+omitted at their defaults. The earlier fields get their defaults from factories, which msgspec never omits.
 """
+
+from bisect import bisect_left
+from collections.abc import Collection, Mapping
+from operator import attrgetter
 
 import msgspec
 
-from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.ids import META_GROUP, ClusterId, GroupId, NodeId
 from raftlog.core.membership import Membership
+from raftlog.core.placement import Placement, PlacementPolicy
 
 MAX_GROUPS = 256
-"""The max number of groups in a cluster, including group 0."""
+"""The max number of state machines in a cluster, and of placed replicas per node."""
+MAX_SHARDS = 1024
+"""The max number of shards of one state machine."""
+MAX_PLACED_GROUPS = 4096
+
+_DEFAULT_POLICY = PlacementPolicy()
 
 
-class ListedGroup(msgspec.Struct, frozen=True, kw_only=True):
-    """The description of one group, as recorded when the group was created."""
+class ListedGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The description of one group. Only its placement changes after the group was created."""
 
     id: GroupId
     name: str
-    """The name by which clients and operators address the group's state machine."""
+    """The name by which clients and operators address the group, such as `locks`, or `carts.3` for a shard."""
     spec: str
     """The `module:Class` from which nodes load the state machine."""
     machine: str
@@ -27,28 +40,70 @@ class ListedGroup(msgspec.Struct, frozen=True, kw_only=True):
     """The membership that the group's log begins with."""
     slot: int
     """The number that selects the group's preferred leader (`Raft.set_slot`). Group 0 has slot 0."""
-    by_name_only: bool = False
+    by_name_only: bool = msgspec.field(default_factory=lambda: False)
     """Whether requests must name this group, because its class was already in use when the group was created."""
+    shard: int = 0
+    shards: int = 0
+    """The number of shards of the state machine, whose groups have consecutive ids; 0 if it is not sharded."""
+    placement: Placement | None = None
+    """The nodes that store the group; None if all nodes do."""
+
+    @property
+    def machine_name(self) -> str:
+        """The name of the state machine, without the number of the shard."""
+        return without_shard(self.name)
 
 
-class GroupList(msgspec.Struct, frozen=True, kw_only=True):
+class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The groups of a cluster other than group 0.
 
-    Invariants: `groups` is sorted by id; ids are below `next_id` and never reused; names and slots are unique.
+    Invariants: `groups` is sorted by id; ids are below `next_id` and never reused; names are unique, and so are
+    the slots of groups without a placement.
     """
 
-    changes: int = 0
+    changes: int = msgspec.field(default_factory=lambda: 0)
     """The number of changes so far. Of two lists of the same cluster, the newer list has the higher count."""
-    groups: tuple[ListedGroup, ...] = ()
-    next_id: int = 1
-    first_name: str = ""
+    groups: tuple[ListedGroup, ...] = msgspec.field(default_factory=lambda: ())
+    next_id: int = msgspec.field(default_factory=lambda: 1)
+    first_name: str = msgspec.field(default_factory=lambda: "")
     """The name of group 0's state machine. If empty, the name of its class is used."""
-    removed_names: tuple[str, ...] = ()
+    removed_names: tuple[str, ...] = msgspec.field(default_factory=lambda: ())
     """The names of recently removed state machines. A node's flags do not create these again."""
+    cluster: ClusterId | None = None
+    """The cluster whose nodes the placements name; None if placement was never used."""
+    custom_policy: PlacementPolicy | None = None
+
+    @property
+    def policy(self) -> PlacementPolicy:
+        return self.custom_policy or _DEFAULT_POLICY
+
+    @property
+    def placements(self) -> dict[GroupId, Placement]:
+        """The placements of all placed groups."""
+        return {group.id: group.placement for group in self.groups if group.placement is not None}
 
     def find(self, group: GroupId) -> ListedGroup | None:
         """Return the group with this id, or None if it is not listed."""
-        return next((listed for listed in self.groups if listed.id == group), None)
+        at = bisect_left(self.groups, group, key=attrgetter("id"))
+        return self.groups[at] if at < len(self.groups) and self.groups[at].id == group else None
+
+    def groups_of(self, machine_name: str) -> list[ListedGroup]:
+        """Return the group or the shards of a state machine."""
+        return [group for group in self.groups if group.machine_name == machine_name]
+
+    def placement_of(self, group: GroupId) -> Placement | None:
+        listed = self.find(group)
+        return None if listed is None else listed.placement
+
+    def stored_since(self, group: GroupId, node: NodeId) -> int | None:
+        """Return the `Holder.since` of a node's replica, 0 if the group is on all nodes, or None without a replica."""
+        if (placement := self.placement_of(group)) is not None:
+            return placement.since(node)
+        return None if self.was_removed(group) else 0
+
+    def is_on(self, group: GroupId, node: NodeId) -> bool:
+        """Return whether a node should store a replica of the group."""
+        return self.stored_since(group, node) is not None
 
     def name_of(self, group: GroupId) -> str:
         """Return the name of a group's state machine, or an empty string if the list has no name for it."""
@@ -58,6 +113,50 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True):
     def was_removed(self, group: GroupId) -> bool:
         """Return whether the group once existed and has been removed."""
         return 0 < group < self.next_id and self.find(group) is None
+
+    def with_placements(
+        self, placements: Mapping[GroupId, Placement], policy: PlacementPolicy
+    ) -> "GroupList":
+        """Return a copy with these placements and this policy. `changes` stays the same."""
+        groups = (
+            msgspec.structs.replace(group, placement=placements[group.id])
+            if group.id in placements
+            else group
+            for group in self.groups
+        )
+        return msgspec.structs.replace(self, groups=tuple(groups), custom_policy=policy)
+
+    def restored_on(self, cluster: ClusterId, nodes: Mapping[GroupId, Collection[NodeId]]) -> "GroupList":
+        """Return the first list of a cluster that was restored from a backup with this list.
+
+        `nodes` has the nodes onto which each placed group was restored. The placer corrects their number later.
+        """
+        if self.cluster is None:
+            return self
+        changes = self.changes + 1
+        placements = {
+            group: Placement.on(
+                nodes[group],
+                replicas=old.replicas,
+                leader=sorted(nodes[group])[group % len(nodes[group])],
+                epoch=changes,
+            )
+            for group, old in self.placements.items()
+        }
+        policy = PlacementPolicy(repair_after=self.policy.repair_after)
+        return msgspec.structs.replace(
+            self.with_placements(placements, policy), changes=changes, cluster=cluster
+        )
+
+
+def shard_name(machine_name: str, shard: int) -> str:
+    """Return the name of a shard's group. The name of a state machine cannot contain a dot."""
+    return f"{machine_name}.{shard}"
+
+
+def without_shard(name: str) -> str:
+    """Return the state machine's name from the name of a group: `carts` for `carts.3`."""
+    return name.partition(".")[0]
 
 
 NO_GROUPS = GroupList()

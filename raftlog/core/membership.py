@@ -17,6 +17,8 @@ the group available meanwhile:
   another group still has it as a voter.
 """
 
+from collections.abc import Sequence
+
 import msgspec
 
 from raftlog.core.ids import Index, NodeId
@@ -84,6 +86,14 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         if misplaced := set(self.demoted) - (set(self.outgoing) - set(self.voters)):
             raise ValueError(f"demoted in the membership, but not outgoing-only voters: {sorted(misplaced)}")
 
+    @classmethod
+    def of_voters(cls, members: Sequence[Member]) -> "Membership":
+        """Return a membership in which all these members vote. They must be sorted by id."""
+        voters = (
+            msgspec.structs.replace(member, promote_when_ready=False, replaces=None) for member in members
+        )
+        return cls(voters=tuple(member.id for member in members), members=tuple(voters))
+
     @property
     def quorum(self) -> Quorum:
         """The quorum that commits entries and elects leaders under this membership."""
@@ -112,10 +122,11 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         """Return the node's leadership priority, or 0 for a non-member."""
         return next((member.priority for member in self.members if member.id == node), 0)
 
-    def preferred_voter(self, slot: int) -> NodeId | None:
+    def preferred_voter(self, slot: int, chosen: NodeId | None = None) -> NodeId | None:
         """Return the voter that should lead the group with this slot, or None without voters.
 
-        Slots are assigned round-robin to the voters with the highest priority, in order of name.
+        Slots are assigned round-robin to the voters with the highest priority, in order of name. If the placer
+        has `chosen` one of these voters, the slot is ignored.
         """
         highest = max(map(self.priority, self.voters), default=0)
         candidates = sorted(
@@ -123,6 +134,8 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
             for member in self.members
             if member.id in self.voters and member.priority == highest
         )
+        if any(node == chosen for _, node in candidates):
+            return chosen
         return candidates[slot % len(candidates)][1] if candidates else None
 
     def member(self, node: NodeId) -> Member | None:

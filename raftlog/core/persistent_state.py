@@ -71,6 +71,8 @@ class Recovered(msgspec.Struct, frozen=True):
     """Whether the node discarded damaged entries that it may have acknowledged."""
     fenced: str = ""
     """The reason why the node's state is hidden from clients; empty if the node is not fenced."""
+    floor: EntryId = NOTHING
+    """A committed entry without which no node may be elected (`Placement.floor`)."""
 
     @property
     def versions(self) -> Versions:

@@ -386,14 +386,14 @@ class Raft:
         """Set whether this node is no longer a voter of the cluster. The group then prefers other voters as leader."""
         self.state.leaving = leaving
 
-    def set_slot(self, slot: int | None, now: Micros) -> None:
+    def set_slot(self, slot: int | None, now: Micros, chosen_leader: NodeId | None = None) -> None:
         """Set the group's slot among the groups of its cluster, or None if the cluster has only this group.
 
         Slots spread leadership over the voters with the highest priority. If nodes briefly disagree about a slot,
-        the only cost is an extra leadership transfer.
+        the only cost is an extra leadership transfer. A placed group prefers its `chosen_leader` instead.
         """
         self._advance_clock(now)
-        self.state.slot = slot
+        self.state.slot, self.state.chosen_leader = slot, chosen_leader
         if isinstance(self.role, Follower):
             self.role.on_slot_changed()
 

@@ -21,7 +21,7 @@ LEVEL = 7
 - Level 6: a cluster may have many groups (`MANY_GROUPS`), and state machines have timers (`HAS_TIMERS`).
 - Level 7: in `Sql`, dropping a table runs the foreign key actions of the tables that refer to it. Also
   `FILLS_DEFAULTS`, `BEGINS_HISTORY`, `REPORTS_CLOCK`, `SETS_SQL_HEADER`, `TYPES_OF_RETURNING`,
-  `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS` and `KNOWS_CALLERS`.
+  `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS`, `KNOWS_CALLERS` and `PLACES_GROUPS`.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -63,6 +63,8 @@ PROGRAM_FUNCTIONS = 7
 """The first level at which SQL has a class's `sql_functions`, and the functions of Airflow, MLflow and peewee."""
 KNOWS_CALLERS = 7
 """The first level at which a session belongs to its caller, and commands may have idempotency keys."""
+PLACES_GROUPS = 7
+"""The first level at which a state machine may be sharded, and live on only some of the nodes."""
 BEGINS_HISTORY = 7
 """The first level at which `StateMachine.begin_history` is called, so that ids of a lost history are skipped."""
 
@@ -89,6 +91,15 @@ class Versions(msgspec.Struct, frozen=True, array_like=True):
             return ""
         return (
             f"the cluster is at feature level {self.level}, and several state machines need {MANY_GROUPS}: "
+            "upgrade every node first (`raftlog docs upgrading`)"
+        )
+
+    def why_no_placement(self) -> str:
+        """Return why a cluster with these versions cannot place or shard state machines, or an empty string."""
+        if self.level >= PLACES_GROUPS:
+            return ""
+        return (
+            f"the cluster is at feature level {self.level}, and placement and shards need {PLACES_GROUPS}: "
             "upgrade every node first (`raftlog docs upgrading`)"
         )
 

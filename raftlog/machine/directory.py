@@ -3,10 +3,13 @@
 Nodes build the directory from the group list and send it to clients.
 """
 
+from bisect import bisect_left
 from collections.abc import Collection
+from operator import attrgetter
 
 import msgspec
 
+from raftlog.core.group_list import without_shard
 from raftlog.core.ids import GroupId
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.picklable_error import Portable
@@ -17,7 +20,7 @@ class NoSuchMachine(Portable, LookupError):
 
 
 class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
-    """One state machine of a cluster."""
+    """One state machine of a cluster, or one shard of a state machine."""
 
     group: GroupId
     name: str
@@ -30,13 +33,23 @@ class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
     by_name_only: bool = False
     """Whether calls must name this state machine, because an older one has the same class."""
     has_default_name: bool = True
+    shard: int = 0
+    shards: int = 0
+    """The number of shards of the state machine, whose groups have consecutive ids; 0 if it is not sharded."""
+    addresses: tuple[str, ...] = ()
+    """The client addresses of a placed group's nodes, the preferred leader first. Empty if all nodes have the group."""
+
+    @property
+    def machine_name(self) -> str:
+        """The name of the state machine, without the number of the shard."""
+        return without_shard(self.name)
 
     def emits(self, kinds: Collection[str]) -> bool:
         """Return whether the state machine emits all these event types. Module names, which may differ, are ignored."""
         return _without_modules(kinds) <= _without_modules(self.events)
 
     def __str__(self) -> str:
-        return f"{self.name} ({self.classes[0]})"
+        return f"{self.machine_name} ({self.classes[0]})"
 
 
 class MachineDirectory(msgspec.Struct, frozen=True):
@@ -57,9 +70,15 @@ class MachineDirectory(msgspec.Struct, frozen=True):
                 return machine
         raise NoSuchMachine(f"the cluster has no state machine {name!r}; it has: {self._listing}")
 
+    def groups_named(self, name: str) -> list[ServedMachine]:
+        """Return all shards of the named state machine, or else the one group with this name. Raises like `named`."""
+        wanted = name.strip().lower()
+        return [machine for machine in self.machines if machine.machine_name == wanted] or [self.named(name)]
+
     def of_group(self, group: GroupId) -> ServedMachine | None:
         """Return the state machine of a group, or None if the group does not exist."""
-        return next((machine for machine in self.machines if machine.group == group), None)
+        at = bisect_left(self.machines, group, key=attrgetter("group"))
+        return self.machines[at] if at < len(self.machines) and self.machines[at].group == group else None
 
     def of_class(self, name: str) -> ServedMachine:
         """Return the state machine that serves the methods of the named class.
@@ -110,7 +129,7 @@ class MachineDirectory(msgspec.Struct, frozen=True):
 
     @property
     def _listing(self) -> str:
-        return ", ".join(map(str, self.machines))
+        return ", ".join(dict.fromkeys(map(str, self.machines)))
 
 
 def event_name(kind: type) -> str:

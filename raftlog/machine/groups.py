@@ -1,13 +1,21 @@
-"""`Groups`, the built-in state machine of group 0 that adds groups to the cluster and removes them."""
+"""`Groups`, the built-in state machine of group 0 that adds, places and removes the other groups."""
 
 from itertools import count
 from typing import Final
 
 import msgspec
 
-from raftlog.core.group_list import MAX_GROUPS, NO_GROUPS, GroupList, ListedGroup
-from raftlog.core.ids import GroupId
+from raftlog.core.group_list import (
+    MAX_GROUPS,
+    MAX_PLACED_GROUPS,
+    NO_GROUPS,
+    GroupList,
+    ListedGroup,
+    shard_name,
+)
+from raftlog.core.ids import ClusterId, GroupId, NodeId
 from raftlog.core.membership import Membership
+from raftlog.core.placement import Placement, PlacementPolicy
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import command
 from raftlog.machine.typed_machine import Machine
@@ -27,6 +35,13 @@ class FirstMachine(msgspec.Struct, frozen=True):
     """The `StateMachine.name` of the state machine's class."""
 
 
+class NewGroup(msgspec.Struct, frozen=True):
+    """The initial members and the preferred leader of a placed group."""
+
+    membership: Membership
+    leader: NodeId
+
+
 class Groups(Machine):
     """The group list: state machine 2 of group 0. The leader proposes its commands for operators; clients cannot."""
 
@@ -39,18 +54,8 @@ class Groups(Machine):
     def add(self, name: str, spec: str, machine: str, membership: Membership, first: FirstMachine) -> int:
         """Add a group, and return its id. The command is idempotent."""
         listed = self.listed
-        first_name = listed.first_name or first.name
-        existing = next((group for group in listed.groups if group.name == name), None)
-        if existing is not None and existing.machine == machine:
+        if (existing := self._check_new(name, spec, machine, first)) is not None:
             return existing.id
-        if existing is not None or name == first_name:
-            existing_class = first.machine if existing is None else existing.machine
-            raise MachineNotChanged(
-                f"the cluster has a machine {name!r} already, of the class {existing_class}: give the new one "
-                f"another name, as in other={spec}"
-            )
-        if len(listed.groups) + 1 >= MAX_GROUPS:
-            raise MachineNotChanged(f"a cluster has {MAX_GROUPS} machines at most: remove one first")
         slots = {group.slot for group in listed.groups}
         added = ListedGroup(
             id=GroupId(listed.next_id),
@@ -59,27 +64,128 @@ class Groups(Machine):
             machine=machine,
             membership=membership,
             slot=next(slot for slot in count(1) if slot not in slots),
-            by_name_only=machine in (first.machine, *(group.machine for group in listed.groups)),
+            by_name_only=self._is_class_in_use(machine, first),
         )
-        self._change(groups=(*listed.groups, added), next_id=added.id + 1, first_name=first_name)
+        self._change(
+            groups=(*listed.groups, added), next_id=added.id + 1, first_name=listed.first_name or first.name
+        )
         return added.id
 
     @command(errors=[MachineNotChanged])
+    def add_placed(
+        self,
+        name: str,
+        spec: str,
+        machine: str,
+        shards: int,
+        replicas: int,
+        groups: list[NewGroup],
+        first: FirstMachine,
+        cluster: ClusterId,
+    ) -> int:
+        """Add the group or the shards of a placed state machine, and return the first id. The command is idempotent."""
+        listed = self.listed
+        if (existing := self._check_new(name, spec, machine, first)) is not None:
+            _check_same_layout(existing, shards, replicas)
+            return existing.id
+        if not groups:
+            raise MachineNotChanged(f"{name} was removed meanwhile: try again")
+        if len(listed.placements) + len(groups) > MAX_PLACED_GROUPS:
+            raise MachineNotChanged(f"a cluster can have {MAX_PLACED_GROUPS:,} shards in total: use fewer")
+        by_name_only = self._is_class_in_use(machine, first)
+        added = [
+            ListedGroup(
+                id=GroupId(listed.next_id + shard),
+                name=shard_name(name, shard) if shards else name,
+                spec=spec,
+                machine=machine,
+                membership=group.membership,
+                slot=0,
+                by_name_only=by_name_only,
+                shard=shard,
+                shards=shards,
+                placement=Placement.on(
+                    group.membership.voters, replicas=replicas, leader=group.leader, epoch=listed.changes + 1
+                ),
+            )
+            for shard, group in enumerate(groups)
+        ]
+        self._change(
+            groups=(*listed.groups, *added),
+            next_id=added[-1].id + 1,
+            first_name=listed.first_name or first.name,
+            cluster=cluster,
+        )
+        return added[0].id
+
+    @command
+    def place(
+        self,
+        expected: int,
+        cluster: ClusterId,
+        policy: PlacementPolicy,
+        placements: list[tuple[GroupId, Placement]],
+    ) -> bool:
+        """Set the policy and some placements if the list has had `expected` changes, and return whether it has."""
+        if self.listed.changes != expected:
+            return False
+        groups = self.listed.with_placements(dict(placements), policy).groups
+        self._change(groups=groups, custom_policy=policy, cluster=cluster)
+        return True
+
+    @command(errors=[MachineNotChanged])
     def remove(self, group: int) -> None:
-        """Remove a group permanently. The command is idempotent."""
+        """Remove a group, and all other shards of its state machine, permanently. The command is idempotent."""
         listed = self.listed
         if (removed := listed.find(GroupId(group))) is None:
             if listed.was_removed(GroupId(group)):
                 return
             raise MachineNotChanged(f"the cluster has no group {group} that could be removed")
-        names = (*(name for name in listed.removed_names if name != removed.name), removed.name)
+        names = (
+            *(name for name in listed.removed_names if name != removed.machine_name),
+            removed.machine_name,
+        )
         self._change(
-            groups=tuple(entry for entry in listed.groups if entry is not removed),
+            groups=tuple(entry for entry in listed.groups if entry.machine_name != removed.machine_name),
             removed_names=names[-_MAX_REMOVED_NAMES:],
         )
 
+    def _check_new(self, name: str, spec: str, machine: str, first: FirstMachine) -> ListedGroup | None:
+        """Return the state machine's first group if it exists, or None if it can be added."""
+        listed = self.listed
+        existing = next(iter(listed.groups_of(name)), None)
+        if existing is not None and existing.machine == machine:
+            return existing
+        if existing is not None or name == (listed.first_name or first.name):
+            existing_class = first.machine if existing is None else existing.machine
+            raise MachineNotChanged(
+                f"the cluster has a machine {name!r} already, of the class {existing_class}: give the new one "
+                f"another name, as in other={spec}"
+            )
+        if sum(group.shard == 0 for group in listed.groups) + 1 >= MAX_GROUPS:
+            raise MachineNotChanged(f"a cluster has {MAX_GROUPS} machines at most: remove one first")
+        return None
+
+    def _is_class_in_use(self, machine: str, first: FirstMachine) -> bool:
+        return machine in (first.machine, *(group.machine for group in self.listed.groups))
+
     def _change(self, **fields: object) -> None:
         self.listed = msgspec.structs.replace(self.listed, changes=self.listed.changes + 1, **fields)
+
+
+def _check_same_layout(existing: ListedGroup, shards: int, replicas: int) -> None:
+    name = existing.machine_name
+    if existing.placement is None or existing.shards != shards:
+        layout = "on all nodes" if existing.placement is None else f"with {existing.shards or 'no'} shards"
+        raise MachineNotChanged(
+            f"{name} exists already, {layout}, and that cannot change: add a state machine with another name, and "
+            "export and import the data"
+        )
+    if replicas not in (0, existing.placement.replicas):
+        raise MachineNotChanged(
+            f"{name} exists already, with {existing.placement.replicas} replicas: change their number with "
+            f"`raftlog placement replicas {name} {replicas}`"
+        )
 
 
 def may_be_removed_name(listed: GroupList, name: str) -> bool:

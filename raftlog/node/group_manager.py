@@ -14,8 +14,8 @@ from typing import NamedTuple, Protocol, TypeAlias
 from msgspec.structs import replace
 
 from raftlog.core.entry import Command, CommandId, Entry
-from raftlog.core.group_list import GroupList, ListedGroup
-from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
+from raftlog.core.group_list import GroupList, ListedGroup, without_shard
+from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.core.membership import REPLACES_LOG, Membership
 from raftlog.core.versions import MANY_GROUPS, OutdatedRelease, Versions
 from raftlog.machine.applying.faults import LocalFailure
@@ -48,12 +48,15 @@ _RETRY_SECONDS = 5.0
 class GroupHost(NodeContext, Protocol):
     """The part of `Node` that `GroupManager` uses."""
 
+    @property
+    def cluster_id(self) -> ClusterId: ...
+
     def open_group(self, group: GroupId, machine: MakeMachine) -> None:
         """Create and start the replica of a group that exists in the log."""
         ...
 
     async def close_group(self, group: GroupId) -> None:
-        """Stop the replica of a removed group."""
+        """Stop the replica of a group that was removed, or has moved to other nodes."""
         ...
 
 
@@ -79,11 +82,11 @@ class NewMachine(NamedTuple):
 class GroupManager:
     """Keeps the groups that a node runs in line with the cluster's group list.
 
-    When the list in group 0's state is newer than the list in the data directory, the manager closes the removed
-    groups, stores the list in the log, and opens the new groups. After a crash these steps are repeated.
+    When the list in group 0's state is newer than the list in the data directory, the manager closes the ended
+    replicas, stores the list in the log, and opens the new replicas. After a crash these steps are repeated.
 
     A state machine that cannot start here, for example because its module is missing, is reported as an impairment.
-    The other groups keep running.
+    The other groups keep running. Every node loads the classes of placed state machines, in order to route requests.
     """
 
     def __init__(
@@ -115,6 +118,12 @@ class GroupManager:
         self._changed = asyncio.Event()
         self._problems: dict[GroupId, str] = {}
         """For each listed group that does not run here, the reason."""
+        self._gone_at: dict[GroupId, Micros] = {}
+        """When each group in `_problems` was found to be placed on other nodes."""
+        self._id = self._meta_replica.raft.state.node
+        self._placed_classes: dict[GroupId, type[StateMachine]] = {}
+        """The class of each placed state machine, by its first group."""
+        self._directory_members: Membership | None = None
         self._directory: MachineDirectory | None = None
         self.listed = node.wal.listed
         """The latest group list that this node knows."""
@@ -124,13 +133,18 @@ class GroupManager:
     @property
     def directory(self) -> MachineDirectory:
         """The directory of state machines, according to the latest group list."""
-        if self._directory is None:
-            first = self._served(META_GROUP, self.listed.first_name or self._first_name, "")
+        if self._directory is None or self._directory_members is not self._meta_replica.membership:
+            cluster = self._directory_members = self._meta_replica.membership
+            addresses = {member.id: member.client_address for member in cluster.members}
+            first = self._served(META_GROUP, self.first_machine.name, self.first_machine.machine)
             other_machines = (
                 replace(
                     self._served(group.id, group.name, group.machine),
                     spec=group.spec,
                     by_name_only=group.by_name_only,
+                    shard=group.shard,
+                    shards=group.shards,
+                    addresses=_addresses_of(group, addresses),
                 )
                 for group in self.listed.groups
             )
@@ -139,11 +153,9 @@ class GroupManager:
 
     def _served(self, group: GroupId, name: str, machine: str) -> ServedMachine:
         machine_class = self.class_of(group)
-        classes = (
-            (machine,)
-            if machine_class is None
-            else class_names(machine_class, self._replicas[group].applier.class_versions.name)
-        )
+        if (replica := self._replicas.get(group)) is not None:
+            machine = replica.applier.class_versions.name
+        classes = (machine,) if machine_class is None else class_names(machine_class, machine)
         events = () if machine_class is None else tuple(map(event_name, machine_class.emits))
         is_default = name == default_name(classes[0])
         return ServedMachine(
@@ -151,9 +163,33 @@ class GroupManager:
         )
 
     def class_of(self, group: GroupId) -> type[StateMachine] | None:
-        """Return a group's state machine class, or None if this node does not run the group."""
-        replica = self._replicas.get(group)
-        return None if replica is None else replica.applier.class_versions.newest
+        """Return a group's state machine class, or None if this node has not loaded the class."""
+        if (replica := self._replicas.get(group)) is not None:
+            return replica.applier.class_versions.newest
+        listed = self.listed.find(group)
+        return None if listed is None else self._placed_classes.get(GroupId(group - listed.shard))
+
+    @property
+    def first_machine(self) -> FirstMachine:
+        return FirstMachine(
+            self.listed.first_name or self._first_name, self._meta_replica.applier.class_versions.name
+        )
+
+    @property
+    def own_groups(self) -> list[ListedGroup]:
+        """The listed groups that this node should run."""
+        return [
+            group
+            for group in self.listed.groups
+            if group.placement is None or group.placement.since(self._id)
+        ]
+
+    @property
+    def can_run_placed(self) -> bool:
+        """Whether no placed state machine has failed to load or to start on this node."""
+        return not any(
+            problem and self.listed.placement_of(group) for group, problem in self._problems.items()
+        )
 
     @property
     def problems(self) -> Iterator[str]:
@@ -185,19 +221,86 @@ class GroupManager:
         return GroupId(decode_result(Groups.add, result))
 
     async def _add(self, machines: Sequence[NewMachine]) -> Sequence[Result]:
+        """Add state machines in order, as one batch, and return the results of `Groups.add`."""
+        memberships = await self.initial_memberships(machines)
+        return await self.propose(
+            *(
+                encode_call(Groups.add, name, spec, machine.name, membership, self.first_machine)
+                for (name, spec, machine), membership in zip(machines, memberships, strict=True)
+            )
+        )
+
+    async def initial_memberships(self, machines: Sequence[NewMachine]) -> list[Membership]:
+        """Return the membership with which each new state machine would begin on all nodes.
+
+        Raises:
+            MachineNotChanged: a name is invalid, or the cluster does not support several groups yet.
+            CallFailed: group 0 has no leader, or a membership change is in progress.
+        """
         if not self.listed.changes and len(self._replicas) > 1:  # a new group could reuse an unlisted id
             raise MachineNotChanged("this cluster's log has several groups, but no group list")
-        results = await add_machines(self._meta_replica, self.directory.machines[0].name, machines)
-        self.refresh_list()
-        return results
+        for new_machine in machines:
+            if problem := why_invalid_name(new_machine.name):
+                raise MachineNotChanged(problem)
+        listed = await self.changeable_list()
+        state = self._meta_replica.raft.state
+        cluster = state.membership
+        if problem := cluster.versions.why_single_group():
+            raise MachineNotChanged(problem)
+        if cluster.joint or state.memberships[-1].index > state.committed:
+            raise CallFailed("add", Refusal("a membership change is in progress: try again"))
+        memberships = []
+        for name, _, machine in machines:
+            # A restored cluster does not know which names were added after its backup.
+            replaces = cluster.new_history_at > 0 or may_be_removed_name(listed, name)
+            memberships.append(_first_membership(cluster, machine.version, replaces=replaces))
+        return memberships
 
     async def remove(self, name: str) -> GroupId:
-        """Remove a state machine with all its data, and return its former group. Raises the same errors as `add`."""
+        """Remove a state machine with all its data, and return its first group. Raises the same errors as `add`."""
+        await self.changeable_list()
+        try:
+            first = self.directory.groups_named(name)[0]
+        except NoSuchMachine as error:
+            raise MachineNotChanged(str(error)) from None
+        if first.group == META_GROUP:
+            raise MachineNotChanged(
+                f"{name} is the cluster's first state machine, whose log lists all others: it cannot be removed"
+            )
+        if name != without_shard(name):
+            raise MachineNotChanged(f"{name} is a shard: only {first.machine_name} as a whole can be removed")
+        (result,) = await self.propose(encode_call(Groups.remove, first.group))
+        decode_result(Groups.remove, result)
+        return first.group
+
+    async def changeable_list(self) -> GroupList:
+        """Return the current group list, as the basis for a change. Raises CallError if group 0 is unavailable."""
         await catch_up(self._meta_replica)
+        applied, own = self._meta_replica.applier.group_list, self._node.cluster_id
+        # The state of a restored cluster names the old cluster's nodes, while its founding nodes have stored the next
+        # list (`GroupList.restored_on`). Group 0 must commit that list before any other change takes its number.
+        if applied.cluster not in (None, own):
+            stored = self._node.wal.listed
+            if stored.cluster != own:
+                raise CallFailed(
+                    "place", Refusal("the restored cluster has not placed its groups yet: try again")
+                )
+            body = encode_call(
+                Groups.place, applied.changes, own, stored.policy, list(stored.placements.items())
+            )
+            (result,) = await self.propose(body)
+            decode_result(Groups.place, result)
+        return self.refresh_list()
+
+    async def propose(self, *bodies: bytes) -> Sequence[Result]:
+        """Propose commands of `Groups` as one batch, and return their results."""
+        commands = tuple(Command(0, 0, 0, GROUPS, Groups.version, body) for body in bodies)
+        self._meta_replica.context.schedule_run()
+        results: Sequence[Result] = await future_of_callback(
+            partial(self._meta_replica.proposals.submit, commands)
+        )
         self.refresh_list()
-        group = await remove_machine(self._meta_replica, self.directory, name)
-        self.refresh_list()
-        return group
+        return results
 
     # -- declared state machines, which the node was started with
 
@@ -206,7 +309,7 @@ class GroupManager:
         """The names of declared state machines that are not listed yet. Requests cannot be routed until they are."""
         if not self._declared or self._meta_replica.membership.versions.level < MANY_GROUPS:
             return []
-        known = {*self.listed.removed_names, *(group.name for group in self.listed.groups)}
+        known = {*self.listed.removed_names, *(group.machine_name for group in self.listed.groups)}
         return [name for name in self._declared if name not in known]
 
     async def add_declared(self) -> None:
@@ -214,7 +317,7 @@ class GroupManager:
         while self._declared and not await self._add_awaited():  # noqa: ASYNC110 - no event tells of a leader
             await asyncio.sleep(_DECLARED_SECONDS)
         for name in self._declared:
-            if name in self.listed.removed_names and all(group.name != name for group in self.listed.groups):
+            if name in self.listed.removed_names and not self.listed.groups_of(name):
                 message = f"the state machine {name} was removed: only `raftlog machine add` can add it again"
                 self._on_event(message, {})
         self._declared = {}
@@ -245,12 +348,15 @@ class GroupManager:
         """Open the listed groups that already exist in the log. Called at startup."""
         for group in self._missing():
             self._open(group, self._try_to_load(group))
+        for group in self._unloaded():
+            self._keep_class(group, self._try_to_load(group))
         self._assign_leader_slots()
 
-    def refresh_list(self) -> None:
-        """Pick up the group list from group 0's state, in case applied entries have changed the list."""
+    def refresh_list(self) -> GroupList:
+        """Pick up the group list from group 0's state, in case applied entries have changed the list, and return it."""
         if (applied := self._meta_replica.applier.group_list) is not self.listed:
             self.adopt_list(applied)
+        return self.listed
 
     def adopt_list(self, committed: GroupList) -> None:
         """Adopt a committed group list, if it is newer than `listed`."""
@@ -273,14 +379,19 @@ class GroupManager:
     async def _reconcile(self, listed: GroupList) -> float | None:
         """Close and open groups to match `listed`. Return the seconds until a retry, or None if all is done."""
         wal = self._node.wal
-        for group in list(filter(listed.was_removed, self._replicas)):
+        for group in [group for group in self._replicas if wal.is_obsolete(group, listed)]:
             await self._close(group)
         # Store the list, which creates the new groups in the log, before opening their replicas.
-        new_groups = [entry.id for entry in listed.groups if entry.id not in wal.groups()]
+        stored = set(wal.groups())
+        new_groups = [
+            entry.id for entry in listed.groups if entry.id not in stored and listed.is_on(entry.id, self._id)
+        ]
         if new_groups or listed is not wal.listed:
             if (full := await self._node.writer.between_writes(partial(wal.adopt_list, listed))) is not None:
                 self._problems |= dict.fromkeys(new_groups, f"{full}; it is started once there is space")
                 return FULL_RETRY
+        for unloaded in self._unloaded():
+            self._keep_class(unloaded, await self._node.offload.run(partial(self._try_to_load, unloaded)))
         for missing_group in self._missing():
             self._open(missing_group, await self._node.offload.run(partial(self._try_to_load, missing_group)))
         self._assign_leader_slots()
@@ -294,16 +405,51 @@ class GroupManager:
                 {"retry_in_seconds": _RETRY_SECONDS},
             )
             return _RETRY_SECONDS
-        return _RETRY_SECONDS if self._missing() else None
+        return _RETRY_SECONDS if self._missing() or self._unloaded() or self._forget_problems() else None
 
     def _missing(self) -> list[ListedGroup]:
         """Return the listed groups that exist in the log but are not running."""
-        groups_in_log = self._node.wal.groups()
+        wal = self._node.wal
+        closed = set(wal.groups()) - self._replicas.keys()
         return [
             group
             for group in self.listed.groups
-            if group.id in groups_in_log and group.id not in self._replicas
+            if group.id in closed and not wal.is_obsolete(group.id, self.listed)
         ]
+
+    def _unloaded(self) -> list[ListedGroup]:
+        """Return the first group of each placed state machine whose class is not loaded."""
+        return [
+            group
+            for group in self.listed.groups
+            if group.placement and not group.shard and group.id not in self._placed_classes
+        ]
+
+    def _keep_class(self, first: ListedGroup, machine: MakeMachine | str) -> None:
+        if isinstance(machine, str):
+            self._problems[first.id] = machine
+            return
+        self._placed_classes[first.id] = machine if isinstance(machine, type) else type(machine())
+        self._directory = None
+        if not self.listed.is_on(first.id, self._id):
+            self._problems.pop(first.id, None)
+
+    def _forget_problems(self) -> bool:
+        """Forget why replicas failed to start that have since been placed elsewhere. Return whether any are left.
+
+        The delay keeps the placer from sending the same replica here again and again.
+        """
+        now = self._node.clock.monotonic()
+        gone = [
+            group
+            for group, problem in self._problems.items()
+            if problem and not self.listed.is_on(group, self._id)
+        ]
+        self._gone_at = {group: self._gone_at.get(group, now) for group in gone if self.listed.find(group)}
+        for group, since in self._gone_at.items():
+            if now - since >= self.listed.policy.repair_after:
+                del self._problems[group]
+        return bool(self._gone_at)
 
     def _try_to_load(self, listed: ListedGroup) -> MakeMachine | str:
         """Return the group's state machine factory, or an error message."""
@@ -336,7 +482,10 @@ class GroupManager:
         self._problems.pop(group, None)
         if folder is not None:
             await self._node.offload.run(partial(shutil.rmtree, folder, ignore_errors=True))
-        self._on_event("closed a removed state machine", {"group": group})
+        what = (
+            "a removed state machine" if self.listed.was_removed(group) else "a replica that has moved away"
+        )
+        self._on_event(f"closed {what}", {"group": group})
 
     def _assign_leader_slots(self) -> None:
         """Give each core its group's slot, which determines the preferred leader."""
@@ -344,55 +493,28 @@ class GroupManager:
             listed.id: listed.slot for listed in self.listed.groups
         }
         for group, replica in self._replicas.items():
-            if replica.raft.state.slot != slots.get(group):
-                replica.raft.set_slot(slots.get(group), self._node.clock.monotonic())
+            state, placement = replica.raft.state, self.listed.placement_of(group)
+            leader = None if placement is None else placement.leader
+            if (state.slot, state.chosen_leader) != (slots.get(group), leader) or (
+                placement and placement.is_moving
+            ):
+                replica.raft.set_slot(slots.get(group), self._node.clock.monotonic(), leader)
                 replica.context.schedule_full_run()
 
 
-async def add_machines(
-    meta_replica: Replica, first_name: str, machines: Sequence[NewMachine]
-) -> Sequence[Result]:
-    """Add state machines in order, as one batch, and return the results of `Groups.add`.
-
-    `meta_replica` is the replica of group 0, and `first_name` is the name of its state machine.
-
-    Raises:
-        MachineNotChanged: a name is invalid, or the cluster does not support several groups yet.
-        CallFailed: group 0 has no leader, or a membership change is in progress.
-    """
-    for new_machine in machines:
-        if problem := why_invalid_name(new_machine.name):
-            raise MachineNotChanged(problem)
-    await catch_up(meta_replica)
-    state = meta_replica.raft.state
-    cluster = state.membership
-    if problem := cluster.versions.why_single_group():
-        raise MachineNotChanged(problem)
-    if cluster.joint or state.memberships[-1].index > state.committed:
-        raise CallFailed("add", Refusal("a membership change is in progress: try again"))
-    described = FirstMachine(first_name, meta_replica.applier.class_versions.name)
-    bodies = []
-    for name, spec, machine in machines:
-        # A restored cluster does not know which names were added after its backup.
-        replaces = cluster.new_history_at > 0 or may_be_removed_name(meta_replica.applier.group_list, name)
-        membership = _first_membership(cluster, machine.version, replaces=replaces)
-        bodies.append(encode_call(Groups.add, name, spec, machine.name, membership, described))
-    return await _propose(meta_replica, *bodies)
-
-
-async def remove_machine(meta_replica: Replica, directory: MachineDirectory, name: str) -> GroupId:
-    """Propose the removal of the named state machine, and return its group."""
-    try:
-        group = directory.named(name).group
-    except NoSuchMachine as error:
-        raise MachineNotChanged(str(error)) from None
-    if group == META_GROUP:
-        raise MachineNotChanged(
-            f"{name} is the cluster's first state machine, whose log lists all others: it cannot be removed"
-        )
-    (result,) = await _propose(meta_replica, encode_call(Groups.remove, group))
-    decode_result(Groups.remove, result)
-    return group
+def _addresses_of(group: ListedGroup, addresses: Mapping[NodeId, str]) -> tuple[str, ...]:
+    """Return the addresses of a placed group's nodes. The nodes that a move affects come last."""
+    if (placement := group.placement) is None:
+        return ()
+    nodes = sorted(
+        (holder.node for holder in placement.holders if holder.node in addresses),
+        key=lambda node: (
+            node not in placement.nodes,
+            node not in placement.wanted,
+            node != placement.leader,
+        ),
+    )
+    return tuple(addresses[node] for node in nodes)
 
 
 async def catch_up(meta_replica: Replica) -> None:
@@ -405,12 +527,6 @@ async def catch_up(meta_replica: Replica) -> None:
     refused: Result | None = await future_of_callback(partial(meta_replica.read, Level.LINEARIZABLE))
     if refused is not None:
         raise call_error("the list of state machines", refused)
-
-
-async def _propose(meta_replica: Replica, *bodies: bytes) -> Sequence[Result]:
-    commands = tuple(Command(0, 0, 0, GROUPS, Groups.version, body) for body in bodies)
-    meta_replica.context.schedule_run()
-    return await future_of_callback(partial(meta_replica.proposals.submit, commands))
 
 
 def _first_membership(cluster: Membership, version: int, *, replaces: bool) -> Membership:

@@ -1,7 +1,8 @@
 """Keeps the membership of every other group equal to that of group 0, which defines the cluster's members.
 
 Operators change only group 0. The leader of each other group compares the two memberships and proposes the next
-change, so the next leader finishes an interrupted change.
+change, so the next leader finishes an interrupted change. `PlacementFollower` does the same for a group that is on
+only some of the nodes.
 """
 
 from collections.abc import Iterator
@@ -95,17 +96,22 @@ class MembershipFollower:
         """The voters that were asked to take over leadership. A voter may decline because it was removed too."""
 
     @property
-    def _cluster(self) -> Membership:
+    def _wanted(self) -> Membership:
         """The committed membership of group 0. A removed node may never learn of the commit, so it uses the latest."""
         state = self._meta_replica.raft.state
         if not state.is_member:
             return leave_joint(state.membership) if state.membership.joint else state.membership
         return state.membership_at(state.committed).membership
 
+    @property
+    def _may_skip_read(self) -> bool:
+        """Whether a removed node may propose changes, although it cannot check that its knowledge is current."""
+        return True
+
     def follow(self, now: Micros) -> None:
         """Start the next membership change or leadership transfer, if one is needed."""
         raft, first = self._replica.raft, self._meta_replica.raft.state
-        own, cluster = raft.state.membership, self._cluster
+        own, cluster = raft.state.membership, self._wanted
         is_leaving = not (first.is_member and first.node in cluster.voters)
         raft.set_leaving(is_leaving and first.node in own.voters)
         if not raft.leads or self._reading or now < self._retry_at:
@@ -121,15 +127,15 @@ class MembershipFollower:
         elif first.is_member:
             # Read first: group 0 may lag here, and a step towards an old membership would undo a newer change.
             self._reading = True
-            self._meta_replica.read(Level.LINEARIZABLE, partial(self._on_read, self._cluster))
+            self._meta_replica.read(Level.LINEARIZABLE, partial(self._on_read, cluster, raft.leadership))
             self._meta_replica.context.schedule_run()
-        else:  # a removed node cannot read group 0, and no other node can lead yet
+        elif self._may_skip_read:  # a removed node cannot read group 0, and no other node can lead yet
             self._propose_next_change(cluster)
 
     def _successor(self) -> NodeId | None:
         """Return a responsive voter that remains a voter, or None. Each voter is tried once before any is retried."""
         raft = self._replica.raft
-        staying = set(raft.state.membership.voters) & set(self._cluster.voters)
+        staying = set(raft.state.membership.voters) & set(self._wanted.voters)
         responsive = [
             (peer.match, peer.id) for peer in raft.role.peers if peer.id in staying and not peer.silent
         ]
@@ -139,9 +145,9 @@ class MembershipFollower:
             (candidate for candidate in responsive if candidate[1] not in self._tried), default=(0, None)
         )[1]
 
-    def _on_read(self, cluster: Membership, refused: Result | None) -> None:
+    def _on_read(self, cluster: Membership, leadership: object, refused: Result | None) -> None:
         self._reading = False
-        if refused is None and cluster == self._cluster:
+        if refused is None and cluster == self._wanted and self._replica.raft.leadership is leadership:
             self._propose_next_change(cluster)
 
     def _propose_next_change(self, cluster: Membership) -> None:

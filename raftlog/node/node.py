@@ -47,6 +47,8 @@ from raftlog.node.membership_sync import MembershipFollower
 from raftlog.node.metrics import NodeCounts, NodeMeasures
 from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.peers import Peers
+from raftlog.node.placement.follower import PlacementFollower
+from raftlog.node.placement.placer import Placer
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.node.replica import NoSuchGroup, Replica, Replicas
 from raftlog.node.scheduler import Scheduler
@@ -76,6 +78,8 @@ _MAX_ROUND: Micros = 2 * APPLY_SLICE
 """How long the main loop runs replicas before it yields to the event loop."""
 _MAX_CONCURRENT_SNAPSHOTS = 2
 """More than one, because a large snapshot may take minutes and must not delay the compaction of other groups."""
+_LEADERLESS_TIMEOUTS = 10
+"""Election timeouts after startup for which a placed group without a leader keeps the node from serving."""
 FULL_RUN_HEARTBEATS = 2
 """The max heartbeat intervals between two full runs of a busy replica. A leader has one with each heartbeat."""
 
@@ -146,6 +150,8 @@ class Node:
         remove_ended: RemoveEnded | None = None,
         first_name: str = "",
         declared: Mapping[str, type[StateMachine]] | None = None,
+        zone: str = "",
+        free_bytes: Callable[[], int | None] = lambda: None,
     ) -> None:
         """Prepare the node; `async with` starts it.
 
@@ -181,6 +187,8 @@ class Node:
                 the class.
             declared: additional state machines by name. Each is added unless the cluster has or had one of that
                 name.
+            zone: the failure domain over which placed replicas are spread; by default the host of the peer address.
+            free_bytes: returns the free disk space, or None if that is unknown. Must not block.
 
         Raises:
             ValueError: the node belongs to no cluster, or the log has a group without a state machine.
@@ -224,6 +232,7 @@ class Node:
         self._retention = retention or Retention()
         self._skipped = by_group(skipped)
         self._started = False
+        self._created_at = clock.monotonic()
         self._members: object = None
         """The cluster's membership at the time when the other groups were last scheduled to follow it."""
         self._on_joined = on_joined
@@ -247,6 +256,15 @@ class Node:
         # The node-wide components, which need the replica of group 0 to exist.
         self._heartbeats = HeartbeatCoalescer(self, self._replicas, self.settings)
         self.snapshot_source = SnapshotSource(wal.snapshots, self.newest_snapshot, clock)
+        self.placer = Placer(
+            self,
+            self.machines,
+            self._replicas,
+            self._followers,
+            zone=zone,
+            free_bytes=free_bytes,
+            on_event=on_event,
+        )
         self.peers = Peers(
             self,
             transport,
@@ -257,6 +275,7 @@ class Node:
             new_addresses=lambda: self.new_addresses,
             draining=lambda: self._draining,
             on_group_list=self._on_group_list,
+            on_report=self.placer.receive,
             on_event=on_event,
         )
         self.disk = DiskMonitor(self, self._replicas, on_event)
@@ -338,15 +357,22 @@ class Node:
         self.ended_logs.note_opened(
             group, "" if listed is None else listed.name, self.wal.recovered(group).last
         )
-        if listed is not None:
+        if listed is not None and listed.placement is not None:
+            self._followers[group] = PlacementFollower(
+                replica, self._replicas[META_GROUP], self.machines.refresh_list
+            )
+        elif listed is not None:
             self._followers[group] = MembershipFollower(replica, self._replicas[META_GROUP])
         if self._started:
             replica.start()
 
     async def close_group(self, group: GroupId) -> None:
-        """Stop the replica of a removed group, and keep the tail of its log for archivers."""
+        """Stop a replica. If its whole group was removed, keep the tail of its log for archivers."""
         self._followers.pop(group, None)
         replica = self._replicas.pop(group)
+        if not self.machines.listed.was_removed(group):
+            await replica.end("its replica has moved to another node")
+            return
         ended_at = max(self.clock.wall(), self._replicas[META_GROUP].applier.log_time)
         await replica.end()
         await self.ended_logs.keep(replica, self.archived(group), ended_at)
@@ -661,11 +687,13 @@ class Node:
 
     @property
     def knows_all_machines(self) -> bool:
-        """Whether this node is serving and runs every listed state machine.
+        """Whether this node is serving and has loaded every listed state machine.
 
         If not, another node may find a state machine that this node cannot.
         """
-        return self._serving and all(group.id in self._replicas for group in self.machines.listed.groups)
+        return self._serving and all(
+            self.machines.class_of(group.id) for group in self.machines.listed.groups
+        )
 
     # -- status for operators
 
@@ -834,6 +862,7 @@ class Node:
     def _maintain(self, now: Micros) -> None:
         """Do the node-wide work after a full run: update connections, check the membership, and report health."""
         self.peers.connect(now)
+        self.placer.start_if_needed()
         # When the cluster's committed membership changes, let the other groups follow the change.
         meta_state = self._replicas[META_GROUP].raft.state
         if self._followers:
@@ -863,12 +892,21 @@ class Node:
     def _has_started(self) -> bool:
         """Return whether every group known during startup has caught up and known a leader at least once."""
         if self._caught_up is not None:
-            for group in chain(self._replicas, (listed.id for listed in self.machines.listed.groups)):
+            for group in chain(self._replicas, (listed.id for listed in self.machines.own_groups)):
                 if group not in self._caught_up:
-                    if (replica := self._replicas.get(group)) is None or not replica.serving:
+                    if (replica := self._replicas.get(group)) is None or not self._is_ready(replica):
                         return False
                     self._caught_up.add(group)
             if self.machines.awaited:
                 return False
             self._caught_up = None
         return True
+
+    def _is_ready(self, replica: Replica) -> bool:
+        """Return whether a replica has started. A placed group without a quorum must not keep the others offline."""
+        if replica.serving or self.machines.listed.placement_of(replica.group) is None:
+            return replica.serving
+        has_waited = (
+            self.clock.monotonic() - self._created_at >= _LEADERLESS_TIMEOUTS * self.settings.election_timeout
+        )
+        return has_waited and replica.replays_to is None and replica.raft.leader is None

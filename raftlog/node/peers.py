@@ -12,6 +12,7 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
 from raftlog.core.membership import Member
 from raftlog.core.message import AppendRequest, Envelope, Heartbeat
+from raftlog.core.placement import NodeReport, ReportRequest
 from raftlog.core.settings import Settings
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
 from raftlog.node.context import NodeContext
@@ -57,6 +58,7 @@ class Peers:
         new_addresses: Callable[[], NewAddresses],
         draining: Callable[[], bool],
         on_group_list: Callable[[GroupList], None],
+        on_report: Callable[[NodeId, ReportRequest | NodeReport], None] = lambda peer, frame: None,
         on_event: OnEvent,
     ) -> None:
         """Create the dispatcher.
@@ -65,6 +67,7 @@ class Peers:
             new_addresses: returns the address changes that are not committed yet.
             draining: returns whether the node has stopped accepting commands.
             on_group_list: called with the group list sent by a peer that considers this node a non-member.
+            on_report: called with the frames that are meant for the placer.
         """
         self._context = context
         self._transport = transport
@@ -74,6 +77,7 @@ class Peers:
         self._new_addresses = new_addresses
         self._draining = draining
         self._on_group_list = on_group_list
+        self._on_report = on_report
         self._list_interval = settings.election_timeout
         self._list_due: Micros = 0
         self._on_event = on_event
@@ -133,6 +137,8 @@ class Peers:
             self._heartbeats.receive(peer, frame)
         elif isinstance(frame, GroupList):
             self._on_group_list(frame)
+        elif isinstance(frame, (ReportRequest, NodeReport)):
+            self._on_report(peer, frame)
         # Ignore frames for unknown groups: nodes learn of new and removed groups at different times.
         elif (replica := self._replicas.get(frame.group)) is not None:
             match frame:

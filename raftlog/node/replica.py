@@ -207,10 +207,10 @@ class Replica:
             self.context.start_background(self.apply_queue.events.run())
         self.context.schedule_full_run()
 
-    async def end(self) -> None:
-        """Shut down a removed group: answer all callers, and wait until the replica no longer uses any file."""
+    async def end(self, reason: str = "its state machine was removed from the cluster") -> None:
+        """Shut down a removed replica: answer all callers, and wait until the replica no longer uses any file."""
         self._has_ended = True
-        self.close("its state machine was removed from the cluster")
+        self.close(reason)
         self.context.writer.discard(self.group)
         await self.snapshot_schedule.end()
         await self.context.cancel_tasks()
@@ -595,6 +595,13 @@ class Replica:
     def applied(self) -> Index:
         """The index of the last applied entry."""
         return self.apply_queue.applied
+
+    @property
+    def size(self) -> int:
+        """The approximate bytes that a new replica would have to copy, or that this new replica has copied so far."""
+        newest = self.context.wal.snapshots.newest(self.group)
+        snapshot = self._fetcher.received_bytes if newest is None else newest.size
+        return snapshot + self.snapshot_schedule.bytes_since_snapshot
 
     def reflected_at(self, position: Position) -> Index:
         """Return the highest index that any result so far may reflect, including results relayed from a leader.

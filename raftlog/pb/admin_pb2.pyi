@@ -505,6 +505,11 @@ class ListedMachine(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     MACHINE_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
+    SHARD_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    WANTED_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     name: _builtins.str
     """the name that clients and operators use"""
@@ -512,6 +517,19 @@ class ListedMachine(_message.Message):
     """the class name"""
     spec: _builtins.str
     """the module:Class that nodes load; empty for group 0"""
+    shard: _builtins.int
+    shards: _builtins.int
+    """0: the state machine is not sharded. The name of a shard is NAME.SHARD"""
+    replicas: _builtins.int
+    """0: the group is on all nodes"""
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the voters of a placed group when its last move finished"""
+
+    @_builtins.property
+    def wanted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """differs from `nodes` during a move"""
+
     def __init__(
         self,
         *,
@@ -519,14 +537,225 @@ class ListedMachine(_message.Message):
         name: _builtins.str = ...,
         machine: _builtins.str = ...,
         spec: _builtins.str = ...,
+        shard: _builtins.int = ...,
+        shards: _builtins.int = ...,
+        replicas: _builtins.int = ...,
+        nodes: _abc.Iterable[_builtins.int] | None = ...,
+        wanted: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "machine", b"machine", "name", b"name", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "machine", b"machine", "name", b"name", "nodes", b"nodes", "replicas", b"replicas", "shard", b"shard", "shards", b"shards", "spec", b"spec", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListedMachine: _TypeAlias = ListedMachine  # noqa: Y015
+
+@_typing.final
+class PlacementChange(_message.Message):
+    """Absent fields change nothing."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PAUSED_FIELD_NUMBER: _builtins.int
+    REPAIR_AFTER_FIELD_NUMBER: _builtins.int
+    DRAIN_FIELD_NUMBER: _builtins.int
+    UNDRAIN_FIELD_NUMBER: _builtins.int
+    MACHINE_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    paused: _builtins.bool
+    repair_after: _builtins.int
+    """microseconds"""
+    machine: _builtins.str
+    """the state machine whose number of replicas changes"""
+    replicas: _builtins.int
+    dry_run: _builtins.bool
+    @_builtins.property
+    def drain(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def undrain(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        paused: _builtins.bool | None = ...,
+        repair_after: _builtins.int = ...,
+        drain: _abc.Iterable[_builtins.int] | None = ...,
+        undrain: _abc.Iterable[_builtins.int] | None = ...,
+        machine: _builtins.str = ...,
+        replicas: _builtins.int = ...,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_paused", b"_paused", "paused", b"paused"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_paused", b"_paused", "drain", b"drain", "dry_run", b"dry_run", "machine", b"machine", "paused", b"paused", "repair_after", b"repair_after", "replicas", b"replicas", "undrain", b"undrain"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__paused: _TypeAlias = _typing.Literal["paused"]  # noqa: Y015
+    _WhichOneofArgType__paused: _TypeAlias = _typing.Literal["_paused", b"_paused"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__paused) -> _WhichOneofReturnType__paused | None: ...
+
+Global___PlacementChange: _TypeAlias = PlacementChange  # noqa: Y015
+
+@_typing.final
+class PlacementStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LIST_CHANGES_FIELD_NUMBER: _builtins.int
+    PAUSED_FIELD_NUMBER: _builtins.int
+    REPAIR_AFTER_SECONDS_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    MOVING_FIELD_NUMBER: _builtins.int
+    PLANNED_FIELD_NUMBER: _builtins.int
+    SHORT_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    list_changes: _builtins.int
+    """the version of the list of groups"""
+    paused: _builtins.bool
+    repair_after_seconds: _builtins.float
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacedNode]: ...
+    @_builtins.property
+    def moving(self) -> _containers.RepeatedCompositeFieldContainer[Global___MoveStatus]: ...
+    @_builtins.property
+    def planned(self) -> _containers.RepeatedCompositeFieldContainer[Global___MoveStatus]: ...
+    @_builtins.property
+    def short(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShortGroup]: ...
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        list_changes: _builtins.int = ...,
+        paused: _builtins.bool = ...,
+        repair_after_seconds: _builtins.float = ...,
+        nodes: _abc.Iterable[Global___PlacedNode] | None = ...,
+        moving: _abc.Iterable[Global___MoveStatus] | None = ...,
+        planned: _abc.Iterable[Global___MoveStatus] | None = ...,
+        short: _abc.Iterable[Global___ShortGroup] | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["list_changes", b"list_changes", "moving", b"moving", "nodes", b"nodes", "paused", b"paused", "planned", b"planned", "repair_after_seconds", b"repair_after_seconds", "short", b"short", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PlacementStatus: _TypeAlias = PlacementStatus  # noqa: Y015
+
+@_typing.final
+class PlacedNode(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    ZONE_FIELD_NUMBER: _builtins.int
+    HEALTH_FIELD_NUMBER: _builtins.int
+    SILENT_SECONDS_FIELD_NUMBER: _builtins.int
+    DRAINING_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    LEADERS_FIELD_NUMBER: _builtins.int
+    SIZE_FIELD_NUMBER: _builtins.int
+    FREE_BYTES_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    name: _builtins.str
+    zone: _builtins.str
+    health: _builtins.str
+    """up, silent or dead"""
+    silent_seconds: _builtins.float
+    draining: _builtins.bool
+    replicas: _builtins.int
+    leaders: _builtins.int
+    size: _builtins.int
+    """bytes"""
+    free_bytes: _builtins.int
+    def __init__(
+        self,
+        *,
+        id: _builtins.int = ...,
+        name: _builtins.str = ...,
+        zone: _builtins.str = ...,
+        health: _builtins.str = ...,
+        silent_seconds: _builtins.float = ...,
+        draining: _builtins.bool = ...,
+        replicas: _builtins.int = ...,
+        leaders: _builtins.int = ...,
+        size: _builtins.int = ...,
+        free_bytes: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "free_bytes", b"free_bytes"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "draining", b"draining", "free_bytes", b"free_bytes", "health", b"health", "id", b"id", "leaders", b"leaders", "name", b"name", "replicas", b"replicas", "silent_seconds", b"silent_seconds", "size", b"size", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__free_bytes: _TypeAlias = _typing.Literal["free_bytes"]  # noqa: Y015
+    _WhichOneofArgType__free_bytes: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__free_bytes) -> _WhichOneofReturnType__free_bytes | None: ...
+
+Global___PlacedNode: _TypeAlias = PlacedNode  # noqa: Y015
+
+@_typing.final
+class MoveStatus(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    SIZE_FIELD_NUMBER: _builtins.int
+    COPIED_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    source: _builtins.str
+    """a node name; empty: a replica is added"""
+    target: _builtins.str
+    """empty: a replica is removed"""
+    size: _builtins.int
+    """bytes"""
+    copied: _builtins.int
+    reason: _builtins.str
+    """of a planned move: cancel, repair, drain, surplus, zones or balance"""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        source: _builtins.str = ...,
+        target: _builtins.str = ...,
+        size: _builtins.int = ...,
+        copied: _builtins.int = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "name", b"name", "reason", b"reason", "size", b"size", "source", b"source", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MoveStatus: _TypeAlias = MoveStatus  # noqa: Y015
+
+@_typing.final
+class ShortGroup(_message.Message):
+    """A group with fewer replicas on responsive nodes than it should have."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    AVAILABLE_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    available: _builtins.int
+    replicas: _builtins.int
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        available: _builtins.int = ...,
+        replicas: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["available", b"available", "name", b"name", "replicas", b"replicas"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ShortGroup: _TypeAlias = ShortGroup  # noqa: Y015
 
 @_typing.final
 class AddMachineRequest(_message.Message):
@@ -535,21 +764,29 @@ class AddMachineRequest(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
     ONLY_CHECK_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """empty: derive the name from the class"""
     spec: _builtins.str
     """module:Class"""
     only_check: _builtins.bool
+    shards: _builtins.int
+    """0: not sharded"""
+    replicas: _builtins.int
+    """0: on all nodes or, with shards, on 3"""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         spec: _builtins.str = ...,
         only_check: _builtins.bool = ...,
+        shards: _builtins.int = ...,
+        replicas: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "only_check", b"only_check", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "only_check", b"only_check", "replicas", b"replicas", "shards", b"shards", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -748,6 +985,7 @@ class StatusReply(_message.Message):
     MACHINES_FIELD_NUMBER: _builtins.int
     ARCHIVES_FIELD_NUMBER: _builtins.int
     DIRECT_FIELD_NUMBER: _builtins.int
+    PLACEMENT_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     boot: _builtins.int
     cluster_id: _builtins.int
@@ -808,6 +1046,10 @@ class StatusReply(_message.Message):
     def direct(self) -> Global___DirectLinks:
         """absent: all of the node's links use gRPC"""
 
+    @_builtins.property
+    def placement(self) -> Global___PlacementStatus:
+        """only from the leader of group 0, in a cluster that uses placement"""
+
     def __init__(
         self,
         *,
@@ -835,10 +1077,11 @@ class StatusReply(_message.Message):
         machines: _abc.Iterable[Global___ListedMachine] | None = ...,
         archives: _abc.Iterable[Global___ArchiveStatus] | None = ...,
         direct: Global___DirectLinks | None = ...,
+        placement: Global___PlacementStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["can", b"can", "direct", b"direct", "load", b"load", "restored", b"restored", "retention", b"retention", "start", b"start"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["can", b"can", "direct", b"direct", "load", b"load", "placement", b"placement", "restored", b"restored", "retention", b"retention", "start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "groups", b"groups", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "start", b"start", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "groups", b"groups", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "start", b"start", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -253,6 +253,8 @@ class Frame(_message.Message):
     FORWARD_REPLY_FIELD_NUMBER: _builtins.int
     PULSES_FIELD_NUMBER: _builtins.int
     GROUP_LIST_FIELD_NUMBER: _builtins.int
+    REPORT_REQUEST_FIELD_NUMBER: _builtins.int
+    NODE_REPORT_FIELD_NUMBER: _builtins.int
     group_list: _builtins.bytes
     """MessagePack: the list of additional groups. Sent once per election timeout to each connected node that is not a
     member of group 0, because a removed voter may have missed the creation of a group that needs its vote.
@@ -267,6 +269,12 @@ class Frame(_message.Message):
     def pulses(self) -> Global___Pulses:
         """requires feature level 6"""
 
+    @_builtins.property
+    def report_request(self) -> Global___ReportRequest:
+        """requires feature level 7"""
+
+    @_builtins.property
+    def node_report(self) -> Global___NodeReport: ...
     def __init__(
         self,
         *,
@@ -275,16 +283,126 @@ class Frame(_message.Message):
         forward_reply: Global___ForwardReply | None = ...,
         pulses: Global___Pulses | None = ...,
         group_list: _builtins.bytes = ...,
+        report_request: Global___ReportRequest | None = ...,
+        node_report: Global___NodeReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "pulses", b"pulses"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "node_report", b"node_report", "pulses", b"pulses", "report_request", b"report_request"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "pulses", b"pulses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "node_report", b"node_report", "pulses", b"pulses", "report_request", b"report_request"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["message", "forward", "forward_reply", "pulses", "group_list"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["message", "forward", "forward_reply", "pulses", "group_list", "report_request", "node_report"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
 Global___Frame: _TypeAlias = Frame  # noqa: Y015
+
+@_typing.final
+class ReportRequest(_message.Message):
+    """Asks a peer for its NodeReport. Sent only in a cluster that places state machines (raftlog/core/placement.py)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportRequest: _TypeAlias = ReportRequest  # noqa: Y015
+
+@_typing.final
+class NodeReport(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ZONE_FIELD_NUMBER: _builtins.int
+    LIST_CHANGES_FIELD_NUMBER: _builtins.int
+    CAN_RECEIVE_FIELD_NUMBER: _builtins.int
+    FREE_BYTES_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    zone: _builtins.str
+    """empty: the host of the node's peer address"""
+    list_changes: _builtins.int
+    """the version of the stored list of groups"""
+    can_receive: _builtins.bool
+    free_bytes: _builtins.int
+    @_builtins.property
+    def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaReport]: ...
+    def __init__(
+        self,
+        *,
+        zone: _builtins.str = ...,
+        list_changes: _builtins.int = ...,
+        can_receive: _builtins.bool = ...,
+        free_bytes: _builtins.int | None = ...,
+        replicas: _abc.Iterable[Global___ReplicaReport] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "free_bytes", b"free_bytes"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "can_receive", b"can_receive", "free_bytes", b"free_bytes", "list_changes", b"list_changes", "replicas", b"replicas", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__free_bytes: _TypeAlias = _typing.Literal["free_bytes"]  # noqa: Y015
+    _WhichOneofArgType__free_bytes: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__free_bytes) -> _WhichOneofReturnType__free_bytes | None: ...
+
+Global___NodeReport: _TypeAlias = NodeReport  # noqa: Y015
+
+@_typing.final
+class ReplicaReport(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    SIZE_FIELD_NUMBER: _builtins.int
+    HAS_LEADER_FIELD_NUMBER: _builtins.int
+    FINISHED_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    size: _builtins.int
+    """bytes"""
+    has_leader: _builtins.bool
+    @_builtins.property
+    def finished(self) -> Global___FinishedMove:
+        """absent: this replica has not confirmed a move"""
+
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        size: _builtins.int = ...,
+        has_leader: _builtins.bool = ...,
+        finished: Global___FinishedMove | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["finished", b"finished"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["finished", b"finished", "group", b"group", "has_leader", b"has_leader", "size", b"size"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReplicaReport: _TypeAlias = ReplicaReport  # noqa: Y015
+
+@_typing.final
+class FinishedMove(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EPOCH_FIELD_NUMBER: _builtins.int
+    FLOOR_FIELD_NUMBER: _builtins.int
+    epoch: _builtins.int
+    @_builtins.property
+    def floor(self) -> Global___EntryId: ...
+    def __init__(
+        self,
+        *,
+        epoch: _builtins.int = ...,
+        floor: Global___EntryId | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["floor", b"floor"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "floor", b"floor"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FinishedMove: _TypeAlias = FinishedMove  # noqa: Y015
 
 @_typing.final
 class Pulses(_message.Message):

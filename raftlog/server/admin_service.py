@@ -18,6 +18,8 @@ from raftlog.admin.codec import (
     ARCHIVE_RESPONSE,
     LOG_REQUEST,
     LOG_RESPONSE,
+    PLACEMENT_CHANGE,
+    PLACEMENT_STATUS,
     RUNNING_CLASS,
     UnknownChange,
     comparison_message,
@@ -39,9 +41,10 @@ from raftlog.admin.values import (
 )
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
-from raftlog.core.membership_change import AddLearner, Change, Describe, Replace
+from raftlog.core.membership_change import AddLearner, Change, Describe, Remove, Replace
+from raftlog.core.placement import PlacementChange
 from raftlog.core.raft import Raft
-from raftlog.core.ready import Busy, ChangeProposal, NotLeader, Proposal
+from raftlog.core.ready import Busy, ChangeProposal, ChangeRefusal, ChangeRefused, NotLeader, Proposal
 from raftlog.machine.applying.fingerprint import fingerprint
 from raftlog.machine.calls import CallError
 from raftlog.machine.groups import MachineNotChanged
@@ -50,6 +53,7 @@ from raftlog.machine.result import Refusal, Result
 from raftlog.node import Node
 from raftlog.node.membership.leadership_transfer import AskLeader, TransferFailed
 from raftlog.node.membership.leadership_transfer import NewLeader as Leads
+from raftlog.node.placement.status import PlacementStatus
 from raftlog.pb import admin_pb2 as pb
 from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.server.archive_service import ArchiveService
@@ -181,6 +185,10 @@ class OperatorService:
         for change in changes:
             if isinstance(change, AddLearner | Replace | Describe):
                 _check_member(change.member)
+        if node.machines.listed.placement_of(group) is not None:
+            raise CallRefused(Code.FAILED_PRECONDITION, f"group {group} is placed: see `raftlog placement`")
+        if not force and (reason := _why_still_needed(node, changes)):
+            return ChangeRefused(ChangeRefusal.UNSAFE, reason)
 
         def propose(raft: Raft, now: Micros) -> ChangeProposal:
             return raft.propose_membership(changes, now, expected=expected, force=force)
@@ -234,10 +242,12 @@ class OperatorService:
 
     # -- machines
 
-    async def add_machine(self, name: str, spec: str, *, only_check: bool) -> AddedMachine:
+    async def add_machine(
+        self, name: str, spec: str, *, only_check: bool, shards: int = 0, replicas: int = 0
+    ) -> AddedMachine:
         """Add a state machine to the cluster, or with `only_check` just verify that this node can load it.
 
-        An empty `name` defaults to one derived from the class name.
+        An empty `name` defaults to one derived from the class name. `Placer.add` explains `shards` and `replicas`.
         """
         node, group = self._node(), META_GROUP
         if len(spec) > _MAX_NAME_LENGTH:
@@ -248,7 +258,9 @@ class OperatorService:
             machine = await node.offload.run(partial(load_further_machine, spec))
             name = name or default_name(machine.name)
             code = await node.offload.run(partial(fingerprint, machine))
-            if not only_check:
+            if not only_check and (shards or replicas):
+                group = await node.placer.add(name, spec, machine, shards=shards, replicas=replicas)
+            elif not only_check:
                 group = await node.machines.add(name, spec, machine)
         releases = {library: runtime_versions().get(library, "") for library in machine.same_releases}
         return AddedMachine(group=group, name=name, machine=machine.name, code=code, releases=releases)
@@ -257,6 +269,11 @@ class OperatorService:
         """Remove a state machine with all its data, and return the id of its former group."""
         with _translate_machine_errors():
             return await self._node().machines.remove(name)
+
+    async def change_placement(self, change: PlacementChange) -> PlacementStatus:
+        """Change how replicas are placed, and return the resulting plan."""
+        with _translate_machine_errors():
+            return await self._node().placer.change(change)
 
     # -- snapshots
 
@@ -327,6 +344,20 @@ def _translate_machine_errors() -> Iterator[None]:
         raise CallRefused(Code.FAILED_PRECONDITION, str(error)) from None
     except CallError as error:
         raise CallRefused(Code.UNAVAILABLE, error.refusal.reason) from None
+
+
+def _why_still_needed(node: Node, changes: Sequence[Change]) -> str:
+    """Return a message if the changes would leave a placed group without a majority among the members."""
+    leaving = {change.node for change in changes if isinstance(change, Remove | Replace)}
+    staying = set(node.member_ids(META_GROUP)) - leaving
+    for group in node.machines.listed.groups:
+        nodes = () if group.placement is None else group.placement.nodes
+        if leaving.intersection(nodes) and 2 * len(staying.intersection(nodes)) <= len(nodes):
+            return (
+                f"{group.name} would lose the majority of its replicas: start the nodes that store it, and move its "
+                "replicas with `raftlog placement drain`. If they are lost, see `raftlog docs lost-quorum`"
+            )
+    return ""
 
 
 def _earliest_membership(raft: Raft, now: Micros) -> MembershipAt:
@@ -436,7 +467,13 @@ async def _read_snapshot(service: OperatorService, request: pb.ReadSnapshotReque
 
 
 async def _add_machine(service: OperatorService, request: pb.AddMachineRequest) -> pb.AddMachineReply:
-    added = await service.add_machine(request.name, request.spec, only_check=request.only_check)
+    added = await service.add_machine(
+        request.name,
+        request.spec,
+        only_check=request.only_check,
+        shards=request.shards,
+        replicas=request.replicas,
+    )
     listed = pb.ListedMachine(group=added.group, name=added.name, machine=added.machine, spec=request.spec)
     return pb.AddMachineReply(machine=listed, code=added.code, releases=added.releases)
 
@@ -445,6 +482,10 @@ async def _remove_machine(
     service: OperatorService, request: pb.RemoveMachineRequest
 ) -> pb.RemoveMachineReply:
     return pb.RemoveMachineReply(group=await service.remove_machine(request.name))
+
+
+async def _change_placement(service: OperatorService, request: pb.PlacementChange) -> Any:
+    return PLACEMENT_STATUS.message(await service.change_placement(PLACEMENT_CHANGE.read(request)))
 
 
 async def _read_log(service: OperatorService, request: pb.ReadLogRequest) -> Any:
@@ -467,6 +508,7 @@ CALLS: Mapping[str, tuple[type[Message], Callable[[OperatorService, Any], Awaita
     "ChangeMembership": (pb.ChangeMembershipRequest, _change_membership),
     "AddMachine": (pb.AddMachineRequest, _add_machine),
     "RemoveMachine": (pb.RemoveMachineRequest, _remove_machine),
+    "ChangePlacement": (pb.PlacementChange, _change_placement),
     "Transfer": (pb.TransferRequest, _transfer),
     "CompareStates": (pb.CompareStatesRequest, _compare_states),
     "Snapshot": (pb.SnapshotRequest, _snapshot),

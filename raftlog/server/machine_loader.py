@@ -25,12 +25,12 @@ class BadMachine(ValueError):
 def load_listed_machine(
     listed: ListedGroup, configured: Mapping[str, type[StateMachine]]
 ) -> type[StateMachine]:
-    """Return the class for an additional group: `configured[listed.name]`, or else the class of its spec.
+    """Return the class for an additional group: `configured[listed.machine_name]`, or else the class of its spec.
 
     Raises:
         BadMachine: the class cannot be loaded, or its name differs from the one that the cluster has recorded.
     """
-    machine = configured.get(listed.name) or load_further_machine(listed.spec)
+    machine = configured.get(listed.machine_name) or load_further_machine(listed.spec)
     if machine.name != listed.machine:
         raise BadMachine(
             f"its log was written by the class {listed.machine!r}, and this node has {machine.name!r} for it (a class "

@@ -119,6 +119,8 @@ class NodeRunner:
             skipped=directory.skipped,
             archived=directory.archives.needed_after,
             level=options.level,
+            zone=options.zone.lower(),
+            free_bytes=lambda: None if (space := self._context.space.recent()) is None else space.free,
         )
 
     async def _run(self, node: Node, wal: Wal, started: asyncio.Event) -> None:

@@ -88,6 +88,8 @@ class ServeOptions:
     """Maps a peer's advertised `host:port` to the address to dial instead, such as a tunnel or proxy."""
     name: str = ""
     """The node name that operators see. Defaults to the name of the data directory."""
+    zone: str = ""
+    """The failure domain, such as a rack, over which placed replicas are spread. Defaults to the advertised host."""
     machine: type[StateMachine]
     """The state machine class of group 0, which the cluster keeps for its whole life."""
     machine_name: str = ""
@@ -185,6 +187,10 @@ class ServeOptions:
                 "bytes: shorten it"
             )
         check_name(self.display_name)
+        if self.zone and not _NAME.match(self.zone):
+            raise BadOptions(
+                f"the zone {self.zone!r} is not usable: use 1 to 64 letters, digits, dots, dashes, underscores"
+            )
 
     def _check_front_end(self, listen: Address) -> None:
         if listen.wildcard and self.advertise_front_end is None:

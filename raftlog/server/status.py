@@ -9,6 +9,7 @@ import msgspec
 from raftlog import __version__
 from raftlog.admin.codec import snapshot_message, versions_message
 from raftlog.admin.values import ArchiveStatus, StartProgress, TakenSnapshot
+from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, NodeId
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
@@ -17,6 +18,7 @@ from raftlog.machine.directory import ServedMachine
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.metrics import BUCKET_BOUNDS, NodeMeasures
+from raftlog.node.placement.status import PlacementStatus
 from raftlog.node.snapshots.retention import Retention
 from raftlog.pb import admin_pb2 as pb
 from raftlog.server.build_info import runtime_versions
@@ -85,6 +87,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Free disk space; None until it has been measured."""
     archives: tuple[ArchiveStatus, ...] = ()
     direct: DirectLinks | None = None
+    listed: GroupList = NO_GROUPS
+    placement: PlacementStatus | None = None
 
 
 def node_status(
@@ -136,11 +140,17 @@ def node_status(
         free_bytes=None if space is None else space.free,
         archives=tuple(directory.archives.statuses()),
         direct=direct,
+        listed=NO_GROUPS if node is None else node.machines.listed,
+        placement=None if node is None else node.placer.status,
     )
 
 
 def _same_releases(first: type[StateMachine], node: Node | None) -> tuple[str, ...]:
-    further = () if node is None else filter(None, map(node.machines.class_of, node.groups()))
+    further = (
+        ()
+        if node is None
+        else filter(None, (node.machines.class_of(group.id) for group in node.machines.listed.groups))
+    )
     return tuple(dict.fromkeys(name for machine in (first, *further) for name in machine.same_releases))
 
 
@@ -186,7 +196,9 @@ def taken_snapshot(manifest: Manifest) -> TakenSnapshot:
     return TakenSnapshot(manifest.id.value, last.index, last.term, manifest.size)
 
 
-_statuses = StructCodec(NodeStatus, pb.StatusReply, skip=("groups", "machines", "restored", "can", "runtime"))
+_statuses = StructCodec(
+    NodeStatus, pb.StatusReply, skip=("groups", "machines", "restored", "can", "runtime", "listed")
+)
 _groups = StructCodec(Status, pb.GroupStatus)
 
 
@@ -195,12 +207,7 @@ def status_reply(status: NodeStatus) -> pb.StatusReply:
     reply: pb.StatusReply = _statuses.message(status)
     machines = {machine.group: machine for machine in status.machines}
     reply.groups.extend(_group(group, machines.get(group.group), status.machine) for group in status.groups)
-    reply.machines.extend(
-        pb.ListedMachine(
-            group=machine.group, name=machine.name, machine=machine.classes[0], spec=machine.spec
-        )
-        for machine in status.machines
-    )
+    reply.machines.extend(machine_message(machine, status.listed) for machine in status.machines)
     reply.can.MergeFrom(versions_message(status.can, status.calls))
     reply.runtime.update(status.runtime)
     if status.restored is not None:
@@ -208,6 +215,23 @@ def status_reply(status: NodeStatus) -> pb.StatusReply:
     if status.measures is not None:
         reply.load.MergeFrom(_load(status.measures, status.free_bytes))
     return reply
+
+
+def machine_message(machine: ServedMachine, listed: GroupList) -> pb.ListedMachine:
+    """Encode a state machine or shard with its placement."""
+    message = pb.ListedMachine(
+        group=machine.group,
+        name=machine.name,
+        machine=machine.classes[0],
+        spec=machine.spec,
+        shard=machine.shard,
+        shards=machine.shards,
+    )
+    if (placement := listed.placement_of(machine.group)) is not None:
+        message.replicas = placement.replicas
+        message.nodes.extend(placement.nodes)
+        message.wanted.extend(placement.wanted)
+    return message
 
 
 def _group(status: Status, served: ServedMachine | None, first: str) -> pb.GroupStatus:

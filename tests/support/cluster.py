@@ -150,6 +150,8 @@ class Host:
         self.disk = SimDisk(world.random, latency=world.latency)
         self.node: Node | None = None
         self.boots = 0
+        self.zone = ""
+        self.free_bytes: int | None = None
         self.rules = ""
         """The failpoints of the next start, in the notation of `raftlog.util.failpoints`."""
         self.on_hit: OnHit | None = None
@@ -243,6 +245,8 @@ class Host:
             level=world.level,
             archived=lambda group: self.archives and self.archives.needed_after(group),
             load_machine=world.load_machine,
+            zone=self.zone,
+            free_bytes=lambda: self.free_bytes,
         )
         service, events = Service(node), EventService(node)
         async with (

@@ -1,11 +1,10 @@
 """`SimOperator`, the admin client for a `SimulatedCluster`."""
 
 from raftlog.admin import Operator, Refused, StatusReply, Unreachable
-from raftlog.admin.codec import versions_message
-from raftlog.pb.admin_pb2 import ListedMachine
+from raftlog.admin.codec import PLACEMENT_STATUS, versions_message
 from raftlog.server.admin_service import answer_operator
 from raftlog.server.services import CallRefused
-from raftlog.server.status import _group
+from raftlog.server.status import _group, machine_message
 from tests.raftlog.server.services.admin_harness import operator_service
 from tests.support.cluster import Host, SimulatedCluster
 
@@ -43,8 +42,6 @@ def _status(host: Host) -> StatusReply:
         can=versions_message(node.status().versions, b""),
         impairments=node.impairments,
         groups=[_group(node.status(each), directory.of_group(each), "Tally") for each in node.groups()],
-        machines=[
-            ListedMachine(group=each.group, name=each.name, machine=each.classes[0], spec=each.spec)
-            for each in directory.machines
-        ],
+        machines=[machine_message(each, node.machines.listed) for each in directory.machines],
+        placement=node.placer.status and PLACEMENT_STATUS.message(node.placer.status),
     )

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from raftlog.admin import GroupStatus, StatusReply
 from raftlog.admin.codec import read_member, read_versions
+from raftlog.core.group_list import without_shard
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, NodeId, Term
 from raftlog.core.membership import Member, Membership
 from raftlog.util.aliases import former_keywords
@@ -90,7 +91,7 @@ class MembersView:
             further=tuple(
                 FurtherMachine(
                     group=GroupId(machine.group),
-                    name=machine.name,
+                    name=without_shard(machine.name),
                     machine=machine.machine,
                     spec=machine.spec,
                     version=versions.get(machine.group, 0),

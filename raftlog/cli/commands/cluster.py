@@ -42,7 +42,7 @@ _EXAMPLES = {
 @click.command("cluster")
 @click.option(
     "--nodes",
-    type=click.IntRange(1, 9),
+    type=click.IntRange(1, 32),
     help="Number of nodes; an existing cluster is resized.  [default: 3, or the current size]",
 )
 @click.option(

@@ -7,10 +7,11 @@ import click
 from rich.table import Table
 from rich.text import Text
 
-from raftlog.admin.machines import add_machine, list_machines, remove_machine, wait_for_archives
+from raftlog.admin.machines import MachineRow, add_machine, list_machines, remove_machine, wait_for_archives
 from raftlog.admin.members import Members
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.terminal import print_note, spinner
+from raftlog.core.group_list import MAX_SHARDS
 from raftlog.machine.naming import MachineFlag
 from raftlog.util.text import printable
 
@@ -34,19 +35,35 @@ def list_(invocation: Invocation) -> None:
     for row in rows:
         cells = (
             row.name,
-            str(row.group),
+            f"{row.group}-{row.group + row.shards - 1}" if row.shards else str(row.group),
             row.spec or row.machine,
-            row.leader or "none",
+            f"({row.shards} shards)" if row.shards else row.leader or "none",
             ", ".join(row.runs_on),
         )
         table.add_row(*(Text(printable(cell)) for cell in cells))
-    invocation.report({"machines": [asdict(row) for row in rows]}, table)
+    invocation.report({"machines": list(map(_as_json, rows))}, table)
+
+
+def _as_json(row: MachineRow) -> dict[str, object]:
+    return {
+        key: value for key, value in asdict(row).items() if row.replicas or key not in ("shards", "replicas")
+    }
 
 
 @command.command("add")
 @click.argument("machine", metavar="[NAME=]MACHINE")
+@click.option(
+    "--shards",
+    type=click.IntRange(1, MAX_SHARDS),
+    help="Split the state machine into this many shards. The number cannot change later.",
+)
+@click.option(
+    "--replicas",
+    type=click.IntRange(1, 99),
+    help="Store the state machine, or each shard, on this many nodes.  [default: all nodes, or 3 with --shards]",
+)
 @click.pass_obj
-def add(invocation: Invocation, machine: str) -> None:
+def add(invocation: Invocation, machine: str, shards: int | None, replicas: int | None) -> None:
     """Add a state machine: module:Class, or one of kv, locks, queue, sql, topics.
 
     Every node must be able to import the class, and must have the same code. The command waits until the state
@@ -62,11 +79,19 @@ def add(invocation: Invocation, machine: str) -> None:
     with spinner("adding the state machine"):
         added = invocation.run(
             lambda operator, addresses: add_machine(
-                Members(operator, addresses), flag, timeout=invocation.timeout, on_warning=print_note
+                Members(operator, addresses),
+                flag,
+                timeout=invocation.timeout,
+                on_warning=print_note,
+                shards=shards or 0,
+                replicas=replicas or 0,
             )
         )
     value = {"name": added.name, "group": added.group, "machine": added.machine}
-    invocation.report(value, f"{added.name} runs, as group {added.group}")
+    if shards:
+        invocation.report({**value, "shards": shards}, f"{added.name} runs, with {shards} shards")
+    else:
+        invocation.report(value, f"{added.name} runs, as group {added.group}")
 
 
 @command.command("remove")

@@ -137,6 +137,11 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
     "--advertise", type=ADDRESS, help="Address at which others reach this node.  [default: --listen]"
 )
 @click.option(
+    "--zone",
+    default="",
+    help="Failure domain, such as a rack. Placed replicas are spread over zones.  [default: the advertised host]",
+)
+@click.option(
     "--direct-port",
     type=click.IntRange(0, 65_535),
     help="Also listen on this port for direct connections, which are faster than gRPC. Peers and clients move "

@@ -208,7 +208,7 @@ class Role:
             membership_index=state.memberships[-1].index,
             committed_membership_index=state.membership_at(state.committed).index,
             is_member=state.is_member,
-            preferred=None if state.slot is None else state.membership.preferred_voter(state.slot),
+            preferred=None if state.slot is None else state.preferred_voter,
             transferring=self.transfer_target,
             versions=state.versions,
             lacks=state.unsupported_reason,

@@ -64,6 +64,9 @@ def _would_vote(state: State, message: PreVoteRequest | VoteRequest) -> bool:
     releases voters from their promise. This node's own membership is not checked, because it may be a voter without
     knowing that yet (thesis 4.1).
     """
+    # The sender may take this node for a replica that was deleted, with entries that the sender lacks.
+    if message.last < state.floor:
+        return False
     released = isinstance(message, VoteRequest) and message.transfer
     promised = state.refuses_votes and not released
     return not promised and state.log_intact and state.log.up_to_date(message.last)

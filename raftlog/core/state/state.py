@@ -109,7 +109,11 @@ class State:
         """The methods that this node's state machine knows, encoded like `Membership.calls`."""
         self.slot: int | None = None
         """The number that selects the group's preferred leader (`Raft.set_slot`); None if there is only one group."""
-        self._ranked: tuple[Membership | None, int | None, dict[NodeId, int]] = None, None, {}
+        self.chosen_leader: NodeId | None = None
+        """The preferred leader of a placed group, which overrides the slot."""
+        self.floor = recovered.floor
+        """A committed entry without which no node may be elected. This node may have deleted its copy."""
+        self._ranked: tuple[Membership | None, object, dict[NodeId, int]] = None, None, {}
         self.origin = UNKNOWN_ORIGIN
         """The history of the code that produced the state machine's state."""
         self.unsupported_reason = ""
@@ -183,15 +187,16 @@ class State:
         self._was_member = self.is_member
 
     def _enter_later_term(self, impaired: bool) -> None:
-        """Advance the term at startup, in the two cases where the term on disk is unsafe.
+        """Advance the term at startup, in the three cases where the term on disk is unsafe.
 
         - The node crashed just after installing a snapshot from a later term. In the old term it would follow a
           deposed leader.
         - The node is impaired. The leader of the old term may still count its acknowledgements of the lost entries.
           A leader of a later term counts only new acknowledgements, and already has everything that the old ones
           committed.
+        - The replica is new. A leader from before the floor may count it for a replica that this node has deleted.
         """
-        term = max(self.term + impaired, self.log.last.term)
+        term = max(self.term + impaired, self.log.last.term, self.floor.term)
         if term > self.term:
             self.adopt_term(term)
 
@@ -200,7 +205,7 @@ class State:
 
         A node in term 0 has never acknowledged a heartbeat, and a sole voter never delays its own election.
         """
-        return not self.only_voter and recovered.hard_state.term > 0
+        return not self.only_voter and max(recovered.hard_state.term, self.floor.term) > 0
 
     # -- membership and elections
 
@@ -245,9 +250,10 @@ class State:
         """Whether this node may ask for votes: it is a voter with an intact log and a usable state.
 
         A voter stays eligible until its removal is committed. If no other node has the removal entry, this node
-        must lead in order to commit that entry (thesis 4.2.2).
+        must lead in order to commit that entry (thesis 4.2.2). Memberships before the floor may name a replica that
+        this node has deleted.
         """
-        return self._can_lead and self.is_voter
+        return self._can_lead and self.is_voter and self.log.last >= self.floor
 
     @property
     def _can_lead(self) -> bool:
@@ -346,19 +352,23 @@ class State:
     @property
     def _campaigns_first(self) -> bool:
         has_preferred_voter = self.slot is not None or (self.group == META_GROUP and self.has_groups_level)
-        return has_preferred_voter and self.node == self.membership.preferred_voter(self.slot or 0)
+        return has_preferred_voter and self.node == self.preferred_voter
+
+    @property
+    def preferred_voter(self) -> NodeId | None:
+        return self.membership.preferred_voter(self.slot or 0, self.chosen_leader)
 
     @property
     def ranks(self) -> Mapping[NodeId, int]:
         """Each member's leadership rank: its priority, with ties broken in favour of the slot's preferred voter."""
-        membership, slot, ranks = self._ranked
-        if membership is not self.membership or slot != self.slot:
-            preferred = None if self.slot is None else self.membership.preferred_voter(self.slot)
+        membership, choice, ranks = self._ranked
+        if membership is not self.membership or choice != (self.slot, self.chosen_leader):
+            preferred = None if self.slot is None else self.preferred_voter
             ranks = {
                 member.id: 2 * member.priority + (member.id == preferred)
                 for member in self.membership.members
             }
-            self._ranked = self.membership, self.slot, ranks
+            self._ranked = self.membership, (self.slot, self.chosen_leader), ranks
         return ranks
 
     def supports(self, needs: Versions, at: Index) -> bool:

@@ -177,6 +177,10 @@ class SnapshotSchedule:
             self._on_event(text, {"group": self._group})
             return None
 
+    @property
+    def bytes_since_snapshot(self) -> int:
+        return self._since.size
+
     def count_entry(self, size: int) -> None:
         """Count an applied entry of `size` bytes, and schedule a full run if a snapshot may be due."""
         if self._since.count(size, self._retention):

@@ -66,6 +66,14 @@ class SnapshotFetcher:
         self.last_fetched: Manifest | None = None
         """The last fetched snapshot that was reported to the core."""
 
+    @property
+    def received_bytes(self) -> int:
+        """The bytes of the incomplete snapshot that are stored already."""
+        if self._receiving is None:
+            return 0
+        manifest = self._receiving.manifest
+        return manifest.size - sum(manifest.parts[number - 1].length for number in self._receiving.missing)
+
     def begin(self, fetch: Fetch) -> None:
         """Begin the transfer that the core asked for."""
         self._context.start_background(self._fetch(fetch))

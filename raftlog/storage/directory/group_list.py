@@ -3,7 +3,7 @@
 The file `groups` is a checksummed file (see `checksummed_file`) with the magic "RAFTLGRP", format 1. It is written
 before the log has any record of a new group, and is never replaced by an older list. As a result, a node knows its
 groups before it has applied anything, a repair cannot overlook a group, and replaying group 0 does not revive a
-group that has ended.
+group that has ended. A list with placements has format 2, because earlier releases would create every group.
 """
 
 from typing import Final
@@ -13,6 +13,7 @@ from raftlog.storage.checksummed_file import load_checksummed, save_checksummed
 from raftlog.storage.disk import Disk
 
 FORMAT: Final = 1
+_WITH_PLACEMENT: Final = 2
 FILE: Final = "groups"
 
 _MAGIC = b"RAFTLGRP"
@@ -25,9 +26,9 @@ async def load_group_list(disk: Disk) -> GroupList:
         LogDamaged: the file is corrupt.
         StorageRefused: the file has an unsupported format version.
     """
-    return await load_checksummed(disk, FILE, _MAGIC, GroupList, FORMAT) or NO_GROUPS
+    return await load_checksummed(disk, FILE, _MAGIC, GroupList, FORMAT, _WITH_PLACEMENT) or NO_GROUPS
 
 
 async def save_group_list(disk: Disk, listed: GroupList) -> None:
     """Atomically replace the stored list of groups. Raises DiskError if the write fails."""
-    await save_checksummed(disk, FILE, _MAGIC, FORMAT, listed)
+    await save_checksummed(disk, FILE, _MAGIC, FORMAT if listed.cluster is None else _WITH_PLACEMENT, listed)

@@ -178,7 +178,8 @@ async def adopt_restored_state(
             "goes back into the old one, whose members hold other entries under the same indexes"
         )
     if restored.listed.changes:
-        await save_group_list(disk, restored.listed)
+        nodes = dict.fromkeys(restored.listed.placements, membership.voters)
+        await save_group_list(disk, restored.listed.restored_on(cluster, nodes))
     bases: dict[GroupId, SnapshotMeta] = {}
     for manifest in restored.manifests:
         await _check_parts(disk, manifest)

@@ -11,6 +11,7 @@ import msgspec
 from raftlog.core.ids import META_GROUP, NOTHING, ClusterId, GroupId
 from raftlog.core.membership import Membership, MembershipAt
 from raftlog.core.persistent_state import HardState, SnapshotMeta
+from raftlog.storage.directory.group_list import load_group_list
 from raftlog.storage.directory.identity import DirectoryIdentity, has_log, save_identity
 from raftlog.storage.directory.restored import Restored, adopt_restored_state, load_restored
 from raftlog.storage.disk import Disk, DiskError
@@ -76,7 +77,7 @@ async def bootstrap(
         bases |= await adopt_restored_state(disk, restored, cluster_id, groups[META_GROUP])
     body = BatchBody()
     if restored is not None and restored.listed.changes:
-        body.add_record(encode_group_list(restored.listed.changes))
+        body.add_record(encode_group_list((await load_group_list(disk)).changes))
     for group, base in sorted(bases.items()):
         last = base.last
         body.add_record(

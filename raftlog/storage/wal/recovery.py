@@ -253,10 +253,12 @@ class BatchReader:
     """Replays a log's batches into one index per group, then searches beyond their end for signs of damage."""
 
     def __init__(self, links: list[SegmentLink], listed: GroupList) -> None:
-        """Prepare a replay that ignores groups that have ended in `listed`, whose earlier records may be gone."""
+        """Prepare a replay that ignores replicas that have ended in `listed`, whose earlier records may be gone."""
         self.links = links
         self._listed = listed
-        self._has_ended = cache(listed.was_removed)
+        self._stored_since = cache(lambda group: listed.stored_since(group, links[0].header.node))
+        self._list_changes = 0
+        """The `GroupList.changes` under which the records being replayed were written."""
         self.groups: dict[GroupId, GroupLog] = {}
         self._current = links[0].header
         self._last: BatchHeader | None = None
@@ -432,13 +434,15 @@ class BatchReader:
                     self._closed = True
                 case GroupListRecord(changes=changes):
                     self._require_list(changes)
+                    self._list_changes = changes
                 case SyncMark():
                     pass
 
     def _is_relevant(self, record: Record) -> bool:
-        """Return whether a record must be replayed, which is the case unless its group has ended."""
+        """Return whether a record must be replayed, which is the case unless its replica has ended."""
         subject = record.entry if isinstance(record, EntryRecord) else record
-        return not self._has_ended(getattr(subject, "group", META_GROUP))
+        since = self._stored_since(getattr(subject, "group", META_GROUP))
+        return since is not None and since <= self._list_changes
 
     def _require_list(self, changes: int) -> None:
         if changes > self._listed.changes:

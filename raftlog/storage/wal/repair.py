@@ -367,11 +367,11 @@ async def _plan_cut(
     if META_GROUP not in memberships:  # only the creation of another group can be read
         raise LogDamaged(damaged.damage, "no readable record says which members group 0 has")
     listed = await load_group_list(disk)
-    memberships = {entry.id: entry.membership for entry in listed.groups} | {
-        group: membership for group, membership in memberships.items() if not listed.was_removed(group)
-    }
+    memberships = {entry.id: entry.membership for entry in listed.groups} | memberships
     checkpoints = []
     for group, membership in sorted(memberships.items()):
+        if not listed.is_on(group, identity.node):
+            continue
         _reject_if_only_voter(damaged, identity.node, group, membership)
         if (hard_state := hard_states.get(group)) is None:
             reason = f"the unreadable part may have held the newest vote of group {group}"

@@ -167,9 +167,16 @@ class Wal:
         """The cluster's list of groups, as stored durably on this node."""
         return self._writer.listed
 
+    def is_obsolete(self, group: GroupId, listed: GroupList) -> bool:
+        """Return whether a newer list ends the replica that this log has of a group."""
+        node = self._identity.node
+        return listed.stored_since(group, node) != self.listed.stored_since(group, node)
+
     def recovered(self, group: GroupId) -> Recovered:
         """Return the persistent state from which a group's Raft core starts, including all appends so far."""
         state, snapshot = self._groups[group].recovered(), self.snapshots.newest(group)
+        if (placement := self.listed.placement_of(group)) is not None:
+            state = msgspec.structs.replace(state, floor=placement.floor)
         if snapshot is None:
             return state
         return msgspec.structs.replace(state, snapshot=snapshot.meta.last)
@@ -334,18 +341,22 @@ class Wal:
         """
         assert not self._writer.busy, "groups change while another task appends"
         assert listed.changes >= self.listed.changes, f"{listed} would follow {self.listed}"
+        obsolete = [group for group in self._groups if self.is_obsolete(group, listed)]
         # The file `groups` must be durable before the log has any record of a new group.
         if listed.changes > self.listed.changes:
             await save_group_list(self._disk, listed)
             self._writer.listed = listed
-        for group in filter(listed.was_removed, self.groups()):
+        for group in obsolete:
             del self._groups[group]
         await self.purge()
         new_groups = [
             GroupCheckpoint(entry.id, HardState(), empty_log(entry.membership).base)
             for entry in listed.groups
-            if entry.id not in self._groups
+            if entry.id not in self._groups and listed.is_on(entry.id, self._identity.node)
         ]
+        # A new replica must not inherit the files of a deleted replica of its group.
+        if placed := {new.group for new in new_groups if listed.placement_of(new.group) is not None}:
+            await self._remove_files(placed.__contains__)
         body = BatchBody()
         for record in (encode_group_list(listed.changes), *map(encode_checkpoint, new_groups)):
             body.add_record(record)
@@ -356,12 +367,13 @@ class Wal:
             log.created_after(range(self._first, segment + 1))
 
     async def remove_ended_files(self) -> None:
-        """Remove the snapshots and event files of ended groups. After a DiskError, the next call removes the rest."""
-        await self.snapshots.remove_groups(self.listed.was_removed)
+        """Remove the snapshots and events of ended replicas. After a DiskError, the next call removes the rest."""
+        await self._remove_files(lambda group: not self.listed.is_on(group, self._identity.node))
+
+    async def _remove_files(self, has_ended: Callable[[GroupId], bool]) -> None:
+        await self.snapshots.remove_groups(has_ended)
         groups = {name: parse_group(name) for name in await self._disk.names()}
-        ended = [
-            name for name, group in groups.items() if group is not None and self.listed.was_removed(group)
-        ]
+        ended = [name for name, group in groups.items() if group is not None and has_ended(group)]
         await remove_files(self._disk, ended)
 
     def _repeat_hard_states(self, body: BatchBody, exclude: Collection[GroupId] = ()) -> None:

@@ -15,6 +15,7 @@ from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import EntryId, GroupId, NodeId
 from raftlog.core.message import AppendRequest, Envelope, Message
+from raftlog.core.placement import NodeReport, ReportRequest
 from raftlog.pb import raft_pb2 as pb
 from raftlog.transport.limits import Lane
 from raftlog.transport.peer.bulk import MAX_PIECE, ManifestWanted, PieceWanted, SnapshotRequest
@@ -39,6 +40,7 @@ _NAMES = {
 _FORWARD = StructCodec(Forward, pb.Forward)
 _FORWARD_REPLY = StructCodec(ForwardReply, pb.ForwardReply)
 _PULSES = StructCodec(Pulses, pb.Pulses)
+_NODE_REPORT = StructCodec(NodeReport, pb.NodeReport)
 _HELLO = StructCodec(Hello, pb.Hello, skip=["lane"], names=_NAMES)
 _WELCOME = StructCodec(Welcome, pb.Welcome, names=_NAMES)
 _MANIFEST_WANTED = StructCodec(ManifestWanted, pb.ManifestWanted)
@@ -88,6 +90,10 @@ def encode_frame(frame: Frame) -> bytes:
             _PULSES.fill(encoded.pulses, frame)
         case GroupList():
             encoded.group_list = msgspec.msgpack.encode(frame)
+        case ReportRequest():
+            encoded.report_request.SetInParent()
+        case NodeReport():
+            _NODE_REPORT.fill(encoded.node_report, frame)
     return encoded.SerializeToString()
 
 
@@ -130,6 +136,10 @@ def decode_frame(frame: bytes) -> Frame:
             return pulses
         case "group_list":
             return _read_group_list(parsed.group_list)
+        case "report_request":
+            return ReportRequest()
+        case "node_report":
+            return _NODE_REPORT.read(parsed.node_report)
         case None:
             raise BadFrame(f"a frame of an unknown kind{_describe_unknown_fields(parsed)}")
 

@@ -20,6 +20,7 @@ from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership_change import Change
 from raftlog.core.message import AppendRequest, Message, VoteRequest
+from raftlog.core.placement import NodeReport, ReportRequest
 from raftlog.core.raft import Raft
 from raftlog.core.ready import ChangeProposal, Ready, TransferAnswer
 from raftlog.core.versions import LEVEL
@@ -130,7 +131,7 @@ class ObservedNode(Node):
         observer.observe()  # a write that ends meanwhile may commit entries, which an archiver then copies
 
     def send(self, frame: Frame, to: NodeId) -> bool:
-        if not self._silent and not isinstance(frame, Pulses | GroupList):
+        if not self._silent and not isinstance(frame, Pulses | GroupList | ReportRequest | NodeReport):
             if isinstance(frame, Forward | ForwardReply):
                 self._context.trace.sending(_FORWARDS[type(frame)], frame)
             else:

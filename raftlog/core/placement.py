@@ -1,0 +1,146 @@
+"""`Placement`, the record of which nodes store a group, and the reports from which placements are decided.
+
+A group without a placement is on every node. A placed group moves in three steps:
+
+1. Group 0 commits new `wanted` nodes. A new node creates an empty replica.
+2. The group's leader changes the membership to those nodes, adding before it removes, and reports the result.
+3. Group 0 commits that the move has finished. Only now do the other nodes delete their replicas.
+
+A node may later get the same group again, and has then forgotten its votes and its log. Peers with an outdated
+membership would still count that node, and could form a second majority with it. Two rules prevent this:
+
+- `Placement.floor` is the tombstone of all deleted replicas. A new replica starts in the floor's term, so it rejects
+  earlier leaders. No replica whose log ends before the floor gets its vote, not even the new replica itself.
+- A node gets a group only after it has reported that its stored list has the group's latest placement. The old replica
+  is gone by then, so it cannot acknowledge entries in place of the new replica.
+"""
+
+from collections.abc import Collection
+
+import msgspec
+
+from raftlog.core.ids import NOTHING, EntryId, GroupId, Micros, NodeId
+
+DEFAULT_REPLICAS = 3
+
+
+class Holder(msgspec.Struct, frozen=True, array_like=True, order=True):
+    """A node that stores a replica of a placed group."""
+
+    node: NodeId
+    since: int
+    """The `GroupList.changes` that created the replica. Earlier records in the log belong to a deleted replica."""
+
+
+class Placement(msgspec.Struct, frozen=True, kw_only=True):
+    """The nodes of one group.
+
+    Invariants: all tuples are sorted; `holders` includes `nodes` and `wanted`; `wanted` is not empty.
+    """
+
+    replicas: int
+    """The number of replicas that the group should have."""
+    nodes: tuple[NodeId, ...]
+    """The voters when the last move finished."""
+    wanted: tuple[NodeId, ...]
+    holders: tuple[Holder, ...]
+    leader: NodeId
+    """The preferred leader."""
+    epoch: int
+    """The `GroupList.changes` that last changed `wanted` or `holders`."""
+    floor: EntryId = NOTHING
+    """A committed entry that follows the removal of every deleted replica."""
+
+    @classmethod
+    def on(cls, nodes: Collection[NodeId], *, replicas: int, leader: NodeId, epoch: int) -> "Placement":
+        """Return the placement of a group that begins on these nodes."""
+        ids = tuple(sorted(nodes))
+        holders = tuple(Holder(node, epoch) for node in ids)
+        return cls(replicas=replicas, nodes=ids, wanted=ids, holders=holders, leader=leader, epoch=epoch)
+
+    @property
+    def is_moving(self) -> bool:
+        return self.wanted != self.nodes or len(self.holders) > len(self.wanted)
+
+    @property
+    def incoming(self) -> tuple[NodeId, ...]:
+        """The nodes that are receiving a replica."""
+        return tuple(node for node in self.wanted if node not in self.nodes)
+
+    @property
+    def outgoing(self) -> tuple[NodeId, ...]:
+        """The nodes that delete their replica when the move has finished."""
+        return tuple(holder.node for holder in self.holders if holder.node not in self.wanted)
+
+    def since(self, node: NodeId) -> int | None:
+        """Return the `Holder.since` of a node's replica, or None if the node has no replica."""
+        return next((holder.since for holder in self.holders if holder.node == node), None)
+
+    def moved_to(self, wanted: Collection[NodeId], epoch: int) -> "Placement":
+        """Return the placement with other wanted nodes. This also redirects or cancels a move in progress."""
+        added = (Holder(node, epoch) for node in wanted if self.since(node) is None)
+        holders = tuple(sorted((*self.holders, *added)))
+        return msgspec.structs.replace(self, wanted=tuple(sorted(wanted)), holders=holders, epoch=epoch)
+
+    def finished(self, floor: EntryId, epoch: int) -> "Placement":
+        """Return the placement once the wanted nodes are the group's only members, as of the entry `floor`."""
+        holders = tuple(holder for holder in self.holders if holder.node in self.wanted)
+        return msgspec.structs.replace(self, nodes=self.wanted, holders=holders, floor=floor, epoch=epoch)
+
+
+class PlacementPolicy(msgspec.Struct, frozen=True, kw_only=True):
+    """The operators' settings for moving replicas."""
+
+    paused: bool = False
+    """Whether no new move starts, not even a repair."""
+    repair_after: Micros = 300_000_000
+    """How long a node must be silent before its replicas are rebuilt elsewhere."""
+    draining: tuple[NodeId, ...] = ()
+    """The members that should store no placed group."""
+
+
+class PlacementChange(msgspec.Struct, frozen=True, kw_only=True):
+    """An operator's change of placement. Fields with their default change nothing."""
+
+    paused: bool | None = None
+    repair_after: Micros = 0
+    drain: tuple[NodeId, ...] = ()
+    undrain: tuple[NodeId, ...] = ()
+    machine: str = ""
+    """The state machine whose number of replicas changes to `replicas`."""
+    replicas: int = 0
+    dry_run: bool = False
+
+
+class ReportRequest(msgspec.Struct, frozen=True):
+    """A request for a peer's `NodeReport`."""
+
+
+class FinishedMove(msgspec.Struct, frozen=True):
+    """A leader's confirmation that its group has exactly the nodes that were wanted at `epoch`."""
+
+    epoch: int
+    floor: EntryId
+
+
+class ReplicaReport(msgspec.Struct, frozen=True):
+    """The state of one replica of a placed group."""
+
+    group: GroupId
+    size: int
+    """The bytes of the newest snapshot, or of its received part, and of the entries applied since."""
+    has_leader: bool
+    finished: FinishedMove | None = None
+
+
+class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
+    """What the placer needs to know of a node. A late or repeated report is harmless."""
+
+    zone: str
+    """The node's failure domain. If empty, the host of its peer address is used."""
+    list_changes: int
+    """The `GroupList.changes` of the list that the node has stored."""
+    can_receive: bool
+    """False if the node's disk is full, or if it cannot run a state machine."""
+    free_bytes: int | None = None
+    replicas: tuple[ReplicaReport, ...] = ()

@@ -1,0 +1,75 @@
+"""`PlacementFollower`: changes a placed group's membership to its wanted nodes, and confirms the result."""
+
+from collections.abc import Callable
+from functools import partial
+
+from raftlog.core.group_list import GroupList
+from raftlog.core.ids import EntryId, Micros
+from raftlog.core.membership import Membership
+from raftlog.core.placement import FinishedMove, Placement
+from raftlog.machine.result import Result
+from raftlog.node.membership_sync import MembershipFollower
+from raftlog.node.replica import Replica
+from raftlog.transport.client.consistency import Level
+
+
+class PlacementFollower(MembershipFollower):
+    """Makes the wanted nodes the only members of a placed group, while this node leads the group.
+
+    Nodes delete replicas because of `finished`, so no leader may step towards an earlier placement afterwards. A
+    leader therefore confirms its leadership after it has learned the placement. Every later leader reads group 0
+    within its own term before it proposes a change, and so knows that placement too.
+    """
+
+    def __init__(self, replica: Replica, first: Replica, latest_list: Callable[[], GroupList]) -> None:
+        super().__init__(replica, first)
+        self._latest_list = latest_list
+        self._confirming = False
+        self.finished: FinishedMove | None = None
+
+    def follow(self, now: Micros) -> None:
+        """Start the next step of a move, or confirm that the move has finished."""
+        super().follow(now)
+        if not self._confirming and (placement := self._reached_placement()) is not None:
+            self._confirming = True
+            on_read = partial(self._on_confirmed, placement, self._replica.raft.leadership)
+            self._replica.read(Level.LINEARIZABLE, on_read)
+            self._replica.context.schedule_run()
+
+    @property
+    def _wanted(self) -> Membership:
+        own, cluster = self._replica.membership, super()._wanted
+        if (placement := self._latest_list().placement_of(self._replica.group)) is None:
+            return own  # the group was removed
+        # A former member of the cluster stays until the placer has chosen its successor.
+        members = [
+            member for node in placement.wanted if (member := cluster.member(node) or own.member(node))
+        ]
+        return Membership.of_voters(members) if len(members) == len(placement.wanted) else own
+
+    @property
+    def _may_skip_read(self) -> bool:
+        """Whether this node is the only voter, so that no other node can have confirmed a later placement."""
+        return self._replica.raft.state.only_voter
+
+    def _reached_placement(self) -> Placement | None:
+        """Return the placement if this leader has committed its membership, and has not confirmed that yet."""
+        raft, group = self._replica.raft, self._replica.group
+        placement = self._replica.context.wal.listed.placement_of(group) if raft.leads else None
+        if (
+            placement is None
+            or not placement.is_moving
+            or (self.finished and self.finished.epoch == placement.epoch)
+        ):
+            return None
+        newest = raft.state.memberships[-1]
+        is_reached = newest.membership.ids == newest.membership.voters == placement.wanted
+        is_committed = newest.index <= raft.state.committed and not newest.membership.joint
+        # The match index of a departing member must not carry over to a new replica on the same node.
+        return placement if is_reached and is_committed and not raft.role.departing_members else None
+
+    def _on_confirmed(self, placement: Placement, leadership: object, rejection: Result | None) -> None:
+        self._confirming, raft = False, self._replica.raft
+        if rejection is None and raft.leadership is leadership and self._reached_placement() == placement:
+            # A leader serves reads only after it has committed an entry of its own term.
+            self.finished = FinishedMove(placement.epoch, EntryId(raft.state.term, raft.state.committed))

@@ -1,0 +1,367 @@
+"""`Placer`: collects the nodes' reports, and commits the planner's decisions to group 0.
+
+Only the leader of group 0 moves replicas. Each decision is a compare-and-swap on the group list, so a deposed leader's
+decision has no effect, and the next leader finds every move in the list. Without placed groups nothing is polled.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from raftlog.core.group_list import MAX_GROUPS, MAX_SHARDS, GroupList
+from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
+from raftlog.core.membership import Member, Membership
+from raftlog.core.placement import (
+    DEFAULT_REPLICAS,
+    NodeReport,
+    Placement,
+    PlacementChange,
+    PlacementPolicy,
+    ReplicaReport,
+    ReportRequest,
+)
+from raftlog.machine.calls import CallError, CallFailed, decode_result, encode_call
+from raftlog.machine.groups import Groups, MachineNotChanged, NewGroup
+from raftlog.machine.result import Refusal
+from raftlog.machine.state_machine import StateMachine
+from raftlog.node.group_manager import GroupHost, GroupManager, NewMachine
+from raftlog.node.membership_sync import MembershipFollower
+from raftlog.node.placement.follower import PlacementFollower
+from raftlog.node.placement.planner import (
+    ClusterState,
+    Health,
+    Move,
+    NodeState,
+    Reason,
+    choose_leaders,
+    place_new_groups,
+    plan_moves,
+    start_moves,
+)
+from raftlog.node.placement.status import PlacementStatus, placement_status
+from raftlog.node.replica import Replica
+from raftlog.transport.peer.connection_log import OnEvent
+
+SILENT_TIMEOUTS = 3
+"""Election timeouts without a report after which a node counts as silent."""
+SETTLE_TIMEOUTS = 5
+"""Election timeouts for which the responsive members must stay the same before replicas are balanced.
+
+Nodes often join together, and a replica should not move to the first of them and then on to the second.
+"""
+
+
+class Placer:
+    """Reports this node's state to peers, serves operators, and moves replicas while this node leads group 0."""
+
+    def __init__(
+        self,
+        node: GroupHost,
+        machines: GroupManager,
+        replicas: Mapping[GroupId, Replica],
+        followers: Mapping[GroupId, MembershipFollower],
+        *,
+        zone: str,
+        free_bytes: Callable[[], int | None],
+        on_event: OnEvent,
+    ) -> None:
+        self._node = node
+        self._machines = machines
+        self._replicas = replicas
+        self._followers = followers
+        self._zone = zone
+        self._free_bytes = free_bytes
+        self._on_event = on_event
+        self._raft = replicas[META_GROUP].raft
+        self._timeout = self._raft.state.settings.election_timeout
+        self._reports: dict[NodeId, NodeReport] = {}
+        self._silence: dict[NodeId, Micros] = {}
+        """How long each member has ignored polls. A new leader counts from zero."""
+        self._responsive: tuple[set[NodeId], Micros] = set(), 0
+        """The responsive members, and the time of their last change."""
+        self._is_running = False
+        self.status: PlacementStatus | None = None
+        """The result of the last round, if this node leads group 0 and the cluster uses placement."""
+
+    # -- reports
+
+    def receive(self, peer: NodeId, frame: ReportRequest | NodeReport) -> None:
+        if isinstance(frame, ReportRequest):
+            self._node.send(self._own_report(), peer)
+        else:
+            self._reports[peer], self._silence[peer] = frame, 0
+
+    def _own_report(self) -> NodeReport:
+        stored, reports = self._node.wal.listed, []
+        for group, follower in self._followers.items():
+            if isinstance(follower, PlacementFollower):
+                replica, placement = self._replicas[group], stored.placement_of(group)
+                is_moving = placement is not None and placement.is_moving
+                finished = follower.finished if is_moving else None
+                reports.append(ReplicaReport(group, replica.size, replica.raft.leader is not None, finished))
+                # An idle leader would take its next step only with its next full heartbeat.
+                if is_moving:
+                    replica.context.schedule_full_run()
+        return NodeReport(
+            zone=self._zone,
+            list_changes=stored.changes,
+            can_receive=not self._node.wal.full and self._machines.can_run_placed,
+            free_bytes=self._free_bytes(),
+            replicas=tuple(reports),
+        )
+
+    @property
+    def _members(self) -> tuple[Member, ...]:
+        state = self._raft.state
+        return state.membership_at(state.committed).membership.members
+
+    def _request_reports(self) -> None:
+        for member in self._members:
+            if member.id == self._raft.state.node:
+                self.receive(member.id, self._own_report())
+            else:
+                self._node.send(ReportRequest(), member.id)
+
+    async def _collect_reports(self) -> None:
+        """Wait until every member has reported, or counts as silent."""
+        if self.status is None:
+            self._reports.clear()
+            self._silence.clear()
+        pause, limit = self._timeout // 10, SILENT_TIMEOUTS * self._timeout
+        while missing := [
+            member.id
+            for member in self._members
+            if member.id not in self._reports and self._silence.get(member.id, 0) <= limit
+        ]:
+            for node in missing:
+                self._silence[node] = self._silence.get(node, 0) + pause
+            self._request_reports()
+            await asyncio.sleep(pause / 1e6)
+
+    def _cluster_state(self, listed: GroupList) -> ClusterState:
+        nodes = {member.id: self._node_state(member, listed.policy) for member in self._members}
+        sizes: dict[GroupId, int] = {}
+        led: set[GroupId] = set()
+        for node in nodes.values():
+            for replica in self._reports[node.id].replicas if node.health is Health.UP else ():
+                sizes[replica.group] = max(replica.size, sizes.get(replica.group, 0))
+                if replica.has_leader:
+                    led.add(replica.group)
+        return ClusterState(listed, nodes, sizes, frozenset(led))
+
+    def _node_state(self, member: Member, policy: PlacementPolicy) -> NodeState:
+        report, silence = self._reports.get(member.id), self._silence.get(member.id, 0)
+        if silence > SILENT_TIMEOUTS * self._timeout:
+            health = Health.DEAD if silence >= policy.repair_after else Health.SILENT
+        else:
+            health = Health.SILENT if report is None else Health.UP
+        report = report or NodeReport(zone="", list_changes=0, can_receive=True)
+        return NodeState(
+            id=member.id,
+            name=member.name,
+            zone=report.zone or member.peer_address.rpartition(":")[0],
+            health=health,
+            # A node that awaits promotion may have the address of the member that it replaces.
+            can_receive=report.can_receive and member.replaces is None,
+            free_bytes=report.free_bytes,
+            list_changes=report.list_changes,
+        )
+
+    # -- moving replicas
+
+    def start_if_needed(self) -> None:
+        """Start moving replicas in the background, if this node leads group 0 of a cluster that uses placement."""
+        if self._machines.listed.cluster and self._raft.leads and not self._is_running:
+            self._is_running = True
+            self._node.start_background(self._run())
+
+    async def _run(self) -> None:
+        try:
+            await self._collect_reports()
+            while self._raft.leads:
+                with suppress(CallError):
+                    await self._run_round()
+                is_busy = (
+                    self.status is None
+                    or self.status.moving
+                    or (self.status.planned and not self.status.paused)
+                )
+                pause = self._timeout // 5 if is_busy else self._timeout
+                # Count polls rather than elapsed time, or a leader that was suspended would declare all nodes dead.
+                self._silence = {
+                    member.id: self._silence.get(member.id, 0) + pause for member in self._members
+                }
+                self._reports = {
+                    node: report for node, report in self._reports.items() if node in self._silence
+                }
+                self._request_reports()
+                await asyncio.sleep(pause / 1e6)
+        finally:
+            self._is_running, self.status = False, None
+
+    async def _run_round(self) -> None:
+        """Record finished moves, or else start the next moves."""
+        listed = await self._machines.changeable_list()
+        if finished := self._finished_moves(listed):
+            await self._commit(listed, listed.policy, finished)
+            listed = self._machines.listed
+        cluster, now = self._cluster_state(listed), self._node.clock.monotonic()
+        if (responsive := set(filter(cluster.is_up, cluster.nodes))) != self._responsive[0]:
+            self._responsive = responsive, now
+        is_settled = now - self._responsive[1] >= SETTLE_TIMEOUTS * self._timeout
+        plan, placements = await self._node.offload.run(partial(_decide, cluster, is_settled=is_settled))
+        self.status = placement_status(cluster, plan, self._reports, self._silence)
+        draining = tuple(node for node in listed.policy.draining if node in cluster.nodes)
+        if placements or draining != listed.policy.draining:
+            await self._commit(listed, replace(listed.policy, draining=draining), placements)
+
+    def _finished_moves(self, listed: GroupList) -> dict[GroupId, Placement]:
+        return {
+            replica.group: placement.finished(replica.finished.floor, listed.changes + 1)
+            for report in self._reports.values()
+            for replica in report.replicas
+            if replica.finished is not None
+            and (placement := listed.placement_of(replica.group)) is not None
+            and placement.epoch == replica.finished.epoch
+        }
+
+    async def _commit(
+        self, listed: GroupList, policy: PlacementPolicy, placements: Mapping[GroupId, Placement]
+    ) -> None:
+        """Commit a change of `listed`. Raises CallFailed if the list has changed meanwhile."""
+        rows = sorted(placements.items())
+        body = encode_call(Groups.place, listed.changes, self._node.cluster_id, policy, rows)
+        (result,) = await self._machines.propose(body)
+        if not decode_result(Groups.place, result):
+            raise CallFailed("place", Refusal("the placement has changed meanwhile: try again"))
+        names = {member.id: member.name for member in self._members}
+        for group, placement in rows:
+            if placement.epoch > listed.changes:
+                nodes = ", ".join(sorted(names.get(node, f"{node:016x}") for node in placement.wanted))
+                verb = "is moving" if placement.is_moving else "has moved"
+                self._on_event(f"{listed.name_of(group)} {verb} to {nodes}", {"group": group})
+
+    # -- for operators, at any node
+
+    async def add(
+        self, name: str, spec: str, machine: type[StateMachine], *, shards: int = 0, replicas: int = 0
+    ) -> GroupId:
+        """Add a placed state machine, and return its first group. The call is idempotent.
+
+        Args:
+            shards: the number of shards, or 0 for a state machine that is not sharded.
+            replicas: the number of nodes for each group. The default is 3, or all nodes of a smaller cluster.
+
+        Raises:
+            MachineNotChanged: the state machine cannot be added.
+            CallFailed, CallUnknown: the command failed, or its outcome is unknown. Retrying is safe.
+        """
+        if not 0 <= shards <= MAX_SHARDS:
+            raise MachineNotChanged(f"a state machine can have 1 to {MAX_SHARDS:,} shards, not {shards:,}")
+        listed = await self._prepare_change()
+        (template,) = await self._machines.initial_memberships([NewMachine(name, spec, machine)])
+        cluster = self._cluster_state(listed)
+        cluster = replace(cluster, nodes={node: cluster.nodes[node] for node in template.ids})
+        groups: list[NewGroup] = []
+        if not listed.groups_of(name):
+            usable = len(cluster.nodes.keys() - listed.policy.draining)
+            replicas = replicas or max(min(DEFAULT_REPLICAS, usable), 1)
+            _check_capacity(cluster, replicas, added=replicas * (shards or 1))
+            chosen = await self._node.offload.run(
+                partial(place_new_groups, cluster, name, shards or 1, replicas)
+            )
+            for nodes, leader in chosen:
+                voters = Membership.of_voters([member for member in template.members if member.id in nodes])
+                membership = replace(voters, versions=template.versions, restored_at=template.restored_at)
+                groups.append(NewGroup(membership, leader))
+        first, own = self._machines.first_machine, self._node.cluster_id
+        body = encode_call(Groups.add_placed, name, spec, machine.name, shards, replicas, groups, first, own)
+        (result,) = await self._machines.propose(body)
+        return GroupId(decode_result(Groups.add_placed, result))
+
+    async def change(self, change: PlacementChange) -> PlacementStatus:
+        """Make a change unless it is a dry run, and return the plan that results. Raises like `add`.
+
+        Only the leader of group 0 knows which nodes are dead, so other nodes plan no repairs.
+        """
+        listed = await self._prepare_change()
+        policy = PlacementPolicy(
+            paused=listed.policy.paused if change.paused is None else change.paused,
+            repair_after=change.repair_after or listed.policy.repair_after,
+            draining=tuple(sorted({*listed.policy.draining, *change.drain} - set(change.undrain))),
+        )
+        placements = {
+            group.id: replace(group.placement, replicas=change.replicas)
+            for group in listed.groups_of(change.machine)
+            if group.placement is not None
+        }
+        cluster = self._cluster_state(listed.with_placements(placements, policy))
+        if change.machine and not placements:
+            raise MachineNotChanged(
+                f"the cluster has no placed state machine {change.machine!r}: only a state machine that was added with "
+                "--replicas or --shards has a number of replicas"
+            )
+        if change.machine:
+            _check_capacity(cluster, change.replicas)
+        if change.drain:
+            _check_drain(cluster)
+        if (placements or policy != listed.policy) and not change.dry_run:
+            await self._commit(listed, policy, placements)
+        plan = await self._node.offload.run(partial(plan_moves, cluster))
+        return placement_status(cluster, plan, self._reports, self._silence)
+
+    async def _prepare_change(self) -> GroupList:
+        await self._machines.changeable_list()
+        if problem := self._raft.state.membership.versions.why_no_placement():
+            raise MachineNotChanged(problem)
+        await self._collect_reports()
+        return self._machines.listed
+
+
+def _decide(cluster: ClusterState, *, is_settled: bool) -> tuple[list[Move], dict[GroupId, Placement]]:
+    """Return the whole plan, and the placements that change now."""
+    listed, plan = cluster.listed, plan_moves(cluster)
+    if listed.policy.paused:
+        return plan, {}
+    due = [move for move in plan if is_settled or move.reason not in (Reason.ZONES, Reason.BALANCE)]
+    current = listed.placements
+    changed = {
+        group: current[group].moved_to(wanted, listed.changes + 1)
+        for group, wanted in (start_moves(cluster, due) if due else {}).items()
+    }
+    is_idle = not plan and not any(placement.is_moving for placement in current.values())
+    leaders = choose_leaders(
+        replace(cluster, listed=listed.with_placements(changed, listed.policy)), balance=is_idle
+    )
+    for group, leader in leaders.items():
+        if leader != current[group].leader:
+            changed[group] = replace(changed.get(group, current[group]), leader=leader)
+    return plan, changed
+
+
+def _check_capacity(cluster: ClusterState, replicas: int, added: int = 0) -> None:
+    usable = len(cluster.nodes.keys() - cluster.listed.policy.draining)
+    if not 1 <= replicas <= usable:
+        raise MachineNotChanged(
+            f"the cluster has {usable} nodes that can store replicas, so a state machine cannot have {replicas} "
+            "replicas: choose another number, or add nodes first"
+        )
+    total = added + sum(placement.replicas for placement in cluster.listed.placements.values())
+    if total > MAX_GROUPS * usable:
+        raise MachineNotChanged(
+            f"{total:,} replicas on {usable} nodes are over the limit of {MAX_GROUPS} per node: use fewer shards, or "
+            "add nodes first"
+        )
+
+
+def _check_drain(cluster: ClusterState) -> None:
+    usable = len(cluster.nodes.keys() - cluster.listed.policy.draining)
+    for group in cluster.listed.groups:
+        if group.placement is not None and group.placement.replicas > usable:
+            raise MachineNotChanged(
+                f"{group.machine_name} has {group.placement.replicas} replicas, and only {usable} nodes would remain: "
+                f"add a node first, or lower the number with `raftlog placement replicas {group.machine_name} N`"
+            )

@@ -1,0 +1,424 @@
+"""Plans where replicas and leaders should be. All functions are pure.
+
+Replicas are balanced by count, first within each state machine and then in total. Every optional move strictly
+improves the spread over zones, or else the balance, and moves in progress count as done. So planning cannot loop.
+"""
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from enum import StrEnum
+from itertools import permutations
+
+import msgspec
+
+from raftlog.core.group_list import GroupList
+from raftlog.core.ids import GroupId, NodeId
+from raftlog.core.placement import Placement
+
+MIN_FREE_BYTES = 256 << 20
+"""The disk space that must remain on a node after it has received a replica and taken a snapshot of it."""
+
+
+class Health(StrEnum):
+    UP = "up"
+    SILENT = "silent"
+    """The node does not respond, and may be restarting."""
+    DEAD = "dead"
+    """The node has been silent for `PlacementPolicy.repair_after`."""
+
+
+class Reason(StrEnum):
+    """Why a replica moves, from the most urgent reason to the least."""
+
+    CANCEL = "cancel"
+    REPAIR = "repair"
+    DRAIN = "drain"
+    SURPLUS = "surplus"
+    ZONES = "zones"
+    BALANCE = "balance"
+
+
+class NodeState(msgspec.Struct, frozen=True, kw_only=True):
+    """A member of the cluster. `NodeReport` explains the reported fields."""
+
+    id: NodeId
+    name: str
+    zone: str
+    health: Health = Health.UP
+    can_receive: bool = True
+    free_bytes: int | None = None
+    list_changes: int = 0
+
+
+class ClusterState(msgspec.Struct, frozen=True):
+    """The planner's input."""
+
+    listed: GroupList
+    nodes: Mapping[NodeId, NodeState]
+    sizes: Mapping[GroupId, int] = {}
+    """The bytes of each group's largest replica."""
+    led: frozenset[GroupId] = frozenset()
+    """The groups that are known to have a leader."""
+
+    def is_up(self, node: NodeId) -> bool:
+        return node in self.nodes and self.nodes[node].health is Health.UP
+
+    def holders_with(self, *healths: Health) -> list[NodeState]:
+        """Return the members with such a health that should store a replica."""
+        wanted = {node for placement in self.listed.placements.values() for node in placement.wanted}
+        return [node for node in self.nodes.values() if node.health in healths and node.id in wanted]
+
+    @property
+    def has_mass_outage(self) -> bool:
+        """Whether a third of the nodes, and at least two, are down. Repairs could then overload the other nodes."""
+        down = len(self.holders_with(Health.SILENT, Health.DEAD))
+        return down >= 2 and 2 * down >= sum(map(self.is_up, self.nodes))
+
+
+class Move(msgspec.Struct, frozen=True):
+    """A replica that moves. Without a source a replica is added, and without a target a replica is removed."""
+
+    group: GroupId
+    source: NodeId | None
+    target: NodeId | None
+    reason: Reason
+
+
+def plan_moves(cluster: ClusterState) -> list[Move]:
+    """Return all moves that should follow the moves in progress, the most urgent first."""
+    layout = _Layout(cluster)
+    phases = [layout.cancellations(), layout.repairs(), layout.drains()]
+    # A silent node may be restarting, and an optional move might have to be undone when the node returns.
+    if not (cluster.holders_with(Health.SILENT) or cluster.has_mass_outage):
+        phases += [layout.surplus(), layout.zone_moves(), layout.balancing_moves()]
+    moves = []
+    for phase in phases:
+        for move in phase:  # the generator sees the effect of each move before it chooses the next
+            layout.apply(move)
+            moves.append(move)
+    return moves
+
+
+def start_moves(cluster: ClusterState, plan: Sequence[Move]) -> dict[GroupId, set[NodeId]]:
+    """Choose the planned moves that can start now, and return the new wanted nodes of their groups.
+
+    A node receives one replica at a time.
+    """
+    layout = _Layout(cluster)
+    # A move without a quorum copies nothing, and must not block its target forever.
+    receiving = {
+        node
+        for group, placement in layout.placements.items()
+        if group in cluster.led or 2 * sum(map(cluster.is_up, placement.nodes)) > len(placement.nodes)
+        for node in placement.incoming
+    }
+    started: dict[GroupId, set[NodeId]] = {}
+    seen: set[GroupId] = set()
+    for move in plan:
+        placement, is_first = layout.placements[move.group], move.group not in seen
+        seen.add(move.group)
+        if not is_first or (placement.is_moving and move.reason not in (Reason.CANCEL, Reason.REPAIR)):
+            continue
+        if move.reason is Reason.BALANCE and not layout.improves_balance(move):
+            continue  # the move depends on an earlier move that has to wait
+        if move.target is not None and move.target not in placement.nodes:
+            # With an older list, the target may still run a replica that it is about to delete.
+            if move.target in receiving or cluster.nodes[move.target].list_changes < placement.epoch:
+                continue
+            receiving.add(move.target)
+        layout.apply(move)
+        wanted = layout.wanted[move.group]
+        # Former members all leave at once: a successor cannot join beside a node with the same address.
+        started[move.group] = wanted & cluster.nodes.keys() if move.reason is Reason.REPAIR else wanted
+    return started
+
+
+def place_new_groups(
+    cluster: ClusterState, machine: str, groups: int, replicas: int
+) -> list[tuple[set[NodeId], NodeId]]:
+    """Return the nodes and the preferred leader for each group of a new state machine.
+
+    Silent nodes are used only if there are too few others. At least `replicas` members must not be draining.
+    """
+    layout = _Layout(cluster)
+    new = [GroupId(cluster.listed.next_id + number) for number in range(groups)]
+    members = [node for node in cluster.nodes if node not in cluster.listed.policy.draining]
+    for group in new:
+        layout.machines[group], layout.wanted[group] = machine, set()
+        for _ in range(replicas):
+            target = layout.best_target(group, None) or layout.best_of(members, group, None)
+            layout.apply(Move(group, None, target, Reason.REPAIR))
+    while (move := layout.best_balancing_move(machine)) is not None:
+        layout.apply(move)
+    leaders = _choose_leaders(layout, [machine])
+    return [(layout.wanted[group], leaders[group]) for group in new]
+
+
+def choose_leaders(cluster: ClusterState, *, balance: bool) -> dict[GroupId, NodeId]:
+    """Return each placed group's preferred leader. Without `balance`, only dead and leaving leaders are replaced."""
+    layout = _Layout(cluster)
+    return _choose_leaders(layout, sorted(set(layout.machines.values())) if balance else [])
+
+
+class _Load:
+    """The groups that each node stores, or leads."""
+
+    def __init__(self) -> None:
+        self.groups: defaultdict[tuple[str, NodeId], set[GroupId]] = defaultdict(set)
+        self._totals: Counter[NodeId] = Counter()
+
+    def move(self, machine: str, group: GroupId, source: NodeId | None, target: NodeId | None) -> None:
+        if source is not None:
+            self.groups[machine, source].remove(group)
+            self._totals[source] -= 1
+        if target is not None:
+            self.groups[machine, target].add(group)
+            self._totals[target] += 1
+
+    def of(self, machine: str, node: NodeId) -> tuple[int, int]:
+        """Return how many groups a node has of one state machine, and in total."""
+        return len(self.groups[machine, node]), self._totals[node]
+
+    def gap(self, machine: str, source: NodeId, target: NodeId) -> tuple[int, int]:
+        high, low = self.of(machine, source), self.of(machine, target)
+        return high[0] - low[0], high[1] - low[1]
+
+    def improves(self, machine: str, source: NodeId, target: NodeId) -> bool:
+        """Return whether moving a group strictly improves the balance. With a gap of 1, the nodes only swap counts."""
+        return self.gap(machine, source, target) > (1, 1)
+
+
+class _Layout:
+    """The wanted nodes of all groups, as planned so far. Each generator expects its moves to be applied at once."""
+
+    def __init__(self, cluster: ClusterState) -> None:
+        self.cluster = cluster
+        self.placements = cluster.listed.placements
+        self.machines = {group.id: group.machine_name for group in cluster.listed.groups if group.placement}
+        self.wanted: dict[GroupId, set[NodeId]] = {}
+        self._nodes = cluster.nodes
+        self._draining = cluster.listed.policy.draining
+        self._load = _Load()
+        self._shared: Counter[tuple[NodeId, ...]] = Counter()
+        """For each pair of nodes, the number of groups that both store."""
+        self._incoming_bytes: Counter[NodeId] = Counter()
+        self._moved = {group for group, placement in self.placements.items() if placement.is_moving}
+        for group, placement in self.placements.items():
+            self.wanted[group] = set(placement.wanted)
+            self._shared.update(permutations(placement.wanted, 2))
+            for node in placement.wanted:
+                self._load.move(self.machines[group], group, None, node)
+            for node in placement.incoming:
+                self._incoming_bytes[node] += cluster.sizes.get(group, 0)
+        self._up = sorted(filter(cluster.is_up, self._nodes), key=lambda node: self._nodes[node].name)
+        self._targets = [node for node in self._up if self._can_keep(node)]
+        self._without_quorum = {
+            group for group, placement in self.placements.items() if self._lacks_quorum(placement)
+        }
+        self._movable = [group for group in self.placements if group not in self._without_quorum]
+
+    def apply(self, move: Move) -> None:
+        wanted = self.wanted[move.group]
+        self._shared.subtract(permutations(wanted, 2))
+        if move.source is not None:
+            wanted.remove(move.source)
+        if move.target is not None:
+            wanted.add(move.target)
+            self._incoming_bytes[move.target] += self.cluster.sizes.get(move.group, 0)
+        self._shared.update(permutations(wanted, 2))
+        self._load.move(self.machines[move.group], move.group, move.source, move.target)
+        self._moved.add(move.group)
+
+    # -- the phases of a plan
+
+    def cancellations(self) -> Iterator[Move]:
+        """Undo each move whose target cannot keep its replica."""
+        for group, placement in self.placements.items():
+            for node in placement.incoming:
+                if not self._can_keep(node):
+                    origin = min(set(placement.nodes) - self.wanted[group], default=None)
+                    yield Move(group, node, origin, Reason.CANCEL)
+
+    def repairs(self) -> Iterator[Move]:
+        """Replace the replicas of former members and dead nodes, and add missing replicas."""
+        dead = {node.id for node in self._nodes.values() if node.health is Health.DEAD}
+        if self.cluster.has_mass_outage:
+            dead.clear()
+        for group in self._movable:
+            wanted, replicas = self.wanted[group], self.placements[group].replicas
+            for node in sorted(node for node in wanted if node in dead or node not in self._nodes):
+                target = None if len(wanted) > replicas else self.best_target(group, node)
+                # A dead member may return, so it stays until it is replaced.
+                may_drop = (node not in dead or len(wanted) > replicas) and any(
+                    map(self.cluster.is_up, wanted)
+                )
+                if target is not None or may_drop:
+                    yield Move(group, node, target, Reason.REPAIR)
+            while len(wanted) < replicas and (target := self.best_target(group, None)) is not None:
+                yield Move(group, None, target, Reason.REPAIR)
+
+    def drains(self) -> Iterator[Move]:
+        for group in self._movable:
+            for node in sorted(self.wanted[group].intersection(self._draining)):
+                if len(self.wanted[group]) > self.placements[group].replicas:
+                    yield Move(group, node, None, Reason.DRAIN)
+                elif (target := self.best_target(group, node)) is not None:
+                    yield Move(group, node, target, Reason.DRAIN)
+
+    def surplus(self) -> Iterator[Move]:
+        for group in self._movable:
+            while len(self.wanted[group]) > self.placements[group].replicas:
+                yield Move(group, self._worst_node(group), None, Reason.SURPLUS)
+
+    def zone_moves(self) -> Iterator[Move]:
+        zones = {self._nodes[node].zone for node in self._targets}
+        for group in self._movable if len(zones) > 1 else ():
+            while crowding := self._crowding(group, source := self._worst_node(group), source):
+                target = self.best_target(group, source)
+                if target is None or self._crowding(group, source, target) >= crowding:
+                    break
+                yield Move(group, source, target, Reason.ZONES)
+
+    def balancing_moves(self) -> Iterator[Move]:
+        machines = sorted(set(self.machines.values()))
+        while moves := [move for move in map(self.best_balancing_move, machines) if move is not None]:
+            yield max(moves, key=lambda move: self._load.gap(*self._ends(move)))
+
+    # -- choosing nodes
+
+    def best_balancing_move(self, machine: str) -> Move | None:
+        """Return a move from the most loaded node to the least loaded node that zones and disk space allow."""
+        load = self._load
+        sources = [node for node in self._up if load.groups[machine, node]]
+        sources.sort(key=lambda node: load.of(machine, node), reverse=True)
+        allowed: dict[tuple[NodeId, str], list[GroupId]] = {}
+        for target in sorted(self._targets, key=lambda node: load.of(machine, node)):
+            for source in sources:
+                if not load.improves(machine, source, target):
+                    break
+                if (route := (source, self._nodes[target].zone)) not in allowed:
+                    allowed[route] = [
+                        group
+                        for group in load.groups[machine, source] - self._without_quorum
+                        if self._crowding(group, source, target) <= self._crowding(group, source, source)
+                    ]
+                # Prefer a group that does not move otherwise, so that moves can run concurrently.
+                ranked = [
+                    (
+                        source not in self._settled(group),
+                        group in self._moved,
+                        self._overlap(group, source, target),
+                        group,
+                    )
+                    for group in allowed[route]
+                    if target not in self.wanted[group] and self._has_room(target, group)
+                ]
+                if ranked:
+                    return Move(min(ranked)[-1], source, target, Reason.BALANCE)
+        return None
+
+    def improves_balance(self, move: Move) -> bool:
+        return self._load.improves(*self._ends(move))
+
+    def best_target(self, group: GroupId, source: NodeId | None) -> NodeId | None:
+        """Return the best responsive node with room for a replica that replaces the replica on `source`."""
+        return self.best_of([node for node in self._targets if self._has_room(node, group)], group, source)
+
+    def best_of(self, nodes: Collection[NodeId], group: GroupId, source: NodeId | None) -> NodeId | None:
+        candidates = (node for node in nodes if node not in self.wanted[group])
+        return min(candidates, key=lambda node: self._cost(group, source, node), default=None)
+
+    def _worst_node(self, group: GroupId) -> NodeId:
+        return max(sorted(self.wanted[group]), key=lambda node: self._cost(group, node, node))
+
+    def _cost(self, group: GroupId, source: NodeId | None, node: NodeId) -> tuple[int, ...]:
+        load = self._load.of(self.machines[group], node)
+        return self._crowding(group, source, node), *load, self._overlap(group, source, node)
+
+    def _crowding(self, group: GroupId, source: NodeId | None, node: NodeId) -> int:
+        """Return how many of a group's replicas, except the replica on `source`, are in the zone of `node`."""
+        zone = self._zone(node)
+        return sum(other != source and self._zone(other) == zone for other in self.wanted[group])
+
+    def _overlap(self, group: GroupId, source: NodeId | None, node: NodeId) -> int:
+        """Return how many groups `node` shares with a group's other nodes.
+
+        Two nodes with the same groups cannot take over each other's replicas, which costs additional moves.
+        """
+        return sum(self._shared[node, other] for other in self.wanted[group] if other != source)
+
+    def _zone(self, node: NodeId) -> str | None:
+        return self._nodes[node].zone if node in self._nodes else None
+
+    def _settled(self, group: GroupId) -> Collection[NodeId]:
+        return self.placements[group].nodes if group in self.placements else ()
+
+    def _ends(self, move: Move) -> tuple[str, NodeId, NodeId]:
+        assert move.source is not None, f"{move} has no source"
+        assert move.target is not None, f"{move} has no target"
+        return self.machines[move.group], move.source, move.target
+
+    def _can_keep(self, node: NodeId) -> bool:
+        state = self._nodes.get(node)
+        return (
+            state is not None
+            and state.health is not Health.DEAD
+            and state.can_receive
+            and node not in self._draining
+        )
+
+    def _has_room(self, node: NodeId, group: GroupId) -> bool:
+        """Return whether a node can store two snapshots of a group, besides the replicas that it is yet to receive."""
+        needed = 2 * (self._incoming_bytes[node] + self.cluster.sizes.get(group, 0)) + MIN_FREE_BYTES
+        free = self._nodes[node].free_bytes
+        return free is None or free >= needed
+
+    def _lacks_quorum(self, placement: Placement) -> bool:
+        """Return whether half of a group's nodes are down. A former member does not report, and may be running."""
+        down = sum(node in self._nodes and not self.cluster.is_up(node) for node in placement.nodes)
+        return 2 * down >= len(placement.nodes)
+
+
+def _choose_leaders(layout: _Layout, balanced: Sequence[str]) -> dict[GroupId, NodeId]:
+    """Return every group's preferred leader, evenly spread for the state machines in `balanced`."""
+    alive = {node.id for node in layout.cluster.nodes.values() if node.health is not Health.DEAD}
+    candidates = {group: sorted(wanted & alive or wanted) for group, wanted in layout.wanted.items()}
+    leaders = {
+        group: placement.leader
+        for group, placement in layout.placements.items()
+        if placement.leader in candidates[group]
+    }
+    load = _Load()
+    for group, leader in leaders.items():
+        load.move(layout.machines[group], group, None, leader)
+    for group, machine in layout.machines.items():
+        if group not in leaders:
+            _, leaders[group] = min((load.of(machine, node), node) for node in candidates[group])
+            load.move(machine, group, None, leaders[group])
+    for machine in balanced:
+        while path := _augmenting_path(load, machine, sorted(alive), candidates):
+            for group, leader in path:
+                load.move(machine, group, leaders[group], leader)
+                leaders[group] = leader
+    return leaders
+
+
+def _augmenting_path(
+    load: _Load, machine: str, nodes: Sequence[NodeId], candidates: Mapping[GroupId, Sequence[NodeId]]
+) -> list[tuple[GroupId, NodeId]]:
+    """Return a chain of leader changes from a busy node to an idle node, which need not share a group."""
+    visited: set[NodeId] = set()
+    for source in sorted(nodes, key=lambda node: load.of(machine, node), reverse=True):
+        queue: deque[tuple[NodeId, list[tuple[GroupId, NodeId]]]] = deque([(source, [])])
+        while queue:
+            node, path = queue.popleft()
+            if node in visited:
+                continue
+            visited.add(node)
+            if load.improves(machine, source, node):
+                return path
+            for group in sorted(load.groups[machine, node]):
+                queue += (
+                    (other, [*path, (group, other)]) for other in candidates[group] if other not in visited
+                )
+    return []

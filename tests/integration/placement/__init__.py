@@ -1,0 +1,1 @@
+"""Tests of state machines that are sharded, or placed on some of the nodes."""

@@ -1,0 +1,100 @@
+"""Placed and sharded state machines in a `SimulatedCluster`."""
+
+from collections import Counter
+
+from msgspec.structs import replace
+
+from raftlog.admin.members import Members
+from raftlog.core.group_list import GroupList
+from raftlog.core.membership_change import AddLearner
+from raftlog.core.placement import PlacementChange
+from raftlog.core.versions import PLACES_GROUPS
+from raftlog.machine.calls import CallError
+from raftlog.machine.naming import spec_of_class
+from raftlog.node.placement.status import PlacementStatus
+from tests.support.cluster import Host, SimulatedCluster, as_member, current_leader, leader_of
+from tests.support.operator import SimOperator
+from tests.support.polling import until
+
+
+async def add_placed(world: SimulatedCluster, name: str, machine: type, *, shards=0, replicas=3) -> list[int]:
+    """Add a placed state machine, wait until its groups have leaders, and return the groups."""
+    await until(lambda: leader_of(world).node.status().membership.versions.level >= PLACES_GROUPS)
+    first = await _at_leader(
+        world,
+        lambda placer: placer.add(name, spec_of_class(machine), machine, shards=shards, replicas=replicas),
+    )
+    groups = list(range(first, first + (shards or 1)))
+    await until(lambda: all(group_leader(world, group) for group in groups), interval=0.1)
+    return groups
+
+
+async def change_placement(world: SimulatedCluster, **fields) -> PlacementStatus:
+    """Make a `PlacementChange`, such as `drain=(host.id,)`."""
+    return await _at_leader(world, lambda placer: placer.change(PlacementChange(**fields)))
+
+
+async def wait_until_balanced(world: SimulatedCluster, timeout: float = 120.0) -> PlacementStatus:
+    """Wait until a new round of the placer finds no move running or planned."""
+
+    def status() -> PlacementStatus | None:
+        return (leader := current_leader(world)) and leader.node.placer.status
+
+    def balanced() -> PlacementStatus | None:
+        now = status()
+        if now is None or now is earlier or now.moving or now.planned:
+            return None
+        up = {node.id for node in now.nodes if node.health == "up"}
+        members = leader_of(world).node.member_ids(0)
+        running = {host.id for host in world.hosts if host.node and host.id in members}
+        return now if up == running and now.list_changes == group_list(world).changes else None
+
+    earlier = status()
+    return await until(balanced, timeout, what="no move is running or planned", interval=0.1)
+
+
+async def join(world: SimulatedCluster, host: Host) -> None:
+    """Start one of the `non_members`, and make it a voter."""
+    await host.bootstrap(world.membership)
+    await host.start()
+    members = members_of(world)
+    await members.change([AddLearner(replace(as_member(host), promote_when_ready=True))], all_groups=False)
+    await members.until_voter(host.id, patience=60)
+
+
+def members_of(world: SimulatedCluster) -> Members:
+    return Members(SimOperator(world), [as_member(host).client_address for host in world.hosts])
+
+
+def group_list(world: SimulatedCluster) -> GroupList:
+    """Return the newest group list of any running node."""
+    return max(
+        (host.node.machines.listed for host in world.hosts if host.node), key=lambda listed: listed.changes
+    )
+
+
+def hosts_of(world: SimulatedCluster, group: int) -> list[Host]:
+    """Return the hosts that run a replica of the group."""
+    return [host for host in world.hosts if host.node and group in host.node.groups()]
+
+
+def group_leader(world: SimulatedCluster, group: int) -> Host | None:
+    leaders = [host for host in hosts_of(world, group) if host.node.replica(group).raft.leads]
+    return max(leaders, key=lambda host: host.node.term(group), default=None)
+
+
+def replica_counts(world: SimulatedCluster) -> Counter[int]:
+    """Return the number of placed replicas by node id."""
+    return Counter(
+        holder.node for placement in group_list(world).placements.values() for holder in placement.holders
+    )
+
+
+async def _at_leader(world: SimulatedCluster, request):
+    async def attempt():
+        try:
+            return (leader := current_leader(world)) and await request(leader.node.placer)
+        except CallError:
+            return None
+
+    return await until(attempt, 60, what="the leader accepts the request", interval=0.1)
