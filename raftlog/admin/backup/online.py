@@ -4,7 +4,7 @@
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from functools import partial
 from itertools import count
@@ -17,6 +17,7 @@ from raftlog import __version__
 from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
 from raftlog.admin.backup.format import Header
 from raftlog.admin.backup.writer import BackupWriter
+from raftlog.admin.codec import ListedMachine
 from raftlog.admin.snapshots import (
     BadResponse,
     NoSnapshot,
@@ -207,6 +208,11 @@ class _Cluster:
         status = max(self.members.values(), key=_meta_group_applied)
         return {group.group for group in status.machines or status.groups}
 
+    def placed(self, group: GroupId) -> ListedMachine | None:
+        """Return the current nodes of a placed group, or None if the group is on all nodes."""
+        machines = max(self.members.values(), key=_meta_group_applied).machines
+        return next((machine for machine in machines if machine.group == group and machine.replicas), None)
+
     def has_removed(self, group: GroupId) -> bool:
         """Return whether a group was removed after the snapshot of group 0 that is in the backup."""
         is_later = any(_meta_group_applied(status) > self.listed_at for status in self.members.values())
@@ -247,13 +253,14 @@ class _GroupCopy:
 
     async def run(self, *, renew: bool = False) -> BackedUpGroup:
         """Copy the group. `renew` forces a new snapshot. Raises CannotBackUp, CannotWrite or _MachinesChanged."""
-        self._takes_snapshot |= renew or self._lacks_snapshot()
+        self._takes_snapshot |= renew
         start = self._writer.position()
         while True:
             denied = False
-            for address, status in self._candidates():
+            self._takes_snapshot |= self._lacks_snapshot()  # the only snapshot may leave with its replica
+            for address, status, replica in self._candidates():
                 try:
-                    return await self._copy_from(address, status)
+                    return await self._copy_from(address, status, replica)
                 except (Unreachable, Refused, NoSnapshot, BadResponse) as error:
                     self._errors[address] = error
                     self._broken_transfers += isinstance(error, NoSnapshot | BadResponse)
@@ -270,11 +277,16 @@ class _GroupCopy:
 
     def _lacks_snapshot(self) -> bool:
         """Return whether the group is one of several and has no snapshot on any node, as is common when idle."""
-        members = self._cluster.members.values()
         has_snapshot = any(
-            group.snapshot for status in members for group in status.groups if group.group == self._group
+            replica.snapshot and self._is_established(status, replica)
+            for _, status, replica in self._candidates()
         )
-        return not has_snapshot and any(len(status.machines) > 1 for status in members)
+        return not has_snapshot and any(len(status.machines) > 1 for status in self._cluster.members.values())
+
+    def _is_established(self, status: StatusReply, replica: GroupStatus) -> bool:
+        """Return False for a replica that a move is still filling or has left behind, which may be empty or stale."""
+        placed = self._cluster.placed(self._group)
+        return placed is None or (status.node_id in placed.nodes and not replica.outsider)
 
     def _failure(self) -> CannotBackUp:
         name = self._cluster.listed.name_of(self._group)
@@ -283,20 +295,23 @@ class _GroupCopy:
             "; ".join(map(str, self._errors.values()))
             or "no member runs this state machine; `raftlog status` says why"
         )
+        if self._cluster.placed(self._group) is not None:
+            reasons += ". If most of its nodes are gone for good, see `raftlog docs lost-quorum`"
         return CannotBackUp(f"{label} could not be fetched from any node: {reasons}")
 
-    def _candidates(self) -> Iterator[tuple[str, StatusReply]]:
+    def _candidates(self) -> list[tuple[str, StatusReply, GroupStatus]]:
         """Return the nodes in the order to try.
 
         The leader comes first or last, as `from_leader` says. Healthy nodes come before others, then the most
-        advanced.
+        advanced. Replicas that are arriving or have left come after all others.
         """
 
-        def rank(replica: tuple[str, StatusReply, GroupStatus]) -> tuple[bool, bool, int, str]:
+        def rank(replica: tuple[str, StatusReply, GroupStatus]) -> tuple[bool, bool, bool, int, str]:
             address, status, group = replica
             healthy = status.serving and not status.impairments
             index = group.applied if self._takes_snapshot else group.snapshot
-            return ((group.role == "leader") != self._options.from_leader, not healthy, -index, address)
+            has_other_role = (group.role == "leader") != self._options.from_leader
+            return not self._is_established(status, group), has_other_role, not healthy, -index, address
 
         replicas = [
             (address, status, group)
@@ -304,20 +319,24 @@ class _GroupCopy:
             for group in status.groups
             if group.group == self._group
         ]
-        return ((address, status) for address, status, _ in sorted(replicas, key=rank))
+        return sorted(replicas, key=rank)
 
-    async def _copy_from(self, address: str, status: StatusReply) -> BackedUpGroup:
+    async def _copy_from(self, address: str, status: StatusReply, replica: GroupStatus) -> BackedUpGroup:
         min_index: Index = 0
-        if self._takes_snapshot:
+        if self._cluster.placed(self._group) is not None:
+            # Since this status, the replica may have been deleted and created again.
+            min_index = replica.applied if self._takes_snapshot else replica.snapshot
+        linearizable = not (self._options.latest and self._is_established(status, replica))
+        if self._takes_snapshot or linearizable:
             snapshot = await take_snapshot(
                 self._operator,
                 address,
                 self._group,
-                linearizable=not self._options.latest,
+                linearizable=linearizable,
                 stall_timeout=self._options.stall_timeout,
                 on_progress=lambda reply: self._report(status.name, fetching=False, done=reply.written),
             )
-            min_index = snapshot.index
+            min_index = max(min_index, snapshot.index)
         manifest = await fetch_manifest(self._operator, address, self._cluster.id, self._group, min_index)
         try:
             await self._copy_parts(address, status.name, manifest)

@@ -9,8 +9,9 @@ from raftlog.admin.backup.online import Backup, BackupOptions, back_up
 from raftlog.core.ids import GroupId
 from raftlog.node.replica import NoSuchGroup
 from raftlog.node.snapshots.retention import Retention
-from raftlog.pb.admin_pb2 import ListedMachine, Member
+from raftlog.pb.admin_pb2 import Member
 from raftlog.server.services import CallRefused, Code
+from raftlog.server.status import machine_message
 from raftlog.testing.loop import run
 from raftlog.testing.network import NetworkConditions
 from raftlog.transport.peer.bulk import ManifestWanted, PieceWanted
@@ -97,6 +98,7 @@ class SimNodes:
                 GroupStatus(
                     group=status.group,
                     role=status.role,
+                    outsider=not status.is_member,
                     applied=status.applied,
                     snapshot=status.snapshot,
                     members=[
@@ -107,7 +109,7 @@ class SimNodes:
                 for status in statuses
             ],
             machines=[
-                ListedMachine(group=each.group, name=each.name)
+                machine_message(each, host.node.machines.listed)
                 for each in host.node.machines.directory.machines
             ],
         )

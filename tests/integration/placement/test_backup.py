@@ -1,0 +1,73 @@
+"""Online backups of placed state machines."""
+
+import asyncio
+
+import pytest
+
+from raftlog.admin.backup.format import BackupRefused
+from raftlog.admin.backup.online import BackupOptions, CannotBackUp
+from raftlog.admin.backup.reader import check_backup
+from raftlog.core.versions import PLACES_GROUPS
+from tests.integration.placement.test_moves import increment
+from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from tests.support.cluster import cluster_test
+from tests.support.placement import add_placed, change_placement, group_leader, hosts_of, wait_until_balanced
+from tests.support.polling import until
+from tests.support.tally import Tally
+
+LATEST = BackupOptions(latest=True, stall_timeout=2)
+
+
+@pytest.mark.parametrize("latest", [False, True])
+@cluster_test()
+async def test_backup_follows_a_replica_that_moves_during_the_download(world, tmp_path, monkeypatch, latest):
+    [group] = await add_placed(world, "t", Tally, replicas=1)
+    await increment(world, group)
+    [source], nodes = hosts_of(world, group), SimNodes(world)
+    acknowledged = source.node.applied(group)
+
+    async def on_piece(host, wanted):
+        if host is source and source.node.wal.snapshots.all(group):
+            await change_placement(world, drain=(source.id,))
+            await until(lambda: not source.node.serves(group))
+
+    nodes.on_piece = on_piece
+    backup = await back_up_to(nodes, tmp_path / "b", BackupOptions(latest=latest))
+    assert backup.groups[1].node != source.name
+    assert check_backup(tmp_path / "b").groups[1].last.index >= acknowledged
+
+    monkeypatch.setattr("raftlog.admin.backup.reader.LEVEL", PLACES_GROUPS - 1)
+    with pytest.raises(BackupRefused, match="is of a later release"):
+        check_backup(tmp_path / "b")
+
+
+@cluster_test(nodes=5)
+async def test_latest_rejects_a_replica_that_was_left_behind(world, tmp_path):
+    [group] = await add_placed(world, "t", Tally, replicas=1)
+    [stale] = hosts_of(world, group)
+    await back_up_to(SimNodes(world), tmp_path / "first")
+    stale.node.machines._close = lambda group: asyncio.Event().wait()
+    await change_placement(world, drain=(stale.id,))
+    await wait_until_balanced(world)
+    await increment(world, group)
+    await group_leader(world, group).crash()
+    assert stale.node.newest_snapshot(group)
+    with pytest.raises(CannotBackUp, match=r"the state machine t \(group 1\) could not .* lost-quorum"):
+        await back_up_to(SimNodes(world), tmp_path / "b", LATEST, asked=stale.id - 1)
+    assert not (tmp_path / "b").exists()
+
+
+@cluster_test(nodes=5)
+async def test_only_latest_copies_a_group_without_a_majority(world, tmp_path):
+    [group] = await add_placed(world, "t", Tally)
+    await increment(world, group)
+    await asyncio.sleep(1)
+    survivor, *lost = hosts_of(world, group)
+    for host in lost:
+        await host.crash()
+    await asyncio.sleep(5)
+    nodes, asked = SimNodes(world), survivor.id - 1
+    with pytest.raises(CannotBackUp, match="the state machine t "):
+        await back_up_to(nodes, tmp_path / "b", BackupOptions(stall_timeout=2), asked=asked)
+    backup = await back_up_to(nodes, tmp_path / "b", LATEST, asked=asked)
+    assert backup.groups[1].last.index == survivor.node.applied(group)
