@@ -58,6 +58,11 @@ read_comparison = _comparisons.read
 read_finding = StructCodec(WrongStateRecord, pb.StateFinding).read
 
 
+def read_placement(status: pb.StatusReply) -> PlacementStatus | None:
+    """Decode the placement in a status, which only the leader of a cluster with placed groups sends."""
+    return PLACEMENT_STATUS.read(status.placement) if status.HasField("placement") else None
+
+
 def progress_message(progress: SnapshotProgress) -> pb.SnapshotReply:
     """Encode the progress of a snapshot."""
     message: pb.SnapshotReply = _progress.message(progress)

@@ -1,15 +1,19 @@
 """`GroupView`: the cluster-wide status of one Raft group, assembled from the status replies of the nodes."""
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from raftlog.admin import GroupStatus, StatusReply
 from raftlog.admin.codec import ListedMachine, read_member
+from raftlog.core.group_list import without_shard
 from raftlog.core.ids import META_GROUP, GroupId, Index
 from raftlog.core.membership import Member
 from raftlog.machine.directory import MachineDirectory, ServedMachine
 from raftlog.machine.naming import default_name
+
+_MAX_NAMED_SHARDS = 5
 
 
 class ReplicaStatus(NamedTuple):
@@ -149,11 +153,25 @@ def machines_suffix(names: Sequence[str], total: int) -> str:
     """
     if total == 1:
         return ""
+    if len(names) < total:
+        names = _with_counted_shards(names)
     return (
         " (all state machines)"
         if len(names) == total
         else f" (state machine{'s' * (len(names) > 1)} {', '.join(names)})"
     )
+
+
+def _with_counted_shards(names: Sequence[str]) -> list[str]:
+    """Replace many shards of one state machine by their number."""
+    counts = Counter(map(without_shard, names))
+    labels = (
+        name
+        if (count := counts[without_shard(name)]) <= _MAX_NAMED_SHARDS
+        else f"{without_shard(name)}, in {count} shards"
+        for name in names
+    )
+    return list(dict.fromkeys(labels))
 
 
 def merge_messages(sentences: Mapping[str, Iterable[str]], total: int) -> list[str]:

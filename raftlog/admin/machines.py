@@ -1,10 +1,9 @@
 """Lists, adds and removes the state machines of a running cluster (`raftlog machine`)."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import TypeVar
 
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
 from raftlog.admin.codec import ListedMachine
@@ -16,7 +15,7 @@ from raftlog.core.ids import GroupId
 from raftlog.core.membership import Member
 from raftlog.machine.naming import MachineFlag, default_name
 
-T = TypeVar("T")
+_CHECK = "raftlog machine list"
 _POLL_SECONDS = 0.05
 _ARCHIVE_POLL_SECONDS = 0.25
 
@@ -95,12 +94,12 @@ async def add_machine(
     if (shards or replicas) and (reason := view.membership.versions.why_no_placement()):
         raise ChangeNotDone(reason)
     await _check_on_all(members, view.membership.members, flag, on_warning)
-    added = await request_from_leader(
-        members,
+    added = await members.request_from_leader(
         lambda address: members.operator.add_machine(
             address, flag.name, flag.spec, shards=shards, replicas=replicas
         ),
         timeout,
+        check=_CHECK,
     )
 
     def is_led(reply: StatusReply) -> bool:
@@ -128,8 +127,8 @@ async def remove_machine(members: Members, name: str, *, timeout: float) -> Grou
             f"{', '.join(candidate.name for candidate in rows)}"
         )
     try:
-        await request_from_leader(
-            members, lambda address: members.operator.remove_machine(address, row.name), timeout
+        await members.request_from_leader(
+            lambda address: members.operator.remove_machine(address, row.name), timeout, check=_CHECK
         )
     except ChangeNotDone:
         if any(candidate.group == row.group for candidate in await list_machines(members)):
@@ -195,24 +194,6 @@ async def _check_on_all(
                 f"{flag.spec} needs the same releases on all nodes: {first_name} has {first.releases}, "
                 f"{second_name} {second.releases}"
             )
-
-
-async def request_from_leader(members: Members, request: Callable[[str], Awaitable[T]], timeout: float) -> T:
-    """Send an idempotent request to the leader, and retry until there is a response or the timeout expires."""
-    deadline = asyncio.get_running_loop().time() + timeout
-    while True:
-        try:
-            return await request((await members.view()).address)
-        except Forbidden:
-            raise
-        except Refused as refused:
-            raise ChangeNotDone(str(refused)) from None
-        except (Unreachable, Unled) as problem:
-            if asyncio.get_running_loop().time() >= deadline:
-                raise ChangeUnknown(
-                    f"{problem}. The change may still happen: check with `raftlog machine list`"
-                ) from None
-        await asyncio.sleep(_POLL_SECONDS)
 
 
 async def _wait_for_all(members: Members, is_done: Callable[[StatusReply], bool], timeout: float) -> str:

@@ -13,9 +13,10 @@ from typing import Protocol
 import msgspec
 
 from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
-from raftlog.admin.codec import ArchiveStatus, read_start
+from raftlog.admin.codec import ArchiveStatus, read_placement, read_start
 from raftlog.admin.group_view import GroupView, group_views, machines_suffix, merge_messages
 from raftlog.core.ids import META_GROUP
+from raftlog.node.placement.status import PlacementStatus
 from raftlog.util.timestamps import time_text
 
 MAX_ARCHIVE_LAG = 10.0
@@ -130,6 +131,8 @@ def cluster_warnings(answers: NodeStatuses, *, if_unreachable: str = "") -> Iter
         ):
             yield describe_archive(archive)
         yield from gap_warnings(archive)
+    if (placement := known_placement(answers)) is not None:
+        yield from placement.problems()
     views = group_views(answers.values())
     yield from merge_messages({view.name: _group_warnings(view, views[0]) for view in views}, len(views))
     for answer in answers.values():
@@ -152,6 +155,12 @@ async def settled_status(
         if not any(cluster_warnings(answers)) or asyncio.get_running_loop().time() >= deadline:
             return answers
         await asyncio.sleep(0.05)
+
+
+def known_placement(answers: NodeStatuses) -> PlacementStatus | None:
+    """Return the newest placement status, or None if the cluster uses no placement or has no leader."""
+    statuses = (read_placement(answer) for answer in answers.values() if isinstance(answer, StatusReply))
+    return max(filter(None, statuses), key=lambda status: status.list_changes, default=None)
 
 
 def known_archives(answers: NodeStatuses) -> list[ArchiveStatus]:
@@ -435,6 +444,21 @@ def _machine_value(view: GroupView, first: GroupView) -> dict[str, object]:
         "lag": {node.name: view.lag(status) for node, status in view.replicas},
         "absent": [node.name for node in view.absent],
         "pending_change": (view.replicas and view.pending_change(first.newest)) or None,
+        **(_placement_value(view, first) if view.listed.replicas else {}),
+    }
+
+
+def _placement_value(view: GroupView, first: GroupView) -> dict[str, object]:
+    listed = view.listed
+
+    def names(nodes: Iterable[int]) -> list[str]:
+        return sorted(filter(None, map(first.name_of, nodes)), key=lambda name: (len(name), name))
+
+    return {
+        "shard": listed.shard if listed.shards else None,
+        "replicas": listed.replicas,
+        "nodes": names(listed.nodes),
+        "moving_to": names(listed.wanted) if listed.wanted != listed.nodes else None,
     }
 
 

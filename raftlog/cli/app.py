@@ -31,6 +31,7 @@ _BUILTIN_COMMANDS = {
     "status": "Show every node: role, term, indexes, lag.",
     "member": "Show, add, remove and replace members of a running cluster.",
     "machine": "List, add and remove the state machines of a cluster.",
+    "placement": "Show, pause and steer the moves of replicas between nodes.",
     "call": "Call any method of a state machine, or list the methods.",
     "transfer": "Transfer leadership to another node.",
     "compare": "Check that all nodes have the same state.",

@@ -141,7 +141,9 @@ class GroupWithDefault(click.Group):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         named = bool(args) and (args[0] in self.commands or args[0] in ctx.help_option_names)
-        return super().parse_args(ctx, args if named or not args else [self._default, *args])
+        return super().parse_args(
+            ctx, args if named or (not args and self.no_args_is_help) else [self._default, *args]
+        )
 
 
 ADDRESS = AddressType()

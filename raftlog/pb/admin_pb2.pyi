@@ -608,10 +608,13 @@ class PlacementStatus(_message.Message):
     PLANNED_FIELD_NUMBER: _builtins.int
     SHORT_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    OUTDATED_FIELD_NUMBER: _builtins.int
     list_changes: _builtins.int
     """the version of the list of groups"""
     paused: _builtins.bool
     repair_after_seconds: _builtins.float
+    outdated: _builtins.bool
+    """the groups or members have changed since the plan was made"""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacedNode]: ...
     @_builtins.property
@@ -633,10 +636,11 @@ class PlacementStatus(_message.Message):
         planned: _abc.Iterable[Global___MoveStatus] | None = ...,
         short: _abc.Iterable[Global___ShortGroup] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        outdated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["list_changes", b"list_changes", "moving", b"moving", "nodes", b"nodes", "paused", b"paused", "planned", b"planned", "repair_after_seconds", b"repair_after_seconds", "short", b"short", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["list_changes", b"list_changes", "moving", b"moving", "nodes", b"nodes", "outdated", b"outdated", "paused", b"paused", "planned", b"planned", "repair_after_seconds", b"repair_after_seconds", "short", b"short", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -136,6 +136,7 @@ class HttpApp:
             node=None if node is None else node.measures(),
             start_left=0.0 if start is None else start.seconds_left,
             archives=tuple(context.directory.archives.statuses()),
+            placement=None if node is None else node.placer.status,
             connected=grpc.transport.connected,
             unsent=grpc.transport.queued_bytes(),
             subscribers=grpc.log.subscribers,

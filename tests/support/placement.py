@@ -42,7 +42,7 @@ async def wait_until_balanced(world: SimulatedCluster, timeout: float = 120.0) -
 
     def balanced() -> PlacementStatus | None:
         now = status()
-        if now is None or now is earlier or now.moving or now.planned:
+        if now is None or now is earlier or now.outdated or now.moving or now.planned:
             return None
         up = {node.id for node in now.nodes if node.health == "up"}
         members = leader_of(world).node.member_ids(0)

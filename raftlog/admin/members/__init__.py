@@ -3,6 +3,7 @@
 - `view`: the membership as the leader sees it.
 - `changes`: `Members`, which finds the leader, proposes a change and waits for it.
 - `commands`: the idempotent operations behind `raftlog member` and `raftlog transfer`.
+- `placement`: draining members, and the other operations behind `raftlog placement`.
 - `joining`: the steps that a new node takes to join.
 """
 

@@ -4,7 +4,8 @@
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import TypeVar
 
 from raftlog.admin import Forbidden, LeaderAt, Operator, Refused, StatusReply, Unreachable
 from raftlog.admin.group_view import GroupView, description_of, group_views, merge_messages
@@ -15,6 +16,8 @@ from raftlog.core.membership import Membership
 from raftlog.core.membership_change import AddLearner, Change, Demote, Describe, Promote, Remove, Replace
 from raftlog.core.ready import ChangeRefusal, ChangeRefused
 from raftlog.util.picklable_error import Portable
+
+T = TypeVar("T")
 
 _POLL_SECONDS = 0.05
 _FOLLOW_POLL_SECONDS = 0.2
@@ -160,6 +163,28 @@ class Members:
             await asyncio.sleep(_FOLLOW_POLL_SECONDS)
         return view
 
+    async def request_from_leader(
+        self, request: Callable[[str], Awaitable[T]], timeout: float, *, check: str
+    ) -> T:
+        """Send an idempotent request to the leader, and retry until there is a response or the timeout expires.
+
+        `check` is the command that shows the outcome after a timeout. Raises like `change`.
+        """
+        deadline = asyncio.get_running_loop().time() + timeout
+        while True:
+            try:
+                return await request((await self.view()).address)
+            except Forbidden:
+                raise
+            except Refused as refused:
+                raise ChangeNotDone(str(refused)) from None
+            except (Unreachable, Unled) as problem:
+                if asyncio.get_running_loop().time() >= deadline:
+                    raise ChangeUnknown(
+                        f"{problem}. The change may still happen: check with `{check}`"
+                    ) from None
+            await asyncio.sleep(_POLL_SECONDS)
+
     def _add_known(self, addresses: Iterable[str]) -> None:
         self.known += [address for address in dict.fromkeys(addresses) if address not in self.known]
 
@@ -274,6 +299,9 @@ def _why_lagging(view: GroupView, first: GroupView) -> str:
     """
     if (leader := view.leader) is None:
         pending = view.pending_change(first.newest) if view.replicas else ""
+        # A placed group without a quorum must not hold up changes of other nodes.
+        if view.listed.replicas and not pending:
+            return ""
         return f"no member leads{f', and {pending}' if pending else ''}"
     if pending := view.pending_change(first.newest):
         return pending

@@ -11,6 +11,7 @@ import msgspec
 
 from raftlog.admin import Joining, NewLeader, StatusReply, Unreachable
 from raftlog.admin.members.changes import ChangeNotDone, ChangeUnknown, Members, is_done
+from raftlog.admin.members.placement import OnPlacement, drain
 from raftlog.admin.members.view import MembersView, NoSuchMember, Unled
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.core.membership import Member
@@ -86,9 +87,18 @@ async def update(
 
 
 async def remove(
-    members: Members, key: Sequence[str], *, force: bool, timeout: float
+    members: Members,
+    key: Sequence[str],
+    *,
+    force: bool,
+    timeout: float,
+    patience: float = 600.0,
+    on_placement: OnPlacement = lambda status: None,
 ) -> tuple[MembersView, list[str]]:
     """Remove members, whether or not they are running.
+
+    Running members are drained first, unless `force` is set. The placed replicas of the others are rebuilt afterwards.
+    Either step may take `patience` seconds.
 
     Returns the new membership, and a message for each unknown name.
 
@@ -97,7 +107,7 @@ async def remove(
         ChangeNotDone, ChangeUnknown: the change was rejected, or timed out.
     """
     view = await members.view()
-    changes: dict[Change, None] = {}
+    changes: dict[Remove, None] = {}
     ignored: list[str] = []
     for name in dict.fromkeys(key):
         try:
@@ -106,6 +116,11 @@ async def remove(
             if problem.several:
                 raise
             ignored.append(str(problem))
+    if view.has_placed_groups and not force:
+        if running := [change.node for change in changes if change.node not in view.silent]:
+            await drain(members, running, timeout=timeout, patience=patience, on_status=on_placement)
+        if not (view.placement and view.placement.paused):
+            timeout = max(timeout, patience)
     if changes:
         return await _change(members, list(changes), force=force, timeout=timeout), ignored
     return await members.until_followed(view, patience=timeout), ignored

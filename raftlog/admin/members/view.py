@@ -4,10 +4,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from raftlog.admin import GroupStatus, StatusReply
-from raftlog.admin.codec import read_member, read_versions
+from raftlog.admin.codec import read_member, read_placement, read_versions
 from raftlog.core.group_list import without_shard
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, NodeId, Term
 from raftlog.core.membership import Member, Membership
+from raftlog.node.placement.status import PlacementStatus
 from raftlog.util.aliases import former_keywords
 from raftlog.util.picklable_error import Portable
 
@@ -66,6 +67,9 @@ class MembersView:
     further: Sequence[FurtherMachine] = ()
     silent: frozenset[NodeId] = frozenset()
     """The members that have stopped answering the leader."""
+    has_placed_groups: bool = False
+    placement: PlacementStatus | None = None
+    """None if the cluster uses no placement, or while a new leader polls the nodes."""
 
     @classmethod
     def of(cls, address: str, status: StatusReply, of_group: GroupId = META_GROUP) -> "MembersView | None":
@@ -88,6 +92,8 @@ class MembersView:
             followers={NodeId(peer.id): peer.match for peer in group.peers},
             silent=frozenset(NodeId(peer.id) for peer in group.peers if peer.silent),
             preferred=NodeId(group.preferred) or None,
+            has_placed_groups=any(machine.replicas for machine in status.machines),
+            placement=read_placement(status),
             further=tuple(
                 FurtherMachine(
                     group=GroupId(machine.group),

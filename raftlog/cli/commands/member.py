@@ -15,6 +15,7 @@ from raftlog.admin.members.changes import OnFollowing
 from raftlog.admin.members.commands import OnCatchUp
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.parameters import ADDRESS, TIMEOUT
+from raftlog.cli.placement_progress import MoveProgress
 from raftlog.cli.terminal import progress
 from raftlog.core.ids import Index
 from raftlog.core.membership import Member
@@ -109,21 +110,36 @@ def _add(invocation: Invocation, address: Address, *, learner: bool, replaces: s
 @command.command("remove")
 @click.argument("names", metavar="MEMBER...", nargs=-1, required=True)
 @_force_option
+@click.option(
+    "--patience",
+    type=TIMEOUT,
+    default=600.0,
+    show_default=True,
+    help="Seconds to wait for placed replicas to move.",
+)
 @click.pass_obj
-def remove(invocation: Invocation, names: tuple[str, ...], force: bool) -> None:
+def remove(invocation: Invocation, names: tuple[str, ...], force: bool, patience: float) -> None:
     """Remove members, dead or alive, in one step.
 
     A removed node rejects clients, and stops with exit code 7 after ten election timeouts. A removed leader leads
     until the removal is committed. The last voter cannot be removed. Nodes that are not members are ignored.
+
+    The replicas of placed state machines first move to other nodes, unless the member is down or you give --force.
     """
-
-    async def removed(members: Members, _: OnCatchUp) -> MembersView:
-        view, ignored = await commands.remove(members, names, force=force, timeout=invocation.timeout)
-        for problem in ignored:
-            click.echo(f"nothing to remove: {problem}", err=True)
-        return view
-
-    _run(invocation, removed)
+    with _progress_bar() as (_, on_following, on_placement):
+        view, ignored = invocation.run(
+            lambda operator, addresses: commands.remove(
+                Members(operator, addresses, on_following),
+                names,
+                force=force,
+                timeout=invocation.timeout,
+                patience=patience,
+                on_placement=on_placement,
+            )
+        )
+    for problem in ignored:
+        click.echo(f"nothing to remove: {problem}", err=True)
+    _report(invocation, view, {})
 
 
 @command.command("promote")
@@ -209,7 +225,7 @@ def _run(
     invocation: Invocation, work: Callable[[Members, OnCatchUp], Coroutine[Any, Any, MembersView]]
 ) -> None:
     """Run a membership change with a progress bar, then print the resulting members."""
-    with _progress_bar() as (on_catch_up, on_following):
+    with _progress_bar() as (on_catch_up, on_following, _):
         view = invocation.run(
             lambda operator, addresses: work(Members(operator, addresses, on_following), on_catch_up)
         )
@@ -227,8 +243,8 @@ def _report(invocation: Invocation, view: MembersView, lagging: Mapping[str, str
 
 
 @contextmanager
-def _progress_bar() -> Iterator[tuple[OnCatchUp, OnFollowing]]:
-    """Yield two callbacks for one progress bar: entries caught up, and state machines that applied the change."""
+def _progress_bar() -> Iterator[tuple[OnCatchUp, OnFollowing, MoveProgress]]:
+    """Yield progress callbacks for entries caught up, state machines that applied the change, and moved replicas."""
     counted = TextColumn("{task.completed:.0f} of {task.total:.0f} {task.fields[unit]}")
     with progress(counted, TimeElapsedColumn()) as bar:
         task = bar.add_task("", total=1, visible=False, unit="")
@@ -242,7 +258,7 @@ def _progress_bar() -> Iterator[tuple[OnCatchUp, OnFollowing]]:
         def on_following(lagging: Mapping[str, str], machines: int) -> None:
             show(f"waiting for {next(iter(lagging))}", machines - len(lagging), machines, "machines")
 
-        yield on_catch_up, on_following
+        yield on_catch_up, on_following, MoveProgress(bar)
 
 
 def _members_json(view: MembersView) -> dict[str, object]:

@@ -24,6 +24,7 @@ from raftlog.admin.status import (
     cluster_warnings,
     describe_archive,
     known_archives,
+    known_placement,
     machine_values,
     member_addresses,
     node_values,
@@ -97,6 +98,7 @@ def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
     (its versions of Python, SQLite and time-zone data, which should be equal on all nodes). `spare_voters` is the
     number of nodes that may still fail, or null without a leader. With several state machines there are also
     `machines`, and `groups` in each node; a node's own role, term and indexes are those of the first state machine.
+    `placement` has the output of `raftlog placement`, if a state machine is placed.
     """
     deadline, directory = time.monotonic() + (wait or 0.0), invocation.directory
     while directory is not None and not (directory / FILE).exists() and time.monotonic() < deadline:
@@ -180,7 +182,8 @@ def as_document(answers: NodeStatuses) -> dict[str, object]:
         }
         for archive in known_archives(answers)
     ]
-    further = {"machines": machines, "archives": archives}
+    placement = known_placement(answers)
+    further = {"machines": machines, "archives": archives, "placement": placement and placement.as_json()}
     return {"nodes": list(node_values(answers)), **{name: rows for name, rows in further.items() if rows}}
 
 
@@ -192,7 +195,13 @@ def as_table(answers: NodeStatuses) -> RenderableType:
         if machines
         else [_table(_COLUMNS, nodes)]
     )
-    lines = [*_direct_links(nodes), *map(describe_archive, known_archives(answers)), *_problems(answers)]
+    moves = () if (placement := known_placement(answers)) is None else placement.progress()
+    lines = [
+        *_direct_links(nodes),
+        *moves,
+        *map(describe_archive, known_archives(answers)),
+        *_problems(answers),
+    ]
     return Group(*tables, *(Text(printable(line)) for line in dict.fromkeys(lines)))
 
 
@@ -234,7 +243,7 @@ def _node_row(node: Mapping[str, Any]) -> Mapping[str, object]:
 
 
 def _machine_table(machines: Sequence[Mapping[str, Any]]) -> Table:
-    """Build the table of state machines, with a lag column for each node that responded."""
+    """Build the table of state machines, with a lag column for each node, or with the nodes of placed groups."""
     rows = (
         {
             **machine,
@@ -244,9 +253,14 @@ def _machine_table(machines: Sequence[Mapping[str, Any]]) -> Table:
             "error": not machine["healthy"],
             **{f"lag {node}": lag for node, lag in machine["lag"].items()},
             **{f"lag {node}": "absent" for node in machine["absent"]},
+            "lag": max(machine["lag"].values(), default=None),
+            "nodes": " -> ".join(" ".join(machine[key]) for key in ("nodes", "moving_to") if machine.get(key))
+            or "all",
         }
         for machine in machines
     )
+    if any("nodes" in machine for machine in machines):
+        return _table((*_MACHINE_COLUMNS, "lag", "nodes"), rows)
     return _table((*_MACHINE_COLUMNS, *(f"lag {node}" for node in machines[0]["lag"])), rows)
 
 

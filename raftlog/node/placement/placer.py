@@ -83,8 +83,20 @@ class Placer:
         self._responsive: tuple[set[NodeId], Micros] = set(), 0
         """The responsive members, and the time of their last change."""
         self._is_running = False
-        self.status: PlacementStatus | None = None
+        self._status: PlacementStatus | None = None
+
+    @property
+    def status(self) -> PlacementStatus | None:
         """The result of the last round, if this node leads group 0 and the cluster uses placement."""
+        if (status := self._status) is None:
+            return None
+        # A new member is neither up nor silent until it has had time to report.
+        limit = SILENT_TIMEOUTS * self._timeout / 1e6
+        known = {node.id for node in status.nodes if node.health == Health.UP or node.silent_seconds > limit}
+        is_current = status.list_changes == self._machines.listed.changes and known == set(
+            self._raft.state.membership.ids
+        )
+        return status if is_current else replace(status, outdated=True)
 
     # -- reports
 
@@ -127,7 +139,7 @@ class Placer:
 
     async def _collect_reports(self) -> None:
         """Wait until every member has reported, or counts as silent."""
-        if self.status is None:
+        if self._status is None:
             self._reports.clear()
             self._silence.clear()
         pause, limit = self._timeout // 10, SILENT_TIMEOUTS * self._timeout
@@ -185,9 +197,9 @@ class Placer:
                 with suppress(CallError):
                     await self._run_round()
                 is_busy = (
-                    self.status is None
-                    or self.status.moving
-                    or (self.status.planned and not self.status.paused)
+                    self._status is None
+                    or self._status.moving
+                    or (self._status.planned and not self._status.paused)
                 )
                 pause = self._timeout // 5 if is_busy else self._timeout
                 # Count polls rather than elapsed time, or a leader that was suspended would declare all nodes dead.
@@ -200,7 +212,7 @@ class Placer:
                 self._request_reports()
                 await asyncio.sleep(pause / 1e6)
         finally:
-            self._is_running, self.status = False, None
+            self._is_running, self._status = False, None
 
     async def _run_round(self) -> None:
         """Record finished moves, or else start the next moves."""
@@ -213,7 +225,7 @@ class Placer:
             self._responsive = responsive, now
         is_settled = now - self._responsive[1] >= SETTLE_TIMEOUTS * self._timeout
         plan, placements = await self._node.offload.run(partial(_decide, cluster, is_settled=is_settled))
-        self.status = placement_status(cluster, plan, self._reports, self._silence)
+        self._status = placement_status(cluster, plan, self._reports, self._silence)
         draining = tuple(node for node in listed.policy.draining if node in cluster.nodes)
         if placements or draining != listed.policy.draining:
             await self._commit(listed, replace(listed.policy, draining=draining), placements)
@@ -311,7 +323,10 @@ class Placer:
         if (placements or policy != listed.policy) and not change.dry_run:
             await self._commit(listed, policy, placements)
         plan = await self._node.offload.run(partial(plan_moves, cluster))
-        return placement_status(cluster, plan, self._reports, self._silence)
+        status = placement_status(cluster, plan, self._reports, self._silence)
+        if self._status is not None and not change.dry_run:
+            self._status = status
+        return status
 
     async def _prepare_change(self) -> GroupList:
         await self._machines.changeable_list()

@@ -9,6 +9,9 @@ import msgspec
 from raftlog.core.ids import GroupId, Micros, NodeId
 from raftlog.core.placement import NodeReport
 from raftlog.node.placement.planner import ClusterState, Health, Move
+from raftlog.util.units import format_size
+
+_MAX_LISTED = 5
 
 
 class PlacedNode(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,6 +45,17 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
     reason: str = ""
     """The `Reason` of a planned move."""
 
+    @property
+    def percent(self) -> int:
+        """The estimated progress. A move is never complete while it is listed."""
+        return min(100 * self.copied // self.size, 99) if self.size else 0
+
+    def __str__(self) -> str:
+        if not self.target:
+            return f"{self.name} is leaving {self.source}"
+        verb = f"moving from {self.source}" if self.source else "being copied"
+        return f"{self.name} is {verb} to {self.target}: {self.percent} % of {format_size(self.size)}"
+
 
 class ShortGroup(msgspec.Struct, frozen=True):
     """A group with fewer replicas on responsive nodes than it should have."""
@@ -64,6 +78,39 @@ class PlacementStatus(msgspec.Struct, frozen=True, kw_only=True):
     short: tuple[ShortGroup, ...]
     warnings: tuple[str, ...]
     """What keeps replicas from moving, one sentence each."""
+    outdated: bool = False
+    """Whether the groups or members have changed since the plan was made."""
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether no replica is missing, moving, planned to move or left on a draining node."""
+        return not (
+            self.outdated
+            or self.moving
+            or self.planned
+            or self.short
+            or any(node.draining and node.replicas for node in self.nodes)
+        )
+
+    def problems(self) -> Iterator[str]:
+        """Yield the warnings, after a sentence about the groups that are short of replicas."""
+        if short := sorted(self.short, key=lambda group: group.available):
+            worst = ", ".join(
+                f"{group.name} ({group.available} of {group.replicas})" for group in short[:_MAX_LISTED]
+            )
+            more = f" and {len(short) - _MAX_LISTED:,} more" if len(short) > _MAX_LISTED else ""
+            yield f"short of replicas: {worst}{more}"
+        yield from self.warnings
+
+    def progress(self) -> Iterator[str]:
+        """Yield a sentence for each of the first running moves, and count the other moves."""
+        yield from map(str, self.moving[:_MAX_LISTED])
+        if others := len(self.moving[_MAX_LISTED:]) + len(self.planned):
+            yield f"further moves: {others:,}; `raftlog placement` lists them"
+
+    def as_json(self) -> dict[str, object]:
+        nodes = [{**msgspec.structs.asdict(node), "id": f"{node.id:016x}"} for node in self.nodes]
+        return {"settled": self.is_settled, **msgspec.to_builtins(self), "nodes": nodes}
 
 
 def placement_status(
@@ -91,7 +138,7 @@ def placement_status(
             source=name_of(source),
             target=name_of(target),
             size=0 if target is None else cluster.sizes.get(group, 0),
-            copied=sizes.get(target, {}).get(group, 0),
+            copied=min(sizes.get(target, {}).get(group, 0), cluster.sizes.get(group, 0)),
             reason=reason,
         )
 

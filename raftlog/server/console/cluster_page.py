@@ -17,6 +17,7 @@ from raftlog.admin.status import (
     cluster_warnings,
     describe_archive,
     known_archives,
+    known_placement,
     machine_values,
     node_values,
 )
@@ -90,6 +91,7 @@ class ClusterPage:
                 "nodes": nodes,
                 **({"machines": machines} if machines else {}),
                 "archives": list(map(describe_archive, known_archives(statuses))),
+                **({"moves": list(placement.progress())} if (placement := known_placement(statuses)) else {}),
                 "series": self._poller.history.series(_seconds(request)),
                 "entries": self._newest_entries(shown_group),
                 "may_act": request[CALLER_ROLE] >= AccessRole.ADMIN,
@@ -102,9 +104,15 @@ class ClusterPage:
         if not (views := group_views(statuses.values())):
             raise HttpRefused(503, cluster_problem(statuses) or "no node runs a state machine yet")
         try:
-            return select_groups(views, target.machine)
+            selected = select_groups(views, target.machine)
         except NoSuchMachine as error:
             raise HttpRefused(400, str(error)) from None
+        node = int(target.node, 16)
+        if not (
+            stored := [view for view in selected if not view.listed.replicas or node in view.listed.nodes]
+        ):
+            raise HttpRefused(400, f"{views[0].name_of(node)} has no replica of {target.machine}")
+        return stored
 
     async def _transfer(self, request: web.Request) -> web.Response:
         target = await _read_target(request)

@@ -26,6 +26,7 @@ from raftlog.core.ids import NodeId
 from raftlog.core.membership import Membership
 from raftlog.machine.result import Kind
 from raftlog.node.metrics import BUCKET_BOUNDS, GroupMeasures, Histogram, NodeMeasures, ResultCounts
+from raftlog.node.placement.status import PlacementStatus
 from raftlog.server.access import AccessRole
 from raftlog.server.http.routing import Route
 
@@ -59,6 +60,8 @@ class ServerMetrics:
     certificate_end: float | None = None
     """When the node's certificate expires, in seconds since the Unix epoch."""
     archives: Sequence[ArchiveStatus] = ()
+    placement: PlacementStatus | None = None
+    """Only the leader of group 0 has a placement status."""
 
 
 Labelled: TypeAlias = Mapping[Any, float]
@@ -147,6 +150,39 @@ _GROUP_COUNTERS: Sequence[tuple[str, str, Callable[[GroupMeasures], float]]] = (
     ("snapshot_failures", "Attempts to take a snapshot that failed.", lambda group: group.snapshots.failures),
 )
 
+_PLACEMENT_GAUGES: Sequence[tuple[str, str, tuple[str, ...], Callable[[PlacementStatus], Labelled]]] = (
+    (
+        "placement_paused",
+        "1 while an operator has paused the moves of replicas.",
+        (),
+        lambda status: {(): status.paused},
+    ),
+    (
+        "placement_replicas",
+        "Placed replicas on each member.",
+        ("member", "zone"),
+        lambda status: {(node.name, node.zone): node.replicas for node in status.nodes},
+    ),
+    (
+        "placement_moves",
+        "Moves of replicas that are running or planned.",
+        ("state",),
+        lambda status: {("running",): len(status.moving), ("planned",): len(status.planned)},
+    ),
+    (
+        "placement_remaining_bytes",
+        "Approximate bytes that the running and planned moves have yet to copy.",
+        (),
+        lambda status: {(): sum(move.size - move.copied for move in (*status.moving, *status.planned))},
+    ),
+    (
+        "placement_short_groups",
+        "Placed groups with fewer replicas on responsive nodes than they should have.",
+        (),
+        lambda status: {(): len(status.short)},
+    ),
+)
+
 
 def families(server: ServerMetrics) -> Iterator[Metric]:
     """Yield all metric families of a server, including those that currently have no samples."""
@@ -160,6 +196,8 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
     for name, (text, label, values) in server.front_end_gauges.items():
         yield _gauge(name, text, (label,), {(key,): sample for key, sample in values.items()})
     yield _machine_metric(server.node)
+    for name, text, label_names, of_placement in _PLACEMENT_GAUGES:
+        yield _gauge(name, text, label_names, of_placement(server.placement) if server.placement else {})
     # Metrics of each archive.
     text = "Seconds of acknowledged commands that an archive may lack; it grows while no archiver runs."
     archives = {(f"{archive.archive:016x}", archive.place): archive for archive in server.archives}

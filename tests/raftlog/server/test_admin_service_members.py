@@ -2,9 +2,11 @@
 
 import asyncio
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
+from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership, decode_membership
 from raftlog.core.persistent_state import empty_log
@@ -25,6 +27,7 @@ class SingleNode:
     """The only node of a cluster, without a disk: it commits at once."""
 
     cluster_id = ClusterId(7)
+    machines = SimpleNamespace(listed=NO_GROUPS)
 
     def __init__(self, *, leads: bool = True) -> None:
         self.raft = Raft(
@@ -45,6 +48,9 @@ class SingleNode:
             ready = self.raft.ready()
             if ready.has_write:
                 self.raft.storage_done(ready.hard_state, ready.entries[-1].id if ready.entries else None, 0)
+
+    def member_ids(self, group: GroupId) -> tuple[NodeId, ...]:
+        return self.raft.state.membership.ids
 
     def serves(self, group: GroupId) -> bool:
         return group == META_GROUP

@@ -2,11 +2,14 @@
 
 from raftlog.admin.values import ArchiveGap, ArchiveStatus, StartProgress
 from raftlog.core.digests import Difference, Origin, WrongStateRecord
+from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership
+from raftlog.core.placement import Placement
 from raftlog.core.status import ClockOffset, PeerStatus, Status
 from raftlog.core.versions import Versions
 from raftlog.machine.directory import ServedMachine
+from raftlog.node.placement.status import PlacementStatus
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server.status import DirectLinks, NodeStatus, status_reply
 
@@ -59,7 +62,34 @@ NODE = NodeStatus(
     client_address="a:2",
     http_url="http://a:3",
     machine="Counter",
-    machines=(ServedMachine(group=GroupId(7), name="counter", classes=("Counter",), spec="m:Counter"),),
+    machines=(
+        ServedMachine(
+            group=GroupId(7), name="counter", classes=("Counter",), spec="m:Counter", shard=1, shards=2
+        ),
+    ),
+    listed=GroupList(
+        groups=(
+            ListedGroup(
+                id=7,
+                name="counter",
+                spec="",
+                machine="",
+                membership=Membership(),
+                slot=0,
+                placement=Placement.on([A], replicas=1, leader=A, epoch=1),
+            ),
+        )
+    ),
+    placement=PlacementStatus(
+        list_changes=1,
+        paused=True,
+        repair_after_seconds=1.0,
+        nodes=(),
+        moving=(),
+        planned=(),
+        short=(),
+        warnings=(),
+    ),
     groups=(GROUP,),
     impairments=("its disk is full",),
     serving=True,

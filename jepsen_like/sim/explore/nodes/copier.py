@@ -153,8 +153,8 @@ PLANS: Final[dict[type, CopyPlan]] = {
         CopyPlan(Raft, "_installing leadership leads", state=_PART, role=_PART, _writes=_DEQUE),
         CopyPlan(
             State,
-            "_unwritten_base _was_member _written applied applying calls committed digest fetching group"
-            " hole impaired installing unsupported_reason leaving log_time may_lead "
+            "_unwritten_base _was_member _written applied applying calls chosen_leader committed digest fetching"
+            " floor group hole impaired installing unsupported_reason leaving log_time may_lead "
             "node now origin removed restoring settings"
             " skipped_digest_index slot snapshot state_digest synced term versions "
             "vote votes_refused_until wall wall_at",

@@ -1,11 +1,11 @@
 // The cluster page: members and state machines, with administrators' actions.
 
-import { $, ask, confirmed, failure, make, note, showAll } from "./dom.js";
+import { $, ask, confirmed, failure, make, note, showAll, withCode } from "./dom.js";
 import { bytes, count } from "./units.js";
 
 // A label that ends in # marks a numeric column.
 const MEMBER_CELLS = ["", "Behind#", "Applied#", "Snapshot#", "Log#", "Free on disk#", "Release", "Address"];
-const MACHINE_CELLS = ["Class", "Leader", "Preferred", "Term#", "Committed#", "Behind"];
+const MACHINE_CELLS = ["Class", "Leader", "Preferred", "Term#", "Committed#", "Behind", "Nodes"];
 const ACTIONS = { transfer: "Make leader", snapshot: "Take snapshot" };
 const WHAT_IT_DOES = {
   transfer: "Calls wait for a moment, and none is lost.",
@@ -88,6 +88,7 @@ function showMachines(state) {
     const made = row(`machine-${machine.group}`, MACHINE_CELLS, [
       machine.name, machine.machine, machine.leader ?? "none", machine.preferred ?? "",
       count(machine.term), count(machine.committed), behind.join(", "),
+      [machine.nodes, machine.moving_to].filter(Boolean).map((names) => names.join(", ")).join(" → ") || "all",
     ], actOnMachine);
     made.className = machine.healthy ? "" : "away";
     made.dataset.machine = machine.name;
@@ -128,5 +129,6 @@ export function showCluster(state) {
   nodes = state.nodes.sort((one, other) => name(one).localeCompare(name(other), "en", { numeric: true }));
   showMembers(state);
   showMachines(state);
+  showAll($("#moves"), state.moves ?? [], (sentence) => make("li", {}, ...withCode(sentence)));
   showAll($("#archives"), state.archives, (sentence) => make("li", {}, sentence));
 }

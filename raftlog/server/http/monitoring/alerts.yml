@@ -204,6 +204,15 @@ groups:
           summary: "The archive {{ $labels.place }} of {{ $labels.job }} cannot restore some moments within its retention."
           description: "`raftlog status` names the state machines and the times; see `raftlog docs archive`."
 
+      - alert: RaftlogShortOfReplicas
+        expr: max by (job) (raftlog_placement_short_groups) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} placed groups of {{ $labels.job }} are short of replicas."
+          description: "`raftlog placement` names them, and says what delays their repair."
+
       - alert: RaftlogCertificateEnds
         expr: raftlog_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         labels:

@@ -194,3 +194,13 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftlogArchiveUnconfirmed", place="/a"}', value: 1}
           - {labels: '{alertname="RaftlogArchiveHasGaps", place="/b"}', value: 1}
+
+  - name: a placed group stays short of replicas
+    interval: 1m
+    input_series:
+      - {series: 'raftlog_placement_short_groups{job="raftlog", instance="n1"}', values: '2x20'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="RaftlogShortOfReplicas"}', value: 1}

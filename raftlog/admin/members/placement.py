@@ -1,0 +1,101 @@
+"""Reads and changes the placement of replicas in a running cluster, for `raftlog placement` and `member remove`."""
+
+import asyncio
+from collections.abc import Callable, Collection
+
+from raftlog.admin import Unreachable
+from raftlog.admin.members.changes import ChangeNotDone, ChangeUnknown, Members
+from raftlog.admin.members.view import Unled
+from raftlog.core.ids import NodeId
+from raftlog.core.placement import PlacementChange
+from raftlog.node.placement.status import PlacementStatus
+
+_POLL_SECONDS = 0.25
+
+OnPlacement = Callable[[PlacementStatus], None]
+
+
+async def change_placement(members: Members, change: PlacementChange, *, timeout: float) -> PlacementStatus:
+    """Change how replicas are placed, and return the resulting plan. The call is idempotent.
+
+    Raises:
+        ChangeNotDone: the cluster rejected the change.
+        ChangeUnknown: the timeout expired. Repeat the call.
+
+    Example:
+        await change_placement(members, PlacementChange(paused=True), timeout=10)
+    """
+    if reason := (await members.view()).membership.versions.why_no_placement():
+        raise ChangeNotDone(reason)
+    return await members.request_from_leader(
+        lambda address: members.operator.change_placement(address, change), timeout, check="raftlog placement"
+    )
+
+
+async def wait_for_placement(
+    members: Members,
+    is_done: Callable[[PlacementStatus], bool] = lambda status: status.is_settled,
+    *,
+    patience: float,
+    on_status: OnPlacement = lambda status: None,
+) -> PlacementStatus:
+    """Poll the leader until `is_done` holds, by default until no replica is missing, moving or planned to move.
+
+    Raises:
+        ChangeNotDone: the cluster has no placed state machine.
+        ChangeUnknown: `patience` seconds have passed. The moves continue in the background.
+    """
+    deadline = asyncio.get_running_loop().time() + patience
+    while True:
+        try:
+            view = await members.view()
+        except (Unreachable, Unled) as error:
+            reason = str(error)
+        else:
+            if (status := view.placement) is None and not view.has_placed_groups:
+                raise ChangeNotDone(
+                    "every state machine is on all nodes: place one with `raftlog machine add --replicas` or --shards"
+                )
+            if status is not None:
+                on_status(status)
+                if is_done(status):
+                    return status
+            reason = (
+                "the leader is still polling the nodes"
+                if status is None
+                else "; ".join([*status.problems(), *status.progress()])
+            )
+        if asyncio.get_running_loop().time() >= deadline:
+            reason = reason or "the plan is being updated"
+            raise ChangeUnknown(
+                f"the replicas are not in place yet: {reason}. Repeat the command to wait longer"
+            )
+        await asyncio.sleep(_POLL_SECONDS)
+
+
+async def drain(
+    members: Members,
+    nodes: Collection[NodeId],
+    *,
+    timeout: float,
+    patience: float,
+    on_status: OnPlacement = lambda status: None,
+) -> PlacementStatus:
+    """Move all placed replicas off some members, and keep these members empty.
+
+    Raises:
+        ChangeNotDone: too few nodes would remain.
+        ChangeUnknown: `patience` seconds have passed, or placement is paused. The members stay marked as draining.
+    """
+
+    def is_drained(status: PlacementStatus) -> bool:
+        return all(node.draining and not node.replicas for node in status.nodes if node.id in nodes)
+
+    status = await change_placement(members, PlacementChange(drain=tuple(nodes)), timeout=timeout)
+    if is_drained(status):
+        return status
+    if status.paused:
+        raise ChangeUnknown(
+            "placement is paused, so nothing drains: run `raftlog placement resume`, and repeat the command"
+        )
+    return await wait_for_placement(members, is_drained, patience=patience, on_status=on_status)

@@ -1,0 +1,125 @@
+"""What operators see of placement, and how they steer it."""
+
+import asyncio
+
+import pytest
+
+from raftlog.admin.machines import list_machines
+from raftlog.admin.members import ChangeNotDone, ChangeUnknown, commands
+from raftlog.admin.members.placement import wait_for_placement
+from raftlog.admin.status import cluster_problem, cluster_warnings, machine_values
+from raftlog.machine.groups import MachineNotChanged
+from tests.support.cluster import cluster_test, wait_for_leader
+from tests.support.placement import (
+    add_placed,
+    change_placement,
+    group_list,
+    hosts_of,
+    members_of,
+    replica_counts,
+    wait_until_balanced,
+)
+from tests.support.polling import until
+from tests.support.tally import Tally
+
+
+async def statuses(world):
+    members = members_of(world)
+    return await members.operator.statuses(members.known)
+
+
+async def remove(world, host):
+    await commands.remove(members_of(world), [host.name], force=False, timeout=10, patience=30)
+
+
+async def crash(world, host):
+    await host.crash()
+    await asyncio.sleep(8)
+    await wait_for_leader(world, among=[other for other in world.hosts if other.node])
+
+
+@cluster_test(nodes=4)
+async def test_status_names_the_nodes_and_what_is_short(world):
+    [group] = await add_placed(world, "t", Tally)
+    await wait_until_balanced(world)
+    answers, hosts = await statuses(world), hosts_of(world, group)
+    assert (cluster_problem(answers), list(cluster_warnings(answers))) == (None, [])
+    assert machine_values(answers)[1]["nodes"] == [host.name for host in hosts]
+    assert (await list_machines(members_of(world)))[1].replicas == 3
+    await crash(world, hosts[-1])
+    warnings = "\n".join(cluster_warnings(await statuses(world)))
+    assert "short of replicas: t (2 of 3)" in warnings
+    assert f"unless {hosts[-1].name} returns, the repair of its replicas begins in 29" in warnings
+
+
+@cluster_test(nodes=4)
+async def test_a_dry_run_and_a_pause_show_the_plan_and_move_nothing(world):
+    [group] = await add_placed(world, "t", Tally)
+    before, host = group_list(world), hosts_of(world, group)[0]
+    [move] = (await change_placement(world, drain=(host.id,), dry_run=True)).planned
+    assert (move.source, move.reason, group_list(world)) == (host.name, "drain", before)
+    await change_placement(world, paused=True)
+    with pytest.raises(ChangeUnknown, match="placement is paused"):
+        await remove(world, host)
+    await asyncio.sleep(10)
+    assert group_list(world).placements == before.placements
+    await change_placement(world, paused=False)
+    await wait_for_placement(members_of(world), patience=30)
+    assert host.id not in replica_counts(world)
+
+
+@cluster_test(nodes=4)
+async def test_remove_drains_a_member_unless_too_few_would_remain(world):
+    [group] = await add_placed(world, "t", Tally)
+    first, second, _ = hosts_of(world, group)
+    await remove(world, first)
+    await first.stop()
+    assert len(hosts_of(world, group)) == 3
+    await wait_until_balanced(world)
+    with pytest.raises(ChangeNotDone, match="t has 3 replicas, and only 2 nodes would remain"):
+        await remove(world, second)
+    assert group_list(world).policy.draining == ()
+
+
+@cluster_test(nodes=4)
+async def test_removing_a_dead_member_repairs_at_once(world):
+    [group] = await add_placed(world, "t", Tally)
+    await crash(world, dead := hosts_of(world, group)[0])
+    await remove(world, dead)
+    assert [len(host.node.status(group).membership.voters) for host in hosts_of(world, group)] == [3] * 3
+
+
+@cluster_test()
+async def test_a_dead_member_with_the_only_replica_is_not_removed(world):
+    [group] = await add_placed(world, "t", Tally, replicas=1)
+    await crash(world, dead := hosts_of(world, group)[0])
+    with pytest.raises(ChangeNotDone, match="t would lose the majority"):
+        await remove(world, dead)
+
+
+@cluster_test()
+async def test_the_number_of_replicas_changes_only_on_request(world):
+    [group] = await add_placed(world, "t", Tally, replicas=1)
+    assert await add_placed(world, "t", Tally, replicas=1) == [group]
+    with pytest.raises(MachineNotChanged, match="raftlog placement replicas t 3"):
+        await add_placed(world, "t", Tally, replicas=3)
+    with pytest.raises(MachineNotChanged, match="cannot have 4 replicas"):
+        await change_placement(world, machine="t", replicas=4)
+    for count in 3, 1:
+        await change_placement(world, machine="t", replicas=count)
+        await wait_for_placement(members_of(world), patience=30)
+        assert len(replica_counts(world)) == count
+
+
+@cluster_test(nodes=4)
+async def test_a_rolling_restart_moves_nothing(world):
+    await add_placed(world, "t", Tally)
+    await wait_until_balanced(world)
+    before = group_list(world)
+    for host in world.hosts:
+        await host.stop()
+        await asyncio.sleep(10)
+        await host.start()
+        await until(lambda host=host: host.node.serving)
+    await wait_until_balanced(world)
+    assert group_list(world) == before
