@@ -61,6 +61,7 @@ from raftlog.machine.protocols import (
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.shard_key import NotShardable, shard_of_key
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater, Context, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.transport import fork_safety as _forks  # noqa: F401 - fork hooks must precede gRPC
@@ -210,6 +211,7 @@ __all__ = [
     "Method",
     "NeedsThread",
     "NotReplicable",
+    "NotShardable",
     "NotText",
     "Now",
     "Ok",
@@ -253,6 +255,7 @@ __all__ = [
     "printable",
     "query",
     "read_lines",
+    "shard_of_key",
     "sync_file",
 ]
 

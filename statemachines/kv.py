@@ -6,12 +6,12 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice, takewhile
 from os.path import commonprefix
-from typing import Annotated, Any, ClassVar, Literal, TypeAlias
+from typing import Annotated, Any, ClassVar, Literal, NoReturn, TypeAlias
 
 import msgspec
 from sortedcontainers import SortedList
 
-from raftlog import Context, Event, LogClock, Machine, MachineError, Method, command, query
+from raftlog import Context, Event, LogClock, Machine, MachineError, Method, NotShardable, command, query
 from statemachines.kv_index import LiveItems, cut_keys, cut_prefix, end_of_prefix
 
 MAX_KEY = 1024
@@ -143,7 +143,7 @@ class Listing(msgspec.Struct, frozen=True, array_like=True):
     after: str | None
     """The `after` argument that fetches the next page, or None on the last page."""
     version: int
-    """The store's version when the page was read."""
+    """The store's version when the page was read; 0 for a page that was merged from several shards."""
 
 
 class LeaseInfo(msgspec.Struct, frozen=True, array_like=True):
@@ -316,6 +316,72 @@ class _Lease(msgspec.Struct):
     keys: "SortedList[str]"
 
 
+# The rules of a sharded store. Each `call` has a method's arguments as attributes.
+
+
+def has_tag(prefix: str) -> bool:
+    """Return whether a prefix contains a whole `{tag}`, so that all keys with the prefix are in one shard."""
+    return prefix.partition("{")[2].find("}") > 0
+
+
+def _tagged_prefix(call: Any) -> list[str]:
+    return [call.prefix] if has_tag(call.prefix) else []
+
+
+def _shard_keys(*parts: Condition | Operation) -> Iterator[str]:
+    for part in parts:
+        if isinstance(part, Put) and part.lease is not None:
+            _reject_lease(part)
+        if not isinstance(part, DeletePrefix | Scan):
+            yield part.key
+        elif has_tag(part.prefix):
+            yield part.prefix
+        else:
+            raise NotShardable(
+                f"the keys with the prefix {part.prefix!r:.100} are in different shards, and a transaction runs in "
+                "one shard: use a prefix with a whole {tag}"
+            )
+
+
+def _reject_lease(call: object) -> NoReturn:
+    raise NotShardable(
+        "a sharded store has no leases, because keys in several shards cannot end at once: "
+        "give each key a TTL, or bind it to the session"
+    )
+
+
+def _merge_pages(call: Any, pages: Sequence[Page]) -> Page:
+    items = {item.key: item for page in pages for item in page.items}
+    sizes = {key: len(item.value) for key, item in items.items()}
+    keys, after = _first_names(sizes, pages, call.limit, reverse=False)
+    return Page(tuple(items[key] for key in keys), after)
+
+
+def _merge_listings(call: Any, pages: Sequence[Listing]) -> Listing:
+    entries = {entry.key: entry for page in pages for entry in page.entries}
+    sizes = {folder: 0 for page in pages for folder in page.folders}
+    sizes |= {key: len(entry.value or b"") for key, entry in entries.items()}
+    names, after = _first_names(sizes, pages, call.limit, reverse=call.reverse)
+    folders = tuple(name for name in names if name not in entries)
+    return Listing(tuple(entries[name] for name in names if name in entries), folders, after, 0)
+
+
+def _first_names(
+    sizes: Mapping[str, int], pages: Sequence[Page | Listing], limit: int, *, reverse: bool
+) -> tuple[list[str], str | None]:
+    """Return the names on a merged page and its `after`, given the value size of each name on the shards' pages."""
+    ends = {page.after for page in pages}
+    names, size = list[str](), 0
+    for name in sorted(sizes, reverse=reverse):
+        if len(names) == limit or size > PAGE_BYTES:
+            return names, names[-1]
+        names.append(name)
+        size += len(name) + sizes[name]
+        if name in ends:  # a shard has further keys, which may sort before the next name
+            return names, name
+    return names, None
+
+
 _PUT_ERRORS = KeyTooLong, NoSuchLease, NoSession, ConflictingExpiry, TooLarge, Unsupported
 
 
@@ -376,7 +442,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__backlog: LiveItems[Versioned] | None = None
         self.__clock = LogClock()
 
-    @command(errors=(KeyTooLong,))
+    @command(errors=(KeyTooLong,), shard_by="key")
     def put(self, context: Context, key: str, value: bytes) -> int:
         """Write a value and return its version."""
         if len(key) > _SHORT_KEY:
@@ -394,7 +460,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         context.emit(Changed(key, value, version), key)
         return version
 
-    @command(errors=(KeyTooLong, Mismatch))
+    @command(errors=(KeyTooLong, Mismatch), shard_by="key")
     def put_with_ttl(
         self, context: Context, key: str, value: bytes, ttl: Ttl, if_version: int | None = None
     ) -> int:
@@ -408,7 +474,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self._expire_after(context, key, ttl)  # first: it raises while the cluster has no timers
         return self._write(context, key, value)
 
-    @command
+    @command(shard_by="key")
     def set_ttl(self, context: Context, key: str, ttl: Ttl | None) -> bool:
         """Make a key expire in `ttl` milliseconds, or never if `ttl` is None, and return whether the key exists.
 
@@ -422,7 +488,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             self._expire_after(context, key, ttl)
         return True
 
-    @command
+    @command(shard_by="key")
     def remove_expired_key(self, context: Context, key: str) -> None:
         """Remove a key if it has expired. A timer calls this; clients do not need to."""
         if key in self._expiring and context.monotonic >= self._expiring[key][0]:
@@ -431,7 +497,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             else:
                 self.__reclaim(context, key)
 
-    @command
+    @command(shard_by="key")
     def delete(self, context: Context, key: str) -> bool:
         """Remove a key and return whether it existed."""
         if key not in self._items:
@@ -439,7 +505,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self._remove(context, key)
         return True
 
-    @command(errors=(KeyTooLong, Mismatch))
+    @command(errors=(KeyTooLong, Mismatch), shard_by="key")
     def compare_and_set(self, context: Context, key: str, expected: bytes | None, value: bytes | None) -> int:
         """Write `value` if the key's current value is `expected`, and return the new version.
 
@@ -451,7 +517,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             raise Mismatch(current.version if current is not None else 0)
         return self._set(context, key, value)
 
-    @command(errors=(KeyTooLong, Mismatch))
+    @command(errors=(KeyTooLong, Mismatch), shard_by="key")
     def set_if_version(self, context: Context, key: str, version: int, value: bytes | None) -> int:
         """Write `value` if the key is at `version`, and return the new version.
 
@@ -461,7 +527,10 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self._require_version(key, version)
         return self._set(context, key, value)
 
-    @command(errors=(*_PUT_ERRORS, NotANumber, Overflow))
+    @command(
+        errors=(*_PUT_ERRORS, NotANumber, Overflow),
+        shard_by=lambda call: _shard_keys(*call.conditions, *call.then, *call.otherwise),
+    )
     def txn(
         self, context: Context, conditions: Conditions = (), then: Operations = (), otherwise: Operations = ()
     ) -> TxnResult:
@@ -483,7 +552,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         results = self.__run(context, then if succeeded else otherwise)
         return TxnResult(succeeded, tuple(results), self._version)
 
-    @command(errors=_PUT_ERRORS)
+    @command(errors=_PUT_ERRORS, shard_by=lambda call: _shard_keys(*call.puts))
     def put_many(self, context: Context, puts: Puts) -> int:
         """Write up to 10,000 keys, all or nothing, and return the store's version.
 
@@ -493,7 +562,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__run(context, puts)
         return self._version
 
-    @command(errors=(KeyTooLong, TooLarge, Unsupported))
+    @command(errors=(KeyTooLong, TooLarge, Unsupported), shard_by=_tagged_prefix)
     def delete_prefix(self, context: Context, prefix: str) -> int:
         """Remove all keys that start with `prefix`, and return their number. An empty prefix removes every key.
 
@@ -504,7 +573,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         assert isinstance(result, Deleted)
         return result.count
 
-    @command(errors=(KeyTooLong, NotANumber, Overflow, TooLarge, Unsupported))
+    @command(errors=(KeyTooLong, NotANumber, Overflow, TooLarge, Unsupported), shard_by="key")
     def increment(self, context: Context, key: str, by: Int64 = 1) -> int:
         """Add `by`, which may be negative, to a number that is stored as decimal text, and return the sum.
 
@@ -514,7 +583,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         assert isinstance(result, Incremented)
         return result.value
 
-    @command(errors=(Unsupported,))
+    @command(errors=(Unsupported,), shard_by=_reject_lease)
     def grant_lease(self, context: Context, ttl: Ttl) -> int:
         """Create a lease that ends with all its keys unless it is renewed every `ttl` milliseconds. Return its id.
 
@@ -529,14 +598,14 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__extend_lease(context, self._version)
         return self._version
 
-    @command(errors=(NoSuchLease,))
+    @command(errors=(NoSuchLease,), shard_by=_reject_lease)
     def renew_lease(self, context: Context, lease: int) -> int:
         """Give a lease its whole TTL again, and return that TTL in milliseconds."""
         ttl = self.__require_lease(lease).ttl
         self.__extend_lease(context, lease)
         return ttl
 
-    @command(errors=(NoSuchLease,))
+    @command(errors=(NoSuchLease,), shard_by=_reject_lease)
     def revoke_lease(self, context: Context, lease: int) -> int:
         """End a lease, remove all its keys at once, and return their number."""
         self.__require_lease(lease)
@@ -562,12 +631,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             self._items, self.__backlog = view.stored, None
             context.cancel_timer(_RECLAIM_TIMER)
 
-    @query
+    @query(shard_by="key")
     def get(self, key: str) -> Versioned | None:
         """Return a key's value and version, or None if the key is absent."""
         return self._items.get(key)
 
-    @query(errors=(TooLarge,))
+    @query(errors=(TooLarge,), shard_by=lambda call: call.keys, merge=lambda call, results: ())
     def get_many(self, keys: Keys) -> tuple[Versioned | None, ...]:
         """Return what `get` would return for each of up to 10,000 keys, all at one instant."""
         found = tuple(map(self._items.get, keys))
@@ -575,17 +644,17 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             raise TooLarge("result", MAX_READ_BYTES)
         return found
 
-    @query
+    @query(shard_by="key")
     def get_entry(self, key: str) -> Entry | None:
         """Return a key with its value, version, remaining TTL and lease, or None if the key is absent."""
         return self.__entry(key, keys_only=False) if key in self._items else None
 
-    @query
+    @query(shard_by="key")
     def expires_at(self, key: str) -> int | None:
         """Return the earliest log time at which a key expires, or None if the key is absent or has no TTL."""
         return self._expiring[key][1] if key in self._expiring and key in self._items else None
 
-    @query
+    @query(shard_by=_tagged_prefix, merge=_merge_pages)
     def scan(self, prefix: str = "", *, after: str | None = None, limit: Limit = 1000) -> Page:
         """Return one consistent page of up to `limit` keys that start with `prefix` and sort after `after`.
 
@@ -594,7 +663,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """
         return _page(self._keys_from(prefix, after), self._items.__getitem__, prefix, limit)
 
-    @query
+    @query(shard_by=_tagged_prefix, merge=_merge_listings)
     def list_keys(
         self,
         prefix: str = "",
@@ -633,17 +702,17 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                 size += 0 if keys_only else entry.size
         return Listing(tuple(entries), tuple(folders), None, self._version)
 
-    @query
+    @query(shard_by=_tagged_prefix, merge=lambda call, counts: sum(counts))
     def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with `prefix`."""
         return _count(self._keys, prefix)
 
-    @query
+    @query(shard_by=_tagged_prefix)
     def store_version(self, prefix: str = "") -> int:
         """Return the version of the whole store. `prefix` matters only to access control."""
         return self._version
 
-    @query
+    @query(shard_by=_reject_lease)
     def lease_info(self, lease: int, *, after: str | None = None, limit: Limit = 1000) -> LeaseInfo | None:
         """Return a lease's remaining time and one page of its keys, or None if the lease has ended."""
         if lease <= 0 or (found := self.__leases.get(lease)) is None:

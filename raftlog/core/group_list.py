@@ -47,6 +47,8 @@ class ListedGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """The number of shards of the state machine, whose groups have consecutive ids; 0 if it is not sharded."""
     placement: Placement | None = None
     """The nodes that store the group; None if all nodes do."""
+    shard_rules: tuple[tuple[str, str], ...] = ()
+    """For shard 0: where each method had its key when the state machine was added. No upgrade may change that."""
 
     @property
     def machine_name(self) -> str:

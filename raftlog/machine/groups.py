@@ -82,6 +82,7 @@ class Groups(Machine):
         groups: list[NewGroup],
         first: FirstMachine,
         cluster: ClusterId,
+        shard_rules: tuple[tuple[str, str], ...] = (),
     ) -> int:
         """Add the group or the shards of a placed state machine, and return the first id. The command is idempotent."""
         listed = self.listed
@@ -104,6 +105,7 @@ class Groups(Machine):
                 by_name_only=by_name_only,
                 shard=shard,
                 shards=shards,
+                shard_rules=() if shard else shard_rules,
                 placement=Placement.on(
                     group.membership.voters, replicas=replicas, leader=group.leader, epoch=listed.changes + 1
                 ),

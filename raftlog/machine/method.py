@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from types import MethodType, SimpleNamespace
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, get_type_hints, overload
+from typing import Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar, get_type_hints, overload
 
 import msgspec
 
@@ -31,6 +31,7 @@ from raftlog.machine.serialization import (
     why_unsupported,
     with_private_fields,
 )
+from raftlog.machine.shard_key import ShardBy, ShardRule
 from raftlog.machine.state_machine import Context, StateMachine
 
 Direct = ParamSpec("Direct")
@@ -42,6 +43,7 @@ S = TypeVar("S")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 """A method's return type. It is covariant, so a method that returns `int` fits where `object` is expected."""
+Merge: TypeAlias = Callable[[Any, list[Any]], Any]
 
 
 class Method(Generic[Direct, Wire, R_co]):
@@ -59,6 +61,8 @@ class Method(Generic[Direct, Wire, R_co]):
         aliases: tuple[str, ...],
         errors: tuple[type[MachineError], ...],
         revision: int = 1,
+        shard_by: ShardBy | None = None,
+        merge: Merge | None = None,
     ) -> None:
         self.function = function
         self.name: str = function.__name__
@@ -68,6 +72,8 @@ class Method(Generic[Direct, Wire, R_co]):
         self.errors = errors
         self.revision = revision
         """A number that the author increments to approve a deliberate change of the method's behavior."""
+        self.shard_by = shard_by
+        self.merge = merge
         self.__doc__ = function.__doc__
         self.__name__ = function.__name__
         self.__signature__ = inspect.signature(function)
@@ -125,12 +131,8 @@ class QueryMethod(Method[Direct, Wire, R_co]):
 class _CommandDecorator:
     """The decorator that `@command(...)` returns."""
 
-    def __init__(
-        self, aliases: tuple[str, ...], errors: tuple[type[MachineError], ...], revision: int
-    ) -> None:
-        self._aliases = aliases
-        self._errors = errors
-        self._revision = revision
+    def __init__(self, **options: Any) -> None:
+        self._options = options
 
     @overload
     def __call__(
@@ -139,21 +141,17 @@ class _CommandDecorator:
     @overload
     def __call__(self, function: Callable[Concatenate[S, P], R]) -> CommandMethod[P, P, R]: ...
     def __call__(self, function: Callable[..., R]) -> CommandMethod[..., ..., R]:
-        return CommandMethod(function, aliases=self._aliases, errors=self._errors, revision=self._revision)
+        return CommandMethod(function, **self._options)
 
 
 class _QueryDecorator:
     """The decorator that `@query(...)` returns."""
 
-    def __init__(
-        self, aliases: tuple[str, ...], errors: tuple[type[MachineError], ...], revision: int
-    ) -> None:
-        self._aliases = aliases
-        self._errors = errors
-        self._revision = revision
+    def __init__(self, **options: Any) -> None:
+        self._options = options
 
     def __call__(self, function: Callable[Concatenate[S, P], R]) -> QueryMethod[P, P, R]:
-        return QueryMethod(function, aliases=self._aliases, errors=self._errors, revision=self._revision)
+        return QueryMethod(function, **self._options)
 
 
 @overload
@@ -164,7 +162,11 @@ def command(
 def command(function: Callable[Concatenate[S, P], R], /) -> CommandMethod[P, P, R]: ...
 @overload
 def command(
-    *, aliases: Iterable[str] = (), errors: Iterable[type[MachineError]] = (), revision: int = 1
+    *,
+    aliases: Iterable[str] = (),
+    errors: Iterable[type[MachineError]] = (),
+    revision: int = 1,
+    shard_by: ShardBy | None = None,
 ) -> _CommandDecorator: ...
 def command(
     function: Callable[..., Any] | None = None,
@@ -173,6 +175,7 @@ def command(
     aliases: Iterable[str] = (),
     errors: Iterable[type[MachineError]] = (),
     revision: int = 1,
+    shard_by: ShardBy | None = None,
 ) -> Any:
     """Declare a method as a command: it is replicated, and applied once and in the same order on every node.
 
@@ -197,6 +200,9 @@ def command(
         errors: the declared errors that the method may raise. Their subclasses count as declared too.
         revision: increment this when you fix the method, to approve that recorded calls now behave differently
             (`raftlog docs class-upgrades`).
+        shard_by: the parameter that selects the shard, if the state machine is sharded (`raftlog docs sharding`).
+            Also a field, as in `"order.user"`; several names, whose values must be in one shard; or a function
+            that gets the arguments as attributes of one object, and returns a list of keys.
 
     Example:
         class Counter(Machine):
@@ -207,7 +213,9 @@ def command(
                 self.value += amount
                 return self.value
     """
-    decorator = _CommandDecorator(as_tuple(aliases), as_tuple(errors), revision)
+    decorator = _CommandDecorator(
+        aliases=as_tuple(aliases), errors=as_tuple(errors), revision=revision, shard_by=shard_by
+    )
     return decorator if function is None else decorator(function)
 
 
@@ -215,7 +223,12 @@ def command(
 def query(function: Callable[Concatenate[S, P], R], /) -> QueryMethod[P, P, R]: ...
 @overload
 def query(
-    *, aliases: Iterable[str] = (), errors: Iterable[type[MachineError]] = (), revision: int = 1
+    *,
+    aliases: Iterable[str] = (),
+    errors: Iterable[type[MachineError]] = (),
+    revision: int = 1,
+    shard_by: ShardBy | None = None,
+    merge: Merge | None = None,
 ) -> _QueryDecorator: ...
 def query(
     function: Callable[..., Any] | None = None,
@@ -224,10 +237,13 @@ def query(
     aliases: Iterable[str] = (),
     errors: Iterable[type[MachineError]] = (),
     revision: int = 1,
+    shard_by: ShardBy | None = None,
+    merge: Merge | None = None,
 ) -> Any:
     """Declare a method as a query: it reads the state of one node and must not change anything.
 
-    `errors`, `aliases` and `revision` work as they do for `command`.
+    `errors`, `aliases`, `revision` and `shard_by` work as they do for `command`. With `merge`, a call that has no key
+    runs in all shards of a sharded state machine, and returns `merge(arguments, results)`.
 
     A query is interrupted after about 2 s of processor time or 30 s in total, and its caller gets `MachineFault`. Like
     Ctrl-C, the interruption can arrive on any line, but it waits for C code, imports and lock operations to finish.
@@ -244,7 +260,9 @@ def query(
             def get(self) -> int:
                 return self.value
     """
-    decorator = _QueryDecorator(as_tuple(aliases), as_tuple(errors), revision)
+    decorator = _QueryDecorator(
+        aliases=as_tuple(aliases), errors=as_tuple(errors), revision=revision, shard_by=shard_by, merge=merge
+    )
     return decorator if function is None else decorator(function)
 
 
@@ -292,6 +310,13 @@ class Call:
         )
         self.decode = msgspec.msgpack.Decoder(self.shapes[0]).decode
         """Decodes a call that uses the method's current name."""
+        self.decode_any_name = (
+            msgspec.msgpack.Decoder(union_of(self.shapes)).decode if method.aliases else self.decode
+        )
+        self.shard_rule = (
+            None if method.shard_by is None else ShardRule(self.where, self.shapes[0], method.shard_by)
+        )
+        self.merge = method.merge
         # Arguments: objects need a check for data loss, and forbidden defaults must be omitted.
         self.skips_unknown = any(skips_unknown(hints[name]) for name in self.names)
         has_objects = any(contains(hints[name], OBJECT_TYPES) for name in self.names)

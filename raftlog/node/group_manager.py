@@ -24,6 +24,7 @@ from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMac
 from raftlog.machine.groups import FirstMachine, Groups, MachineNotChanged, may_be_removed_name
 from raftlog.machine.naming import default_name, why_invalid_name
 from raftlog.machine.result import Refusal, Result
+from raftlog.machine.sharding import why_keys_move
 from raftlog.machine.state_machine import GROUPS, StateMachine
 from raftlog.node.context import NodeContext, group_folder
 from raftlog.node.log_writer import FULL_RETRY
@@ -454,9 +455,16 @@ class GroupManager:
     def _try_to_load(self, listed: ListedGroup) -> MakeMachine | str:
         """Return the group's state machine factory, or an error message."""
         try:
-            return self._load(listed)
+            machine = self._load(listed)
         except ValueError as error:
             return str(error)
+        if (
+            listed.shards
+            and isinstance(machine, type)
+            and (first := self.listed.find(GroupId(listed.id - listed.shard)))
+        ):
+            return why_keys_move(machine, dict(first.shard_rules)) or machine
+        return machine
 
     def _open(self, listed: ListedGroup, machine: MakeMachine | str) -> None:
         problem = machine if isinstance(machine, str) else self._try_to_open(listed.id, machine)

@@ -50,6 +50,7 @@ from raftlog.machine.calls import CallError
 from raftlog.machine.groups import MachineNotChanged
 from raftlog.machine.naming import default_name
 from raftlog.machine.result import Refusal, Result
+from raftlog.machine.sharding import why_not_shardable
 from raftlog.node import Node
 from raftlog.node.membership.leadership_transfer import AskLeader, TransferFailed
 from raftlog.node.membership.leadership_transfer import NewLeader as Leads
@@ -257,6 +258,8 @@ class OperatorService:
         with _translate_machine_errors():
             machine = await node.offload.run(partial(load_further_machine, spec))
             name = name or default_name(machine.name)
+            if shards and (problem := why_not_shardable(machine)):
+                raise MachineNotChanged(problem)
             code = await node.offload.run(partial(fingerprint, machine))
             if not only_check and (shards or replicas):
                 group = await node.placer.add(name, spec, machine, shards=shards, replicas=replicas)

@@ -13,13 +13,13 @@ class Tally(Machine):
     def __init__(self) -> None:
         self.counts = {}
 
-    @command
+    @command(shard_by="name")
     def add(self, name: str, amount: int) -> int:
         """Add to a counter; returns its new value."""
         self.counts[name] = self.counts.get(name, 0) + amount
         return self.counts[name]
 
-    @query
+    @query(shard_by="name")
     def read(self, name: str) -> int:
         """A counter's value."""
         return self.counts.get(name, 0)

@@ -26,6 +26,7 @@ from raftlog.core.placement import (
 from raftlog.machine.calls import CallError, CallFailed, decode_result, encode_call
 from raftlog.machine.groups import Groups, MachineNotChanged, NewGroup
 from raftlog.machine.result import Refusal
+from raftlog.machine.sharding import shard_rules, why_not_shardable
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.group_manager import GroupHost, GroupManager, NewMachine
 from raftlog.node.membership_sync import MembershipFollower
@@ -273,6 +274,8 @@ class Placer:
         """
         if not 0 <= shards <= MAX_SHARDS:
             raise MachineNotChanged(f"a state machine can have 1 to {MAX_SHARDS:,} shards, not {shards:,}")
+        if shards and (problem := why_not_shardable(machine)):
+            raise MachineNotChanged(problem)
         listed = await self._prepare_change()
         (template,) = await self._machines.initial_memberships([NewMachine(name, spec, machine)])
         cluster = self._cluster_state(listed)
@@ -290,7 +293,10 @@ class Placer:
                 membership = replace(voters, versions=template.versions, restored_at=template.restored_at)
                 groups.append(NewGroup(membership, leader))
         first, own = self._machines.first_machine, self._node.cluster_id
-        body = encode_call(Groups.add_placed, name, spec, machine.name, shards, replicas, groups, first, own)
+        rules = tuple(sorted(shard_rules(machine).items())) if shards else ()
+        body = encode_call(
+            Groups.add_placed, name, spec, machine.name, shards, replicas, groups, first, own, rules
+        )
         (result,) = await self._machines.propose(body)
         return GroupId(decode_result(Groups.add_placed, result))
 

@@ -1,0 +1,133 @@
+"""The hash from a key to its shard, and `ShardRule`, which finds the keys among a call's arguments.
+
+The hash is a stored format: it decides where existing data is, so no release may change it (`raftlog docs sharding`).
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from enum import Enum
+from operator import attrgetter
+from typing import Any, TypeAlias
+from uuid import UUID
+
+import msgspec
+from msgspec import inspect as shapes
+from xxhash import xxh64_intdigest
+
+from raftlog.machine.serialization import MachineRefused, as_tuple
+
+ShardKey: TypeAlias = str | bytes | int | UUID | Enum
+ShardBy: TypeAlias = str | Sequence[str] | Callable[[Any], Iterable[ShardKey]]
+
+_KEY_TYPES = "str, bytes, int, UUID or an enum of strings or integers"
+_SCALARS = shapes.StrType, shapes.BytesType, shapes.IntType, shapes.UUIDType
+
+
+class NotShardable(ValueError):
+    """A call belongs to no single shard. The message says why, and what to do."""
+
+
+def shard_of_key(key: ShardKey, shards: int) -> int:
+    """Return the shard of a key, from 0 to `shards - 1`. Keys with the same `{tag}` share a shard.
+
+    Example:
+        assert shard_of_key("cart/{ada}", 12) == shard_of_key("ada", 12)
+    """
+    data = key.encode() if type(key) is str else _key_bytes(key)
+    if 123 in data:  # an opening brace; searching for a number is several times faster than for bytes
+        tag, brace, _ = data.partition(b"{")[2].partition(b"}")
+        data = tag if tag and brace else data
+    return xxh64_intdigest(data) % shards
+
+
+def _key_bytes(key: object) -> bytes:
+    """Return a key as text, so that methods which take the same key as different types agree on its shard."""
+    match key:
+        case Enum():
+            return _key_bytes(key.value)
+        case str():
+            return str.encode(key)
+        case bytes():
+            return key
+        case int():
+            return b"%d" % key
+        case UUID():
+            return str(key).encode()
+        case _:
+            raise TypeError(f"a shard key must be {_KEY_TYPES}, not {type(key).__name__}")
+
+
+class ShardRule:
+    """The validated `shard_by` of one method.
+
+    A rule reads decoded arguments, exactly as the method receives them. How a caller wrote them makes no difference.
+    """
+
+    def __init__(self, where: str, shape: type[msgspec.Struct], shard_by: ShardBy) -> None:
+        """Validate `shard_by` against the method `where`, whose parameters are the fields of `shape`."""
+        self.paths: tuple[str, ...] = () if callable(shard_by) else as_tuple(shard_by)
+        if not callable(shard_by) and not (self.paths and all(isinstance(path, str) for path in self.paths)):
+            raise MachineRefused(
+                f'{where} has shard_by={shard_by!r}: name a parameter, as in shard_by="user"'
+            )
+        self._read: Callable[[Any], Any] = shard_by if callable(shard_by) else attrgetter(*self.paths)
+        self._has_one_key = len(self.paths) == 1
+        self.stored_form = (
+            " and ".join(sorted(_locate(where, shape, path) for path in self.paths)) or "a function"
+        )
+        """Where the keys are on the wire, such as `argument 1`. The group list stores this text."""
+
+    def shard_of(self, arguments: msgspec.Struct, shards: int) -> int | None:
+        """Return the shard of a decoded call, or None if the call has no key.
+
+        Raises:
+            NotShardable: the keys are in several shards, or the rule's function rejects the call.
+        """
+        if self._has_one_key:
+            return shard_of_key(self._read(arguments), shards)
+        keys = {shard_of_key(key, shards): key for key in self._read(arguments)}
+        if len(keys) > 1:
+            first, second, *_ = keys.values()
+            raise NotShardable(
+                f"the keys {first!r:.100} and {second!r:.100} are in different shards, and a call runs in one shard: "
+                "give the keys the same {tag}, or make a call for each key"
+            )
+        return next(iter(keys), None)
+
+
+def _locate(where: str, shape: type[msgspec.Struct], path: str) -> str:
+    """Validate a path such as `order.user`, and describe the path in terms that survive a parameter's renaming."""
+    node, steps, problem = shapes.type_info(shape), [], f"{where} has shard_by={path!r}, but"
+    for name in path.split("."):
+        if not isinstance(node, shapes.StructType | shapes.DataclassType | shapes.NamedTupleType):
+            raise MachineRefused(
+                f"{problem} only a dataclass, Struct or NamedTuple has fields such as {name!r}"
+            )
+        names = [field.name for field in node.fields]
+        if name not in names:
+            raise MachineRefused(
+                f"{problem} there is no {name!r}: choose from {', '.join(names) or 'no parameters'}"
+            )
+        field = node.fields[names.index(name)]
+        if field.default is None:
+            raise MachineRefused(f"{problem} {name!r} may be None: every call needs a key")
+        is_array = isinstance(node, shapes.NamedTupleType) or getattr(node, "array_like", False)
+        steps.append(str(names.index(name) + 1) if is_array else field.encode_name)
+        node = field.type.type if isinstance(field.type, shapes.Metadata) else field.type
+    if not _is_key_type(node):
+        raise MachineRefused(f"{problem} a shard key must be {_KEY_TYPES}")
+    return f"argument {'.'.join(steps)}"
+
+
+def _is_key_type(node: shapes.Type) -> bool:
+    """Return whether equal values of a type always have equal text, unlike `1.0` and `1`, or one date in two zones."""
+    match node:
+        case shapes.Metadata(type=inner):
+            return _is_key_type(inner)
+        case shapes.UnionType(types=alternatives):
+            return all(map(_is_key_type, alternatives))
+        case shapes.LiteralType(values=values):
+            return all(type(value) in (str, int) for value in values)
+        case shapes.EnumType(cls=members):
+            return all(type(member.value) in (str, int) for member in members)
+        case _:
+            return isinstance(node, _SCALARS)
