@@ -23,6 +23,7 @@ from raftlog.admin.codec import read_member, read_versions
 from raftlog.core.ids import ClusterId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.versions import Versions
+from raftlog.storage.directory.restored import Share, why_shares_incomplete
 from raftlog.transport.address import host_of
 from raftlog.transport.tls import TlsFiles
 from raftlog.util.clock import SystemClock
@@ -78,6 +79,9 @@ def plan_bootstrap(nodes: Mapping[str, StatusReply], cluster: ClusterId) -> Boot
     done = {address: node for address, node in nodes.items() if node.cluster_id}
     waiting = tuple(address for address, node in nodes.items() if not node.cluster_id)
     if not done:
+        shares = max((node.restored.shares for node in nodes.values()), default=0)
+        if problem := why_shares_incomplete([node.node_id for node in nodes.values()], shares):
+            raise CannotInitialise(f"{problem}; nothing was changed")
         return BootstrapPlan(cluster, _new_membership(list(nodes.values())), waiting, ())
     # An earlier run was interrupted or has finished. Reuse its record, because a second record would split the
     # cluster.
@@ -352,6 +356,11 @@ def _refuse_different_states(nodes: Mapping[str, StatusReply]) -> None:
         if node.cluster_id:
             continue
         first = first or address
+        if node.restored.shares != nodes[first].restored.shares:
+            raise CannotInitialise(
+                f"{first} has {_describe_share(nodes[first])}, and {address} has {_describe_share(node)}: restore "
+                "every node with --share K/N and the same N, or every node without --share; nothing was changed"
+            )
         if node.restored != nodes[first].restored or node.HasField("restored") != nodes[first].HasField(
             "restored"
         ):
@@ -360,6 +369,10 @@ def _refuse_different_states(nodes: Mapping[str, StatusReply]) -> None:
                 f"{_describe_origin(node)}: run `raftlog restore` with the same "
                 "backup for every node of the new cluster, or for none; nothing was changed"
             )
+
+
+def _describe_share(node: StatusReply) -> str:
+    return f"share {Share.of(node.node_id, node.restored.shares)}" if node.restored.shares else "no share"
 
 
 def _describe_origin(node: StatusReply) -> str:
@@ -385,7 +398,10 @@ def _existing_membership(done: Mapping[str, StatusReply], waiting: Sequence[str]
     group = next((group for group in node.groups if group.group == 0), None)
     if group is None:
         raise NotRunning(f"{address} is initialised and not running yet: try again in a moment")
-    if waiting and any(group.membership_index for node in done.values() for group in node.groups):
+    # A restored group that is placed on the initialised nodes does not wait for the other nodes.
+    placed = {machine.group for machine in node.machines if machine.replicas}
+    unplaced = (group for node in done.values() for group in node.groups if group.group not in placed)
+    if waiting and any(group.membership_index for group in unplaced):
         raise CannotInitialise(
             f"cluster {node.cluster_id:016x} has changed its members since it began: add nodes to it as members; "
             "nothing was changed"

@@ -83,7 +83,7 @@ def listed_machine_loader(
     except BadMachine as error:
         raise click.UsageError(str(error)) from error
     overrides = {name or default_name(machine.name): machine for name, machine in loaded}
-    names = [group.name for group in listed.groups]
+    names = [group.machine_name for group in listed.groups if not group.shard]
     if unknown := sorted(set(overrides) - {*names, *listed.removed_names}):
         raise click.UsageError(
             f"the cluster has no state machine {unknown[0]!r} other than its first; it has: "
@@ -95,13 +95,14 @@ def listed_machine_loader(
             return load_listed_machine(group, overrides)
         except BadMachine as error:
             raise click.UsageError(
-                f"the state machine {group.name}: {error}. After the first state machine's flag, --machine "
-                f"{group.name}=module:Class names its class"
+                f"the state machine {group.machine_name}: {error}. After the first state machine's flag, --machine "
+                f"{group.machine_name}=module:Class names its class"
             ) from error
 
     # Import every class now, so that a missing one is reported before any work starts.
     for listed_group in listed.groups:
-        load(listed_group)
+        if not listed_group.shard:
+            load(listed_group)
     return load
 
 

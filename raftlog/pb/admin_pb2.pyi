@@ -1247,22 +1247,30 @@ class RestoredState(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     TAKEN_AT_FIELD_NUMBER: _builtins.int
     GROUPS_FIELD_NUMBER: _builtins.int
+    SHARES_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.int
     """the cluster that the state came from"""
     taken_at: _builtins.int
     """microseconds since the Unix epoch"""
+    shares: _builtins.int
+    """The number of nodes among which the placed groups were divided; the node has share `node_id % shares + 1`.
+    0: the node has all groups.
+    """
     @_builtins.property
-    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoredGroup]: ...
+    def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoredGroup]:
+        """all groups of the backup"""
+
     def __init__(
         self,
         *,
         cluster_id: _builtins.int = ...,
         taken_at: _builtins.int = ...,
         groups: _abc.Iterable[Global___RestoredGroup] | None = ...,
+        shares: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "groups", b"groups", "taken_at", b"taken_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "groups", b"groups", "shares", b"shares", "taken_at", b"taken_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -260,6 +260,7 @@ def _restored(restored: Restored) -> pb.RestoredState:
     return pb.RestoredState(
         cluster_id=restored.source,
         taken_at=restored.taken_at,
+        shares=restored.shares,
         groups=[
             pb.RestoredGroup(group=manifest.group, snapshot=snapshot_message(taken_snapshot(manifest)))
             for manifest in restored.manifests

@@ -91,7 +91,7 @@ class OfflineNode(msgspec.Struct, frozen=True, kw_only=True):
     identity: DirectoryIdentity
     cluster: ClusterId
     groups: tuple[OfflineGroup, ...]
-    """The node's groups, sorted by id: every group in `listed`, and no removed group."""
+    """The node's groups, sorted by id: every group that `listed` has on this node, and no other listed group."""
     damage: tuple[str, ...]
     """A message for each piece of synced data that is missing, corrupt or untrustworthy."""
     listed: GroupList = NO_GROUPS
@@ -176,6 +176,7 @@ async def _read_logs(
     disk: Disk, identity: DirectoryIdentity, listed: GroupList, damage: list[str]
 ) -> Sequence[GroupLog]:
     """Return every group's log. A damaged log is read from a later starting point, or else up to the damage."""
+    own = [group for group in listed.groups if listed.is_on(group.id, identity.node)]
     try:
         examined = await examine(disk, identity)
     except LogDamaged as error:
@@ -187,12 +188,12 @@ async def _read_logs(
             raise
         damage += [
             f"nothing of the log of the state machine {listed_group.name} can be read"
-            for listed_group in listed.groups
+            for listed_group in own
             if listed_group.id not in groups
         ]
     else:
         groups = examined.groups
-    groups = {listed_group.id: initial_log(listed_group) for listed_group in listed.groups} | groups
+    groups = {listed_group.id: initial_log(listed_group) for listed_group in own} | groups
     return [groups[group] for group in sorted(groups)]
 
 

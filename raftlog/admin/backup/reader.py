@@ -88,6 +88,10 @@ class BackupReader:
                 self.offset + sum(BLOCK_HEAD + part.length for part in manifest.parts)
             )
 
+    def parts_after(self, manifest: Manifest) -> Iterator[bytes]:
+        """Yield the parts of the manifest that `manifests` has just yielded. `manifests` cannot continue afterwards."""
+        return self._parts(manifest)
+
     def _header(self) -> Header:
         fixed = self._source.read(HEADER_PREFIX.size)
         if fixed[:8] != MAGIC[: len(fixed)] or not fixed:

@@ -1,14 +1,14 @@
 """Restores a backup into the data directories of new nodes, which then wait for `raftlog init`."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from raftlog.admin.backup.format import BackupDamaged, BackupRefused
 from raftlog.admin.backup.reader import BackupContents, BackupReader
-from raftlog.core.ids import META_GROUP, NodeId
+from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.storage import DirectoryIdentity, Disk, DiskError
-from raftlog.storage.directory.restored import Restored, RestoreWriter
+from raftlog.storage.directory.restored import Restored, RestoreWriter, Share
 from raftlog.storage.snapshots import Manifest
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
@@ -20,6 +20,7 @@ async def restore(
     disks: Sequence[Disk],
     *,
     clock: Clock,
+    shares: Sequence[Share] = (),
     on_read: Callable[[int], None] = lambda offset: None,
     failpoints: Failpoints = INERT,
 ) -> list[DirectoryIdentity]:
@@ -33,6 +34,7 @@ async def restore(
         contents: the result of `check_backup` for the file.
         disks: the empty directories.
         clock: generates the node ids.
+        shares: each directory's share of the placed groups. By default, every directory gets all groups.
         on_read: called with the number of bytes read so far.
         failpoints: this process's failpoints.
 
@@ -41,21 +43,27 @@ async def restore(
         StorageRefused: a directory is not empty.
         DiskError: a disk operation failed.
     """
+    assert len(shares) in (0, len(disks)), "each directory needs a share"
+    assert len({share.nodes for share in shares}) <= 1, "the shares are of one cluster"
+    shares = shares if contents.listed.placements else ()
     begun: list[RestoreWriter] = []
     try:
         for disk in disks:
             target = RestoreWriter(disk, failpoints)
             await target.begin()
             begun.append(target)
-        manifests = await _copy(file, begun, on_read)
+        share_of = dict(zip(begun, shares, strict=False))
+        omitted = {target: share_of[target].omitted(contents.listed) if shares else set() for target in begun}
+        manifests = await _copy(file, omitted, on_read)
         restored = Restored(
             source=contents.header.cluster,
             taken_at=contents.header.taken_at,
             machine=machine_of(contents),
             manifests=tuple(manifests),
             listed=contents.listed,
+            shares=shares[0].nodes if shares else 0,
         )
-        return [await target.finish(restored, NodeId(clock.entropy())) for target in begun]
+        return [await target.finish(restored, _new_node_id(clock, share_of.get(target))) for target in begun]
     except Exception:
         for target in begun:
             with suppress(DiskError):  # any leftovers are complete, or are marked as unfinished
@@ -75,18 +83,27 @@ def machine_of(contents: BackupContents) -> str:
     raise BackupRefused(f"the backup has no group {META_GROUP}: it cannot be restored")
 
 
+def _new_node_id(clock: Clock, share: Share | None) -> NodeId:
+    """Return a random id that stands for the node's share, if the node has a share."""
+    while True:
+        node = NodeId(clock.entropy())
+        if share is None or Share.of(node, share.nodes) == share:
+            return node
+
+
 async def _copy(
-    file: Path, targets: Sequence[RestoreWriter], on_read: Callable[[int], None]
+    file: Path, targets: Mapping[RestoreWriter, Collection[GroupId]], on_read: Callable[[int], None]
 ) -> Sequence[Manifest]:
-    """Copy every part of a backup into every directory, and return the manifests sorted by group."""
+    """Copy a backup into each directory, except for its omitted groups. Return all manifests, sorted by group."""
     manifests: list[Manifest] = []
     try:
         with file.open("rb") as source:
             reader = BackupReader(source, str(file))
             for manifest, parts in reader.groups():
                 for number, content in enumerate(parts, start=1):
-                    for target in targets:
-                        await target.store_part(manifest, number, content)
+                    for target, omitted in targets.items():
+                        if manifest.group not in omitted:
+                            await target.store_part(manifest, number, content)
                     on_read(reader.offset)
                 manifests.append(manifest)
     except OSError as error:

@@ -1,9 +1,11 @@
 """Makes a backup from the data directories of stopped nodes, after a cluster has lost its quorum.
 
-This is `raftlog salvage`. Each group is rebuilt from the surviving node with the most up-to-date log.
+This is `raftlog salvage`. Each group is rebuilt from the surviving node with the most up-to-date log. The
+survivors may lack a placed group altogether. Such a group comes from an earlier backup, or its loss must be accepted.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
+from enum import StrEnum
 from pathlib import Path
 
 import msgspec
@@ -11,6 +13,7 @@ import msgspec
 from raftlog import __version__
 from raftlog.admin.backup.format import Header
 from raftlog.admin.backup.offline_node import OfflineGroup, OfflineNode, initial_log
+from raftlog.admin.backup.reader import BackupContents, BackupReader
 from raftlog.admin.backup.writer import BackupWriter, scratch_folder, write_state
 from raftlog.core.entry import EntryKind, create_entry
 from raftlog.core.group_list import GroupList, ListedGroup
@@ -31,6 +34,75 @@ _FIRST = EntryId(1, 1)
 
 class CannotSalvage(Exception):
     """No backup can be made from the data directories. The message says why."""
+
+
+class Coverage(StrEnum):
+    """How much of a placed group the survivors have."""
+
+    COMPLETE = "complete"
+    """The survivors could elect a leader, so they have every committed entry."""
+    MINORITY = "minority"
+    """A current replica has survived, which may lack the last entries."""
+    OUTDATED = "outdated"
+    """Only a replica has survived that a move was still filling, or had left behind."""
+    MISSING = "missing"
+
+
+class EarlierBackup(msgspec.Struct, frozen=True):
+    """A verified backup of the same cluster, as a further source of placed groups."""
+
+    file: Path
+    contents: BackupContents
+
+    def groups_ahead(self, survivors: Mapping[Path, OfflineNode]) -> set[GroupId]:
+        """Return the placed groups of which the backup has at least as much as any survivor."""
+        best = best_survivors(survivors)
+        surviving = {group: offline.last for group, (_, offline) in best.items() if not offline.why_unusable}
+        return {
+            state.group
+            for state in self.contents.groups
+            if self.contents.listed.placement_of(state.group)
+            and state.last >= surviving.get(state.group, NOTHING)
+        }
+
+    def copy_group(self, group: GroupId, writer: BackupWriter) -> Manifest:
+        with self.file.open("rb") as source:
+            reader = BackupReader(source, str(self.file))
+            manifest = next(manifest for manifest in reader.manifests() if manifest.group == group)
+            writer.add_manifest(manifest)
+            for number, part in enumerate(reader.parts_after(manifest), start=1):
+                writer.add_part(manifest, number, part)
+        return manifest
+
+
+def coverage_of(survivors: Mapping[Path, OfflineNode], listed: GroupList) -> dict[GroupId, Coverage]:
+    """Return how much the survivors have of each placed group in `listed`."""
+    best, coverage = best_survivors(survivors), {}
+    intact = {node.identity.node for node in survivors.values() if not node.damage}
+    for group, placement in listed.placements.items():
+        coverage[group] = Coverage.MISSING
+        if group not in best or (offline := best[group][1]).why_unusable:
+            continue
+        replicas = [
+            (node.identity.node, replica)
+            for node in survivors.values()
+            for replica in node.groups
+            if replica.group == group
+        ]
+        # These are the rules of an election. Before the floor, a membership may name replicas that were deleted.
+        votes = intact - {node for node, replica in replicas if replica.why_unusable}
+        if offline.last >= placement.floor and offline.membership.membership.quorum.agrees(
+            votes.__contains__
+        ):
+            coverage[group] = Coverage.COMPLETE
+        elif offline.last != NOTHING:
+            has_voter = any(
+                node in placement.nodes and not replica.why_unusable for node, replica in replicas
+            )
+            coverage[group] = (
+                Coverage.MINORITY if has_voter and offline.last >= placement.floor else Coverage.OUTDATED
+            )
+    return coverage
 
 
 def best_survivors(survivors: Mapping[Path, OfflineNode]) -> dict[GroupId, tuple[Path, OfflineGroup]]:
@@ -69,6 +141,8 @@ async def salvage(
     clock: Clock,
     load_machine: Callable[[ListedGroup], Callable[[], StateMachine]] | None = None,
     others: Mapping[Path, OfflineNode] | None = None,
+    earlier: EarlierBackup | None = None,
+    accept_loss: Collection[str] = (),
     replace: bool = False,
     on_entry: Callable[[Index], None] = lambda index: None,
     failpoints: Failpoints = INERT,
@@ -79,7 +153,8 @@ async def salvage(
     the last entries were committed. Each state temporarily needs as much space next to `file` as it takes in the
     file. If this process is killed, the next salvage to the same name removes that scratch directory.
 
-    The backup has the groups that the rebuilt group 0 lists. A group of which nothing has survived starts empty.
+    The backup has the groups that the rebuilt group 0 lists. A group of which nothing has survived starts empty,
+    but a placed group only if `accept_loss` names it.
 
     Args:
         directory: a node's data directory.
@@ -88,13 +163,16 @@ async def salvage(
         machine: creates the state machine for group 0, and for groups that are not listed.
         load_machine: loads the class of a listed group.
         others: further surviving nodes, by directory. Each group is taken from the most up-to-date node.
+        earlier: provides the placed groups of which the survivors have no more than this backup.
+        accept_loss: the names of placed state machines or shards that may be outdated or missing.
         clock: generates the snapshot ids and dates the backup.
         replace: overwrite the file if it exists.
         on_entry: called with the index of each applied entry.
         failpoints: this process's failpoints.
 
     Raises:
-        CannotSalvage: a group lacks the snapshot that its log starts from, or the state machine does not match.
+        CannotSalvage: a group lacks the snapshot that its log starts from, a placed group is outdated or missing, or
+            the state machine does not match.
         CannotWrite: the file cannot be written.
         DiskError: the scratch directory cannot be written.
     """
@@ -131,7 +209,26 @@ async def salvage(
     with BackupWriter(file, header, replace=replace, failpoints=failpoints) as writer:
         # Group 0 goes first, because its state determines which other groups exist.
         listed = (await write(*best[META_GROUP], machine)).group_list
+        coverage = coverage_of(survivors, listed)
+        from_earlier = set() if earlier is None else earlier.groups_ahead(survivors)
+        if lost := [
+            entry.name
+            for entry in listed.groups
+            if coverage.get(entry.id) in (Coverage.OUTDATED, Coverage.MISSING)
+            and not (
+                entry.id in from_earlier or entry.name in accept_loss or entry.machine_name in accept_loss
+            )
+        ]:
+            raise CannotSalvage(
+                f"the survivors have no current replica of {', '.join(lost)}: name more directories with --with, an "
+                f"earlier backup with --with-backup, or give up the data with --accept-loss {lost[0]}"
+            )
         for group in writer.header.groups[1:]:
+            if earlier is not None and group in from_earlier:
+                written.append(earlier.copy_group(group, writer))
+                continue
+            if coverage.get(group) is Coverage.MISSING:
+                best.pop(group, None)
             if (listed_group := listed.find(group)) is None:
                 await write(*best[group], machine)
                 continue

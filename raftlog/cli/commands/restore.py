@@ -5,6 +5,7 @@ A restore from an archive first writes the moment to a temporary backup file, an
 
 import asyncio
 import os
+import re
 import shlex
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
@@ -36,17 +37,33 @@ from raftlog.core.group_list import GroupList
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
 from raftlog.storage import DirectoryIdentity, LocalDisk
 from raftlog.storage.directory.identity import INTERRUPTED_RESTORE, RESTORING, directory_contents
+from raftlog.storage.directory.restored import Share
 from raftlog.util.clock import SystemClock
 
 _Report: TypeAlias = tuple[dict[str, object], list[str]]
 """A command's output: the `--json` document and the lines of text."""
 
 
+def _parse_share(context: click.Context, parameter: click.Parameter, text: str | None) -> Share | None:
+    if text is None:
+        return None
+    match = re.fullmatch(r"(\d{1,4})/(\d{1,4})", text)
+    if match is None or not 1 <= int(match[1]) <= int(match[2]):
+        raise click.BadParameter(f"{text!r} is not a share: write 2/6 for the second of six nodes")
+    return Share(int(match[1]), int(match[2]))
+
+
 @click.command("restore")
 @click.argument("source", metavar="FILE|ARCHIVE")
 @click.option("--data-dir", type=DIRECTORY, help="The directory of one new node, for `raftlog serve`.")
+@click.option(
+    "--share",
+    metavar="K/N",
+    callback=_parse_share,
+    help="With --data-dir: of the placed state machines, restore only the replicas for node K of N.  [default: all]",
+)
 @click.option("--dir", "directory", type=DIRECTORY, help="The directory of a new local `raftlog cluster`.")
-@click.option("--nodes", type=click.IntRange(1, 9), help="With --dir: the number of nodes.  [default: 3]")
+@click.option("--nodes", type=click.IntRange(1, 32), help="With --dir: the number of nodes.  [default: 3]")
 @click.option(
     "--machine",
     multiple=True,
@@ -67,6 +84,7 @@ def command(
     /,
     source: str,
     data_dir: Path | None,
+    share: Share | None,
     directory: Path | None,
     nodes: int | None,
     machine: tuple[str, ...],
@@ -95,7 +113,11 @@ def command(
         )
     if directory is None and (nodes is not None or machine):
         raise click.UsageError("--nodes and --machine go with --dir: each run with --data-dir makes one node")
-    make_nodes = partial(_make_nodes, data_dir=data_dir, directory=directory, nodes=nodes, dry_run=dry_run)
+    if data_dir is None and share is not None:
+        raise click.UsageError("--share goes with --data-dir: with --dir, each node gets its share anyway")
+    make_nodes = partial(
+        _make_nodes, data_dir=data_dir, share=share, directory=directory, nodes=nodes, dry_run=dry_run
+    )
     if is_url(source) or Path(source).expanduser().is_dir():
         value, lines = _from_archive(
             source, targets[0], make_nodes, machine, dry_run=dry_run, **archive_options
@@ -162,6 +184,7 @@ def _make_nodes(
     machine: tuple[str, ...],
     *,
     data_dir: Path | None,
+    share: Share | None,
     directory: Path | None,
     nodes: int | None,
     dry_run: bool,
@@ -171,14 +194,16 @@ def _make_nodes(
         contents = check_backup(file, read_reporter(bar, "verifying", file))
         name = machine_of(contents)
 
-        def make(places: Sequence[Path]) -> list[DirectoryIdentity]:
+        def make(places: Sequence[Path], shares: Sequence[Share]) -> list[DirectoryIdentity]:
             if dry_run:
                 return []
-            return asyncio.run(_restore(file, contents, places, read_reporter(bar, "restoring", file)))
+            return asyncio.run(
+                _restore(file, contents, places, shares, read_reporter(bar, "restoring", file))
+            )
 
         if data_dir is not None:
             _require_empty(data_dir)
-            identities = make(places := [data_dir])
+            identities = make(places := [data_dir], [share] if share else [])
             runs = "" if name == find_machine().name else f" --machine MODULE:{shlex.quote(name)}"
             next_step = (
                 f"start it with `{typed_command()} serve --data-dir {shlex.quote(str(data_dir))}{runs}` and the flags "
@@ -192,7 +217,7 @@ def _make_nodes(
                 places = [directory / f"n{number + 1}" for number in range(nodes or 3)]
             else:
                 places = [directory / entry.name for entry in cluster_file.nodes]
-            identities = make(places)
+            identities = make(places, [Share(number + 1, len(places)) for number in range(len(places))])
             # Write the cluster file last, so that an interrupted restore does not look like a cluster.
             if cluster_file is not None:
                 cluster_file.write(directory)
@@ -205,6 +230,10 @@ def _make_nodes(
 
     # Describe the result, as JSON and as text.
     header, listed = contents.header, contents.listed
+    omitted = share.omitted(listed) if share else set()
+    stored = msgspec.structs.replace(
+        contents, groups=tuple(group for group in contents.groups if group.group not in omitted)
+    )
     subject = "a node that waits" if len(places) == 1 else f"{len(places)} nodes that wait"
     value: dict[str, object] = {
         "file": str(file),
@@ -216,16 +245,19 @@ def _make_nodes(
         "groups": [
             {"group": group.group, "index": group.last.index, "term": group.last.term}
             | ({"name": listed.name_of(group.group), "machine": group.machine} if listed.changes else {})
-            for group in contents.groups
+            for group in stored.groups
         ],
     }
     verb = "would make" if dry_run else "made"
     summary = (
         f"{verb} {subject} with the state of cluster {header.cluster:016x} of {utc_date(header.taken_at)}"
     )
+    if share and listed.placements:
+        value["share"] = str(share)
+        summary += f"; share {share} has {len(stored.groups)} of its {len(contents.groups)} groups"
     return value, [
         summary,
-        *contents.lines(),
+        *stored.lines(),
         "this was a dry run: nothing was changed" if dry_run else next_step,
     ]
 
@@ -241,7 +273,7 @@ def _multi_machine_advice(listed: GroupList, first: str) -> str:
         if short in SHORT_NAMES and short != "kv"
         else ""
     )
-    machines = ", ".join(f"{group.name}={group.spec}" for group in listed.groups)
+    machines = ", ".join(f"{group.machine_name}={group.spec}" for group in listed.groups if not group.shard)
     return (
         machines
         and f"{own}. The other state machines need no flag, but each node must be able to import them: "
@@ -283,7 +315,11 @@ def _require_empty(directory: Path) -> None:
 
 
 async def _restore(
-    file: Path, contents: BackupContents, places: Sequence[Path], on_read: Callable[[int], None]
+    file: Path,
+    contents: BackupContents,
+    places: Sequence[Path],
+    shares: Sequence[Share],
+    on_read: Callable[[int], None],
 ) -> list[DirectoryIdentity]:
     failpoints = failpoints_from_environment()
     async with AsyncExitStack() as stack:
@@ -293,7 +329,7 @@ async def _restore(
             stack.push_async_callback(disk.close)
             disks.append(disk)
         return await restore(
-            file, contents, disks, clock=SystemClock(), on_read=on_read, failpoints=failpoints
+            file, contents, disks, clock=SystemClock(), shares=shares, on_read=on_read, failpoints=failpoints
         )
 
 

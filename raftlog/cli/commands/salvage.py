@@ -10,14 +10,23 @@ from rich.progress import MofNCompleteColumn, TimeRemainingColumn
 
 from raftlog.admin import Operator, StatusReply, Unreachable
 from raftlog.admin.backup.offline_node import OfflineGroup, OfflineNode, read_offline_node
-from raftlog.admin.backup.salvage import CannotSalvage, best_survivors, latest_list, salvage
+from raftlog.admin.backup.reader import check_backup
+from raftlog.admin.backup.salvage import (
+    CannotSalvage,
+    Coverage,
+    EarlierBackup,
+    best_survivors,
+    coverage_of,
+    latest_list,
+    salvage,
+)
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.failpoints import failpoints_from_environment
 from raftlog.cli.invocation import Invocation, json_option, tls_options
 from raftlog.cli.machines import DEFAULT_MACHINE, find_machine, listed_machine_loader
 from raftlog.cli.output import utc_date
 from raftlog.cli.parameters import EXISTING_DIRECTORY, FILE
-from raftlog.cli.terminal import progress
+from raftlog.cli.terminal import bytes_bar, progress, read_reporter
 from raftlog.core.ids import NOTHING
 from raftlog.machine.naming import group_label
 from raftlog.server import Address
@@ -35,6 +44,11 @@ THIS IS FOR A CLUSTER THAT IS LOST: most of its nodes are gone for good. If a ma
   on committing and acknowledging writes, and the new cluster will have none of them.
 - Committed entries that never reached this node are lost, acknowledged or not.
 - Uncommitted entries may be in the backup: commands that got no response may have happened, and so may failed ones."""
+_LOSSES = {
+    Coverage.MINORITY: "only a MINORITY of its replicas was read, so its last writes may be lost",
+    Coverage.OUTDATED: "OUTDATED, because its only replica here was not up to date when the group moved",
+    Coverage.MISSING: "MISSING, because no directory has its state",
+}
 
 
 @click.command("salvage")
@@ -62,6 +76,18 @@ THIS IS FOR A CLUSTER THAT IS LOST: most of its nodes are gone for good. If a ma
     multiple=True,
     help="Another survivor's directory, or a copy. Each state machine is taken from its most recent survivor.",
 )
+@click.option(
+    "--with-backup",
+    "backup",
+    type=FILE,
+    help="An earlier backup of the cluster, for placed state machines and shards that the survivors lack.",
+)
+@click.option(
+    "--accept-loss",
+    metavar="NAME",
+    multiple=True,
+    help="Let this placed state machine or shard begin empty if it is missing, or from an outdated replica.",
+)
 @tls_options
 @json_option
 @click.pass_obj
@@ -73,13 +99,16 @@ def command(
     damaged: bool,
     machine: tuple[str, ...],
     others: tuple[Path, ...],
+    backup: Path | None,
+    accept_loss: tuple[str, ...],
 ) -> None:
     """Show what the stopped node in DIR holds and, with --to, write a backup of it for `raftlog restore`.
 
     Use this when a majority of the cluster is permanently lost: see `raftlog docs lost-quorum`. DIR is only read.
     Check every survivor, and choose the one whose last entry has the highest term and then the highest index. With
     several state machines, the best survivor may differ for each, so name the other survivors with --with.
-    A state machine whose removal is in the log is left out, even if the removal was not committed.
+    A state machine whose removal is in the log is left out, even if the removal was not committed. No backup is
+    written while a placed state machine or a shard is missing.
 
     No backup is written while a member of the cluster responds, or while something unidentified listens at its
     address. If the cluster uses TLS, pass the TLS flags for this check.
@@ -88,11 +117,25 @@ def command(
     in full if an intact snapshot reaches beyond the damage.
     """
     directories = list({path.resolve(): path for path in (directory, *others)}.values())
+    earlier = None
+    if backup is not None:
+        with bytes_bar() as bar:
+            earlier = EarlierBackup(backup, check_backup(backup, read_reporter(bar, "verifying", backup)))
     survivors, manifests = asyncio.run(
-        _salvage(directories, file, machine, invocation.tls(), replace=replace, damaged=damaged)
+        _salvage(
+            directories,
+            file,
+            machine,
+            invocation.tls(),
+            earlier,
+            accept_loss,
+            replace=replace,
+            damaged=damaged,
+        )
     )
     lines = [line for survivor in survivors.values() for line in _survivor_lines(survivor)]
-    lines += _advice(survivors)
+    placed, losses = _placed_groups(survivors, earlier)
+    lines += [*_advice(survivors), *losses]
     if file is not None:
         lines.append(f"wrote {file}: `raftlog restore {file} ...` makes new nodes, and a new cluster, of it")
     value, *further = (
@@ -104,6 +147,8 @@ def command(
             for group, (source, _) in best_survivors(survivors).items()
         ]
         value |= {"others": further, "chosen": chosen}
+    if placed:
+        value["placed"] = placed
     invocation.report(value, *lines, failed=None if damaged else _damage_error(survivors))
 
 
@@ -112,6 +157,8 @@ async def _salvage(
     file: Path | None,
     flags: Sequence[str],
     tls: TlsFiles | None,
+    earlier: EarlierBackup | None,
+    accept_loss: Sequence[str],
     *,
     replace: bool,
     damaged: bool,
@@ -128,13 +175,17 @@ async def _salvage(
             survivors[directory] = await read_offline_node(disk)
             if survivors[directory].cluster != survivors[directories[0]].cluster:
                 raise CommandFailed(f"{directory} belongs to a different cluster than {directories[0]}")
+        if earlier is not None and earlier.contents.header.cluster != survivors[directories[0]].cluster:
+            raise CommandFailed(
+                f"{earlier.file} is a backup of a different cluster than that of {directories[0]}"
+            )
         if file is None:
             return survivors, ()
         click.echo(_WARNING, err=True)
         await _require_members_stopped(survivors, tls)
         if not damaged and (failed := _damage_error(survivors)) is not None:
             raise failed
-        return survivors, await _write_backup(survivors, file, flags, replace=replace)
+        return survivors, await _write_backup(survivors, file, flags, earlier, accept_loss, replace=replace)
 
 
 async def _require_members_stopped(survivors: Survivors, tls: TlsFiles | None) -> None:
@@ -179,7 +230,13 @@ async def _accepts_connections(address: str) -> bool:
 
 
 async def _write_backup(
-    survivors: Survivors, file: Path, flags: Sequence[str], *, replace: bool
+    survivors: Survivors,
+    file: Path,
+    flags: Sequence[str],
+    earlier: EarlierBackup | None,
+    accept_loss: Sequence[str],
+    *,
+    replace: bool,
 ) -> tuple[Manifest, ...]:
     (directory, offline), *others = survivors.items()
     machine_class = find_machine(flags[0])
@@ -200,6 +257,8 @@ async def _write_backup(
                 machine=machine_class,
                 load_machine=load_machine,
                 others=dict(others),
+                earlier=earlier,
+                accept_loss=[name.lower() for name in accept_loss],
                 clock=SystemClock(),
                 replace=replace,
                 on_entry=lambda index: bar.update(task, completed=index),
@@ -232,7 +291,11 @@ def _survivor_lines(offline: OfflineNode) -> Iterator[str]:
         if uncertain := group.last.index - group.committed:
             yield f"  committed up to {group.committed} at least; it is unknown whether the {uncertain} after it were"
         if group.last == NOTHING:
-            yield "  NO ENTRIES: it would begin empty"
+            yield (
+                "  NO ENTRIES"
+                if offline.listed.placement_of(group.group)
+                else "  NO ENTRIES: it would begin empty"
+            )
         if group.why_unusable:
             yield f"  NO STATE: {group.why_unusable}"
     for damage in offline.damage:
@@ -251,6 +314,37 @@ def _advice(survivors: Survivors) -> Iterator[str]:
         )
     else:
         yield "of several survivors take the one with the highest term and, among equals, the highest index"
+
+
+def _placed_groups(
+    survivors: Survivors, earlier: EarlierBackup | None
+) -> tuple[list[dict[str, object]], list[str]]:
+    """Return the `--json` form of every placed group, and a line for each group that may have lost writes."""
+    listed = latest_list(survivors)
+    names = {member.id: member.name for survivor in survivors.values() for member in survivor.members}
+    placements, from_earlier = (
+        listed.placements,
+        set() if earlier is None else earlier.groups_ahead(survivors),
+    )
+    rows: list[dict[str, object]] = []
+    lines = []
+    for group, coverage in coverage_of(survivors, listed).items():
+        name = listed.name_of(group)
+        nodes = sorted(names.get(holder.node, f"{holder.node:016x}") for holder in placements[group].holders)
+        rows.append(
+            {
+                "group": group,
+                "name": name,
+                "coverage": coverage,
+                "nodes": nodes,
+                "from_backup": group in from_earlier,
+            }
+        )
+        if coverage is not Coverage.COMPLETE:
+            lines.append(f"{name}: {_LOSSES[coverage]}; it was on {', '.join(nodes)}")
+            if earlier is not None and group in from_earlier:
+                lines.append(f"  taken from {earlier.file} of {utc_date(earlier.contents.header.taken_at)}")
+    return rows, lines
 
 
 def _proposal_time(group: OfflineGroup) -> str:

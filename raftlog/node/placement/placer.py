@@ -104,6 +104,10 @@ class Placer:
     def receive(self, peer: NodeId, frame: ReportRequest | NodeReport) -> None:
         if isinstance(frame, ReportRequest):
             self._node.send(self._own_report(), peer)
+            # Only the founders of a restored cluster know its first placements, and the leader may have joined later.
+            stored = self._node.wal.listed
+            if self._replicas[META_GROUP].applier.group_list.cluster not in (None, stored.cluster):
+                self._node.send(stored, peer)
         else:
             self._reports[peer], self._silence[peer] = frame, 0
 

@@ -16,17 +16,20 @@ new cluster's id and members. The usual steps follow: the first segment, whose c
 after its snapshot, and then the identity. A crash before the segment exists leaves the directory uninitialised, and
 any manifests written by then are written again. `restored` stays as a record of the state's origin.
 
-The list of groups is not changed, so the initial memberships in it name nodes of the old cluster. A node that joins
+A directory has either all groups, or only its `Share` of the placed groups. A node's id determines its share, so each
+node derives the same placements from the new cluster's voters.
+
+Only the placements in the list of groups change, so its initial memberships name old nodes. A node that joins
 later starts a group with such a membership. The node is not a member of it, so it neither dials nor counts the old
 nodes, and the group's leader sends it a snapshot with the new members.
 
 `restored` is a checksummed file (see `checksummed_file`) with the magic "RAFTLRST" that holds a `Restored`. Its
-format is 2 if any snapshot has shared parts.
+format is 2 if any snapshot has shared parts, and 3 if the cluster used placement.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -52,17 +55,55 @@ from raftlog.util.failpoints import INERT, Failpoints
 
 FORMAT: Final = 1
 _WITH_SHARED: Final = 2
+_WITH_PLACEMENT: Final = 3
 FILE: Final = "restored"
 
 _MAGIC = b"RAFTLRST"
 _RETRY_ADVICE = "empty the directory and run `raftlog restore` again"
 
 
+class Share(NamedTuple):
+    """The placed groups that one node of a restored cluster begins with. Both methods are part of the stored format."""
+
+    number: int
+    """From 1 to `nodes`."""
+    nodes: int
+
+    @classmethod
+    def of(cls, node: int, nodes: int) -> "Share":
+        """Return the share of the node with this id."""
+        return cls(node % nodes + 1, nodes)
+
+    def omitted(self, listed: GroupList) -> set[GroupId]:
+        """Return the groups that only other shares have. Replicas are dealt to the shares round-robin."""
+        omitted, dealt = set(), 0
+        for group, placement in listed.placements.items():
+            if (self.number - 1 - dealt) % self.nodes >= placement.replicas:
+                omitted.add(group)
+            dealt += placement.replicas
+        return omitted
+
+    def __str__(self) -> str:
+        return f"{self.number}/{self.nodes}"
+
+
+def why_shares_incomplete(nodes: Collection[int], shares: int) -> str:
+    """Return a message unless these nodes have each of `shares` shares exactly once, or `shares` is 0."""
+    if not shares:
+        return ""
+    present = {Share.of(node, shares).number for node in nodes}
+    if missing := [str(Share(number, shares)) for number in range(1, shares + 1) if number not in present]:
+        return f"no node was restored with --share {', '.join(missing)}: the new cluster needs one node for each share"
+    if len(nodes) > shares:
+        return f"{len(nodes)} nodes have {shares} shares: begin with one node for each share, and add empty nodes later"
+    return ""
+
+
 class Restored(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The record of where a restored directory came from: the source cluster, the backup's time and its snapshots.
 
     Invariant: there is one manifest per group, including group 0, sorted by group. The directory holds all their
-    parts.
+    parts, except for the groups that its share omits.
     """
 
     source: ClusterId
@@ -75,9 +116,21 @@ class Restored(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The snapshot manifests as they were in the source cluster."""
     listed: GroupList = NO_GROUPS
     """The list of groups in the state of group 0."""
+    shares: int = 0
+    """The number of nodes among which the placed groups are divided, or 0 if every node has all groups."""
+
+    def placed_on(self, voters: Collection[NodeId]) -> dict[GroupId, list[NodeId]]:
+        """Return the founding nodes that have each placed group."""
+        omitted = {node: Share.of(node, self.shares).omitted(self.listed) for node in voters if self.shares}
+        return {
+            group: [node for node in voters if group not in omitted.get(node, ())]
+            for group in self.listed.placements
+        }
 
     def encode(self) -> bytes:
         """Encode the content of the file `restored`."""
+        if self.listed.cluster is not None:
+            return encode_checksummed(_MAGIC, _WITH_PLACEMENT, self)
         shares = any(manifest.shared for manifest in self.manifests)
         return encode_checksummed(_MAGIC, _WITH_SHARED if shares else FORMAT, self)
 
@@ -155,7 +208,7 @@ async def load_restored(disk: Disk) -> Restored | None:
         LogDamaged: the file is corrupt.
         StorageRefused: the file has an unsupported format version.
     """
-    return await load_checksummed(disk, FILE, _MAGIC, Restored, FORMAT, _WITH_SHARED)
+    return await load_checksummed(disk, FILE, _MAGIC, Restored, FORMAT, _WITH_SHARED, _WITH_PLACEMENT)
 
 
 async def adopt_restored_state(
@@ -163,13 +216,14 @@ async def adopt_restored_state(
     restored: Restored,
     cluster: ClusterId,
     membership: Membership,
+    node: NodeId,
 ) -> Mapping[GroupId, SnapshotMeta]:
     """Write manifests that assign the restored snapshots to a new cluster. Return where each group's log begins.
 
     Safe to repeat after a failed attempt, even with a different cluster id.
 
     Raises:
-        StorageRefused: snapshot parts are missing, or `cluster` is the cluster that was backed up.
+        StorageRefused: snapshot parts or shares are missing, or `cluster` is the cluster that was backed up.
         DiskError: a disk operation failed. The directory stays uninitialised.
     """
     if cluster == restored.source:
@@ -177,18 +231,25 @@ async def adopt_restored_state(
             f"the state in this directory is from cluster {cluster:016x}: a restore makes a new cluster and never "
             "goes back into the old one, whose members hold other entries under the same indexes"
         )
+    if problem := why_shares_incomplete(membership.voters, restored.shares):
+        raise StorageRefused(problem)
+    placed = restored.placed_on(membership.voters)
     if restored.listed.changes:
-        nodes = dict.fromkeys(restored.listed.placements, membership.voters)
-        await save_group_list(disk, restored.listed.restored_on(cluster, nodes))
+        await save_group_list(disk, restored.listed.restored_on(cluster, placed))
     bases: dict[GroupId, SnapshotMeta] = {}
     for manifest in restored.manifests:
+        members = membership
+        if (nodes := placed.get(manifest.group)) is not None:
+            if node not in nodes:
+                continue
+            members = Membership.of_voters([member for member in membership.members if member.id in nodes])
         await _check_parts(disk, manifest)
         # The state reflects the features that the old cluster used, so keep its versions: older releases must stay
         # out.
         versions = manifest.meta.membership.membership.versions
         restored_at = manifest.meta.last.index
         calls = membership.calls if manifest.group == META_GROUP else b""  # other leaders record their own
-        members = msgspec.structs.replace(membership, versions=versions, calls=calls, restored_at=restored_at)
+        members = msgspec.structs.replace(members, versions=versions, calls=calls, restored_at=restored_at)
         meta = msgspec.structs.replace(manifest.meta, membership=MembershipAt(0, members))
         await commit_snapshot(disk, msgspec.structs.replace(manifest, cluster=cluster, meta=meta))
         bases[manifest.group] = meta

@@ -74,7 +74,7 @@ async def bootstrap(
             "become a member otherwise; empty its directory first"
         )
     if restored is not None:
-        bases |= await adopt_restored_state(disk, restored, cluster_id, groups[META_GROUP])
+        bases |= await adopt_restored_state(disk, restored, cluster_id, groups[META_GROUP], identity.node)
     body = BatchBody()
     if restored is not None and restored.listed.changes:
         body.add_record(encode_group_list((await load_group_list(disk)).changes))
