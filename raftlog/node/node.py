@@ -49,6 +49,7 @@ from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.peers import Peers
 from raftlog.node.placement.follower import PlacementFollower
 from raftlog.node.placement.placer import Placer
+from raftlog.node.remote_view import REPLICA_VIEW, answer_view
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.node.replica import NoSuchGroup, Replica, Replicas
 from raftlog.node.scheduler import Scheduler
@@ -499,12 +500,17 @@ class Node:
             return self.no_group_reply(group)
         if machine == GROUPS:
             return self._directory_reply()
+        if machine == REPLICA_VIEW:
+            return self._view_reply(replica, body)
         ask_again = partial(self._query_again, group, is_wanted)
         if replica.apply_queue.running and not replica.apply_queue.overruns(self.clock.monotonic()):
             return replica.query_later(partial(ask_again, machine, body))
         answer = replica.query(machine, body, ask_again, is_wanted)
         deliver_answer(answer, self.counts.queries.add_one)
         return replica.answer_when_confirmed(answer) if replica.quarantine else answer
+
+    def _view_reply(self, replica: Replica, body: bytes) -> "asyncio.Future[Result]":
+        return future_of_callback(lambda done: self.start_background(answer_view(replica, body, done)))
 
     def _query_again(self, group: GroupId, is_wanted: IsWanted, machine: int, body: bytes) -> Answer:
         """Run a postponed query. The state may have advanced meanwhile, so the result carries its position."""
@@ -632,12 +638,7 @@ class Node:
 
     async def wait_for_change(self, group: GroupId) -> None:
         """Wait until the group applies an entry, gets or loses a leader, or is closed."""
-        replica, changed = self._replicas[group], asyncio.get_running_loop().create_future()
-        replica.watchers[changed] = replica.applied, replica.raft.leader
-        try:
-            await changed
-        finally:
-            del replica.watchers[changed]
+        await self._replicas[group].wait_for_change()
 
     def position(self, group: GroupId) -> Position:
         """Return the event stream position of the state that the group's queries see now."""

@@ -281,6 +281,15 @@ class Replica:
             )
         )
 
+    async def wait_for_change(self) -> None:
+        """Wait until the replica applies an entry, gets or loses a leader, or is closed."""
+        changed = asyncio.get_running_loop().create_future()
+        self.watchers[changed] = self.applied, self.raft.leader
+        try:
+            await changed
+        finally:
+            del self.watchers[changed]
+
     # -- runs
 
     @property

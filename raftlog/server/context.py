@@ -21,6 +21,7 @@ from raftlog.server.build_info import source_digest
 from raftlog.server.connection_limit import ConnectionLimit
 from raftlog.server.data_directory import DataDirectory
 from raftlog.server.options import ServeOptions
+from raftlog.server.services.gateway import Gateway
 from raftlog.server.startup_progress import StartupProgress
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.transport.tls_reload import ServerTls
@@ -64,6 +65,8 @@ class ServerContext:
     """The TLS credentials of the server's ports; None without TLS."""
     access: Access = field(init=False)
     """The access policy of all ports."""
+    gateway: Gateway = field(init=False, repr=False)
+    """Forwards calls of placed groups. Set once the node runs."""
 
     def __post_init__(self) -> None:
         """Create the helpers, and load the TLS files and the access list.

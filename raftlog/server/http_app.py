@@ -33,8 +33,10 @@ from raftlog.server.http.metrics import ServerMetrics, metrics_route
 from raftlog.server.http.openapi import openapi_routes
 from raftlog.server.http.port import CannotListen, HttpPort
 from raftlog.server.http.routing import HttpMachines, Route, json_response
+from raftlog.server.services.gateway import OwnNodeDialer
 from raftlog.server.status import NodeStatus, status_reply
-from raftlog.transport.client.local_link import LocalDialer
+from raftlog.transport.client.grpc_link import GrpcDialer
+from raftlog.transport.client.local_link import LocalDialer, ShortcutDialer
 
 
 class HttpApp:
@@ -53,12 +55,12 @@ class HttpApp:
         self._context = context
         self._grpc = grpc
         self._server = server
-        self._client: Client
-        """The in-process client for commands and queries."""
-        self._events_client: Client
-        """The in-process client for event subscriptions."""
-        self._machines = HttpMachines(lambda: server.node, lambda: self._client)
-        self._streams = HttpMachines(lambda: server.node, lambda: self._events_client)
+        self._clients: dict[bool, Client] = {}
+        """The clients for commands and queries, by whether their state machines are placed."""
+        self._events_clients: dict[bool, Client] = {}
+        """The clients for event subscriptions."""
+        self._machines = HttpMachines(lambda: server.node, lambda is_placed: self._clients[is_placed])
+        self._streams = HttpMachines(lambda: server.node, lambda is_placed: self._events_clients[is_placed])
         self._poller = poller
 
     @asynccontextmanager
@@ -75,8 +77,17 @@ class HttpApp:
         guard = HttpGuard(context.access, frozenset({advertised.host.lower(), self._listen.host.lower()}))
         async with AsyncExitStack() as stack:
             dialer = await stack.enter_async_context(LocalDialer(self._grpc.log.serve_local))
-            client = Client([self._grpc.advertised], dialer=dialer, follow=False)
-            self._client = await stack.enter_async_context(client)
+            own, others = self._grpc.advertised, OwnNodeDialer(GrpcDialer(tls=options.tls))
+            stack.push_async_callback(others.close)
+            any_node = ShortcutDialer(lambda address: address == own, dialer, others)
+
+            async def open_clients() -> dict[bool, Client]:
+                return {
+                    False: await stack.enter_async_context(Client([own], dialer=dialer, follow=False)),
+                    True: await stack.enter_async_context(Client([own], dialer=any_node)),
+                }
+
+            self._clients = await open_clients()
             cluster = ClusterPage(options.display_name, self._poller, self._newest_entries)
             past = await stack.enter_async_context(aclosing(PastReader(self._poller)))
             machines = MachinePages(self._machines, past, context.log)
@@ -99,10 +110,9 @@ class HttpApp:
                 await stack.enter_async_context(port)
             except CannotListen as error:
                 raise CannotServe(str(error)) from None
-            # Entered last so that it closes first: that ends the event streams, for which the port would otherwise
+            # Entered last so that they close first: that ends the event streams, for which the port would otherwise
             # wait.
-            events_client = Client([self._grpc.advertised], dialer=dialer, follow=False)
-            self._events_client = await stack.enter_async_context(events_client)
+            self._events_clients = await open_clients()
             yield port.address
 
     def _routes(self) -> Iterator[Route]:

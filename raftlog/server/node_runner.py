@@ -14,10 +14,12 @@ from raftlog.server.grpc.log_service import LOG
 from raftlog.server.grpc.port import PEER, GrpcPort
 from raftlog.server.readdress import propose_new_addresses
 from raftlog.server.services import EventService, Service
+from raftlog.server.services.gateway import SILENCE_SECONDS, Gateway
 from raftlog.server.status import impairments
 from raftlog.server.upgrade_check import UpgradeCheck, UpgradeChecks
 from raftlog.storage import Wal
 from raftlog.transport.client.consistency import Level
+from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.util.event_loop import future_of_callback
 
 _RETRY_SECONDS = 1.0
@@ -127,16 +129,24 @@ class NodeRunner:
         cluster = self._context.directory.identity.cluster
         assert cluster is not None, "a node runs in a cluster"
         self._port.transport.join(cluster)
-        async with node:
-            with node.report_long_calls():
-                await self._serve(node, wal, started)
+        dialer = GrpcDialer(tls=self._context.options.tls, timeout=SILENCE_SECONDS)
+        self._context.gateway = Gateway(node, dialer)
+        try:
+            async with node:
+                with node.report_long_calls():
+                    await self._serve(node, wal, started)
+        finally:
+            await dialer.close()
 
     async def _serve(self, node: Node, wal: Wal, started: asyncio.Event) -> None:
         """Open the gRPC services, and run the node's background tasks until `stop` is called."""
         self.node = node
         machine = self._context.options.machine
         self._port.log.open(
-            Service(node, machine=machine if issubclass(machine, Machine) else None), EventService(node)
+            Service(
+                node, machine=machine if issubclass(machine, Machine) else None, gateway=self._context.gateway
+            ),
+            EventService(node),
         )
         self._port.health.set(PEER, serving=True)
         for impairment in impairments(self._context, node, self._port.advertised):

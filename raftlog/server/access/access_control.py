@@ -14,6 +14,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
+from raftlog.core.group_list import without_shard
 from raftlog.machine.calls import method_named
 from raftlog.machine.method import Method
 from raftlog.machine.sessions import Sessions
@@ -103,6 +104,8 @@ class Access:
     def why_denied(self, caller: Caller, role: AccessRole, scope: Scope = CLUSTER) -> str | None:
         """Return why the caller is denied `role` for the whole of `scope`, or None if the caller has that role."""
         rights = self.rights(caller)
+        if "." in scope.machine:  # a shard has the roles of its state machine
+            scope = Scope(without_shard(scope.machine), scope.part)
         return None if rights.role(scope) >= role else self._denial_message(caller, rights, role, scope)
 
     def why_denied_within(self, caller: Caller, role: AccessRole, machine: str = "") -> str | None:
@@ -111,7 +114,7 @@ class Access:
         The role for one part, such as a topic, is enough. If `machine` is empty, so is the role for anything in the
         cluster.
         """
-        rights = self.rights(caller)
+        rights, machine = self.rights(caller), without_shard(machine)
         has_role = rights.role_within(machine) >= role
         return None if has_role else self._denial_message(caller, rights, role, Scope(machine))
 
@@ -198,9 +201,15 @@ class Permit:
         return self.why_denied(AccessRole.READ, Scope(machine, prefix + ANY_SUFFIX))
 
     def authenticate(self, commands: Sequence[Command]) -> Sequence[Command]:
-        """Return the commands with this caller as their sender, so that they can only use the caller's sessions."""
+        """Return the commands with this caller as their sender, so that they can only use the caller's sessions.
+
+        Only an administrator may name another sender, as a node does for the commands that it forwards.
+        """
         owner, is_admin = self._owner, self._access.role(self._caller) is AccessRole.ADMIN
-        return [AuthenticatedCommand.of(command, owner, is_admin) for command in commands]
+        return [
+            command if is_admin and command.caller else AuthenticatedCommand.of(command, owner, is_admin)
+            for command in commands
+        ]
 
     @cached_property
     def _owner(self) -> int:

@@ -24,6 +24,7 @@ from raftlog.machine.calls import (
     method_named,
 )
 from raftlog.machine.errors import MachineError
+from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.access import AccessRole, Scope
 from raftlog.server.console.page import (
@@ -138,7 +139,9 @@ class MachinePages:
         elif kind.console_view:
             await self._fill(page, machine, lambda: resolve_name(kind.console_view)(page))
         else:
-            await self._fill(page, machine, partial(_default_view, page, kind, forms))
+            await self._fill(
+                page, machine, partial(_default_view, page, kind, forms, sharded=bool(machine.shards))
+            )
         return json_response(
             {
                 "class": machine.kind.name,
@@ -257,7 +260,7 @@ class MachinePages:
             else:
                 outcome = _UNKNOWN
             page.error(f"{outcome if is_command else ''}{sentence(error.refusal.reason)}")
-        except PastUnavailable as error:
+        except (PastUnavailable, NotShardable) as error:
             page.error(sentence(str(error)))
         except HttpRefused:
             raise
@@ -410,7 +413,9 @@ def _fields(value: object) -> dict[str, object] | None:
     return None
 
 
-async def _default_view(page: ConsolePage, kind: type[Machine], forms: Mapping[str, Form]) -> None:
+async def _default_view(
+    page: ConsolePage, kind: type[Machine], forms: Mapping[str, Form], *, sharded: bool
+) -> None:
     """Fill the default view, for a class without its own, with the results of the queries that need no arguments."""
     argless_queries = [
         form
@@ -418,8 +423,12 @@ async def _default_view(page: ConsolePage, kind: type[Machine], forms: Mapping[s
         if form.is_query and not form.name.startswith("_") and all(field.has_default for field in form.fields)
     ]
     for form in argless_queries[:_MAX_QUERIES]:
+        method = method_named(kind, form.name)
+        if sharded and method.merge is None:
+            page.text(f"{form.name}()", "Each shard has its own result: choose a shard above.")
+            continue
         try:
-            show_value(page, f"{form.name}()", await page.call(method_named(kind, form.name)))
+            show_value(page, f"{form.name}()", await page.call(method))
         except MachineError as error:
             page.text(f"{form.name}()", explain(error))
         except MachineFault as error:

@@ -2,6 +2,7 @@
 
 - `port`: accepts connections and hands them to the state machine's `FrontEnd`.
 - `own_node`: `OwnNode`, the API through which a front end calls its node.
+- `placed_group`: forwards those calls if the replicas are on other nodes.
 """
 
 from raftlog.server.front_end.own_node import OwnNode

@@ -1,7 +1,7 @@
 """`OwnNode`, the API through which a front end calls the node in its own process."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
@@ -18,11 +18,12 @@ from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.state_machine import MACHINE, StateMachine
 from raftlog.node import Node
-from raftlog.node.applying.event_stream import EventFilter, EventsGone
+from raftlog.node.remote_view import ReplicaView, read_events
 from raftlog.server.access import AccessRole, Permit, Scope
 from raftlog.server.address import Address
 from raftlog.server.context import ServerContext
-from raftlog.server.services.routing import name_of, running_machines
+from raftlog.server.front_end.placed_group import PlacedGroup
+from raftlog.server.services.routing import is_placed, name_of
 from raftlog.transport.client.consistency import Level
 from raftlog.util.event_loop import future_of_callback
 
@@ -47,6 +48,10 @@ class OwnNode:
     end's client can decide whether to retry. A call made while serving a connection needs the role of that
     connection's client.
 
+    For a placed state machine, the front end runs on every node. Unless `is_local`, calls are forwarded, queries are
+    linearizable, and `leader`, `members` and the like are as of the last `catch_up`, `wait_for_change` or `events`.
+    While the front end has connections, the node also updates them twice a second.
+
     Example:
         async def serve(self, reader, writer):
             while line := await reader.readline():
@@ -62,6 +67,7 @@ class OwnNode:
         group: GroupId = META_GROUP,
         *,
         has_own_port: bool = False,
+        always_forwards: bool = False,
     ) -> None:
         """Create the view of one state machine.
 
@@ -70,10 +76,14 @@ class OwnNode:
             node: returns the running node, or None while there is none.
             advertised: the address at which clients reach the front end.
             group: the id of the state machine's group in the cluster.
+            always_forwards: forward the calls of a placed group even if this node has a replica, so that queries
+                never go back in time when replicas move.
         """
         self._context = context
         self._node = node
         self._group = group
+        self._placed = PlacedGroup(lambda: context.gateway, group)
+        self._always_forwards = always_forwards
         self.advertised = advertised
         self.has_own_port = has_own_port
         """Whether the front end listens at `--machine-front-end` instead of `--front-end`."""
@@ -95,15 +105,22 @@ class OwnNode:
         node = self._node()
         return ClusterId(0) if node is None else node.cluster_id
 
+    @property
+    def is_local(self) -> bool:
+        """Whether calls use this node's own replica. For a placed state machine, this changes as replicas move."""
+        return self._running(0) is not None
+
     def leader(self, group: int) -> NodeId | None:
         """Return the id of the group's leader, or None if this node knows no leader."""
         node = self._running(group)
-        return None if node is None else node.leader_id(self._group)
+        if node is not None:
+            return node.leader_id(self._group)
+        return None if (leader := self._view(group).leader) == self.id else leader
 
     def term(self, group: int) -> Term:
         """Return the group's current term, or 0 if the group does not run here."""
         node = self._running(group)
-        return Term(0) if node is None else node.term(self._group)
+        return self._view(group).term if node is None else node.term(self._group)
 
     def log_time(self, group: int) -> Micros | None:
         """Return the log time that a command would get now, or None unless this node leads the group."""
@@ -113,15 +130,18 @@ class OwnNode:
     def members(self, group: int) -> tuple[NodeId, ...]:
         """Return the ids of the group's members, including learners."""
         node = self._running(group)
-        return () if node is None else node.member_ids(self._group)
+        return self._view(group).members if node is None else node.member_ids(self._group)
 
     def machines(self) -> dict[str, "OwnNode"]:
-        """Return an `OwnNode` for each state machine that runs here, by name, for work across state machines."""
-        node = self._node()
-        running = () if node is None else running_machines(node)
+        """Return an `OwnNode` for each state machine or shard, by name, for work across state machines."""
+        if (node := self._node()) is None:
+            return {}
         return {
-            machine.name: OwnNode(self._context, self._node, self.advertised, machine.group)
-            for machine in running
+            machine.name: OwnNode(
+                self._context, self._node, self.advertised, machine.group, always_forwards=True
+            )
+            for machine in node.machines.directory.machines
+            if node.machines.class_of(machine.group) is not None
         }
 
     @property
@@ -138,11 +158,13 @@ class OwnNode:
     def applied(self, group: int) -> Index:
         """Return the index of the last entry that local queries reflect."""
         node = self._running(group)
-        return 0 if node is None else node.applied(self._group)
+        return self._view(group).applied if node is None else node.applied(self._group)
 
     async def wait_for_change(self, group: int) -> None:
         """Wait until `applied` or `leader` changes. Wakeups may be spurious, so call this in a loop."""
-        if (node := self._running(group)) is None:
+        if self._forwarding(group):
+            await self._placed.wait_for_change()
+        elif (node := self._running(group)) is None:
             await asyncio.sleep(_ABSENT_SECONDS)
         else:
             await node.wait_for_change(self._group)
@@ -150,12 +172,14 @@ class OwnNode:
     def feature_level(self, group: int) -> int:
         """Return the feature level that all members of the group support; 0 if the group does not run here."""
         node = self._running(group)
-        return 0 if node is None else node.replica(self._group).membership.versions.level
+        return (
+            self._view(group).level if node is None else node.replica(self._group).membership.versions.level
+        )
 
     def restored_at(self, group: int) -> Index:
         """Return the last index of the backup from which the cluster was restored, or 0 if it never was."""
         node = self._running(group)
-        return 0 if node is None else node.restored_at(self._group)
+        return self._view(group).restored_at if node is None else node.restored_at(self._group)
 
     async def events(
         self, group: int, start: Position, *, wait: float = 0.0, kinds: tuple[str, ...] = ()
@@ -170,18 +194,19 @@ class OwnNode:
             CallFailed: the state machine does not run here, emits no events, or its state cannot be trusted.
         """
         node = self._running(group)
-        if (
+        if self._forwarding(group):
+            batch = await self._placed.events(start, wait, kinds)
+        elif (
             node is None
             or node.is_fenced_or_gone(self._group)
             or (stream := node.events(self._group)) is None
         ):
             raise CallFailed("events", Refusal("this node has no events of the state machine"))
-        batch = await stream.read(start)
-        if isinstance(batch, EventsGone):
-            raise Compacted(start, batch.first)
-        if batch is None and wait:
-            return (), max(start, await stream.wait_for_events(start, EventFilter(kinds=kinds), wait))
-        return ((), start) if batch is None else (batch.rows, batch.end)
+        else:
+            batch = await read_events(stream, start, wait, kinds)
+        if batch.is_gone:
+            raise Compacted(start, batch.end)
+        return batch.rows, batch.end
 
     def set_gauge(self, name: str, text: str, label: str, values: Mapping[str, float]) -> None:
         """Export a gauge, whose name gets the prefix `raftlog_`. `values` maps each value of `label` to a sample.
@@ -193,7 +218,7 @@ class OwnNode:
     def voters(self, group: int) -> tuple[NodeId, ...]:
         """Return the ids of the group's voters. A majority of them has every acknowledged command."""
         node = self._running(group)
-        return () if node is None else node.status(self._group).membership.voters
+        return self._view(group).voters if node is None else node.status(self._group).membership.voters
 
     def silent_members(self, group: int) -> tuple[NodeId, ...]:
         """Return the members that have not responded for an election timeout; empty unless this node leads."""
@@ -259,18 +284,21 @@ class OwnNode:
             CallFailed: the call had no effect. The subclass `CallForbidden` means that the client lacks the role.
             CallUnknown: the command may or may not have been applied.
         """
-        node, body = self._running(group), encode_call(method, *args, **kwargs)
-        if node is None:
-            result: Result | asyncio.Future[Result] = refusal(Kind.FAILED, self._why_not_running(group))
+        local, body = self._running(group), encode_call(method, *args, **kwargs)
+        if (node := local or self._forwarding(group)) is None:
+            result: Result | Awaitable[Result] = refusal(Kind.FAILED, self._why_not_running(group))
         elif (reason := self._why_forbidden(node, method, body)) is not None:
             return _forbid(method, reason)
         elif is_query(method):
-            result = node.query(self._group, MACHINE, body)
+            result = node.query(self._group, MACHINE, body) if local else self._placed.query(MACHINE, body)
         else:
             command = Command(0, 0, 0, MACHINE, version_of(method), body)
-            result = future_of_callback(
-                lambda done: node.submit(self._group, [command], lambda results: done(results[0]))
-            )
+            if local and not self._placed.pending_commands:
+                result = future_of_callback(
+                    lambda done: node.submit(self._group, [command], lambda results: done(results[0]))
+                )
+            else:
+                result = self._placed.submit(node, command)
         return _decode_answer(method, result)
 
     async def catch_up(self, group: int) -> None:
@@ -279,6 +307,9 @@ class OwnNode:
         Raises:
             CallFailed: no leader with a quorum is reachable, or the state machine does not run here.
         """
+        if self._forwarding(group):
+            await self._placed.refresh()
+            return
         node = self._running(group)
         if node is None:
             raise CallFailed("read", Refusal(self._why_not_running(group)))
@@ -295,7 +326,22 @@ class OwnNode:
     def _running(self, group: int) -> Node | None:
         """Return the node if `group` is 0 and the state machine runs here; otherwise None."""
         node = self._node()
-        return node if node is not None and group == 0 and node.serves(self._group) else None
+        if node is None or group != 0 or not node.serves(self._group):
+            return None
+        if self._group == META_GROUP or (placement := node.machines.listed.placement_of(self._group)) is None:
+            return node
+        # A replica that is arriving may be empty, and a replica that is leaving gets no more entries.
+        raft = node.replica(self._group).raft
+        is_usable = raft.leads or (self.id in placement.nodes and raft.state.is_voter)
+        return node if is_usable and not self._always_forwards else None
+
+    def _forwarding(self, group: int) -> Node | None:
+        """Return the node if it must forward the state machine's calls; otherwise None."""
+        node = self._node()
+        return node if node and group == 0 and is_placed(node, self._group) and not self.is_local else None
+
+    def _view(self, group: int) -> ReplicaView:
+        return self._placed.view if self._forwarding(group) else ReplicaView()
 
     def _why_not_running(self, group: int) -> str:
         if self._node() is None:
@@ -317,5 +363,5 @@ async def _forbid(method: Method[..., P, R], reason: str) -> R:
     raise CallForbidden(method.call.where, Refusal(reason))
 
 
-async def _decode_answer(method: Method[..., P, R], result: "Result | asyncio.Future[Result]") -> R:
+async def _decode_answer(method: Method[..., P, R], result: Result | Awaitable[Result]) -> R:
     return decode_result(method, result if isinstance(result, Result) else await result)

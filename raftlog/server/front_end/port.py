@@ -6,10 +6,12 @@ and selects the state machine. `ServedFrontEnd` owns that front end's tasks unti
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from pkgutil import resolve_name
 from typing import Protocol
 
 from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.machine.calls import CallError
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
@@ -18,7 +20,7 @@ from raftlog.server.address import Address, why_not_bound
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.front_end.own_node import CURRENT_PERMIT, OwnNode
-from raftlog.server.services.routing import RunningMachine, running_machines
+from raftlog.server.services.routing import RunningMachine, is_placed, running_machines
 from raftlog.util.text import describe_error
 
 _CHECK_SECONDS = 0.1
@@ -136,14 +138,22 @@ class FrontEndPort:
     async def _poll_machines(self) -> None:
         while True:
             self._choose_machine()
+            if self._connections:
+                await self._update_view()
             await asyncio.sleep(_POLL_SECONDS)
+
+    async def _update_view(self) -> None:
+        """Fetch the leader and the members of a placed state machine that has no usable replica here."""
+        if self._served is not None and not self._served.node.is_local:
+            with suppress(CallError):
+                await self._served.node.catch_up(0)
 
     def _choose_machine(self) -> None:
         """Stop the front end of a removed state machine, and start that of the next eligible one."""
         node = self._node()
         if node is None or self._poll_task is None or self._closing:
             return
-        if self._group is not None and node.serves(self._group):
+        if self._group is not None and (node.serves(self._group) or is_placed(node, self._group)):
             return
         if self._served is not None:
             self._served.cancel()
@@ -168,7 +178,7 @@ class FrontEndPort:
         self._context.log("the front end serves a state machine", machine=machine.name)
 
     def _may_serve(self, machine: RunningMachine) -> bool:
-        if not has_front_end(machine.kind):
+        if machine.shards or not has_front_end(machine.kind):
             return False
         if self._machine:
             return machine.name == self._machine
@@ -191,6 +201,7 @@ class FrontEndPort:
             if (refusal := None if access.restricted else permit.why_denied_within(AccessRole.READ)) is None:
                 await self._wait_until_ready()
                 self._choose_machine()
+                await self._update_view()
                 refusal = None if (served := self._served) is None else served.why_denied(permit)
             if served is None or refusal is not None:
                 missing = f"this node runs no state machine {self._machine!r} with a front end"

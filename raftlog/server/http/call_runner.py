@@ -26,9 +26,10 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.json_calls import error_fields
 from raftlog.machine.json_form import Form
 from raftlog.machine.method import Method
+from raftlog.machine.sharding import NoShardKey
 from raftlog.server.access import AccessRole
 from raftlog.server.http.access_guard import caller_of
-from raftlog.server.http.routing import PERMIT, HttpRefused, TargetMachine, raise_if_denied
+from raftlog.server.http.routing import PERMIT, PREFIX, HttpRefused, TargetMachine, raise_if_denied
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.util.event_loop import thread_if_large
@@ -42,6 +43,7 @@ CALL_PARAMETERS = ("timeout", "level")
 IDEMPOTENCY_KEY = "Idempotency-Key"
 MAX_IDEMPOTENCY_KEY = 255
 INDEX_HEADER = "Raftlog-Index"
+ALL_SHARDS = "/v1/all-shards/"
 _MAX_CALL_BYTES = ServiceLimits().command_bytes
 _CATCH_UP_SECONDS = 0.25
 _QUOTED = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
@@ -57,20 +59,21 @@ async def run_call(
         HttpRefused: the call has no result for any other reason.
     """
     try:
-        calls, size = call_options(request, machine), len(method.call.encode(*arguments))
+        calls, body = call_options(request, machine), method.call.encode(*arguments)
+        route_call(request, machine, method, body)
     except (TypeError, ValueError) as error:
         raise HttpRefused(400, str(error)) from None
-    if size > _MAX_CALL_BYTES:
+    if (size := len(body)) > _MAX_CALL_BYTES:
         reason = f"the call has {size:,} bytes, and the limit is {_MAX_CALL_BYTES:,}: send less at once"
         raise HttpRefused(413, reason, fields={"size": size, "limit": _MAX_CALL_BYTES})
     authorize_call(request, machine, method, arguments)
     applied: Literal["yes", "no"] = "no" if is_query(method) else "yes"
     try:
-        level = _level(request)
+        level = level_of(request)
         if (
             is_query(method)
             and level.promise is LevelKind.AT_LEAST
-            and (level.bound or 0) > machine.client.reflected
+            and (level.bound or 0) > machine.reflected
         ):
             return await _read_ahead(machine, calls, level.bound or 0, method, arguments)
         return await calls.call(method, *arguments)
@@ -84,6 +87,17 @@ async def run_call(
         ) from None
 
 
+def route_call(
+    request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], body: bytes
+) -> None:
+    """Find the shard of an encoded call if the state machine is sharded. Raises ValueError if there is none."""
+    if machine.locate is not None:
+        try:
+            machine.called = machine.locate(body, level_of(request) if is_query(method) else None)
+        except NoShardKey as error:
+            raise NoShardKey(f"{error} with POST {PREFIX}{machine.name}{ALL_SHARDS}{method.name}") from None
+
+
 def call_options(request: web.Request, machine: TargetMachine) -> Calls:
     """Return the state machine's client with the request's deadline, level and idempotency key.
 
@@ -93,7 +107,7 @@ def call_options(request: web.Request, machine: TargetMachine) -> Calls:
     seconds = parse_duration(request.query.get("timeout", "10"))
     if not 0 < seconds <= MAX_DEADLINE:
         raise ValueError(f"timeout is {seconds:g}: give seconds, up to {MAX_DEADLINE:g}")
-    level = _level(request)
+    level = level_of(request)
     return machine.client.options(deadline=seconds, level=level, idempotency_key=_idempotency_key(request))
 
 
@@ -124,24 +138,30 @@ def declared_error(error: MachineError, machine: TargetMachine) -> HttpRefused:
             message = f"{message}: {about.partition(chr(10))[0]}"
     except Exception as failure:  # noqa: BLE001 - user code: a retried request would stop one node after another
         return HttpRefused(500, f"{type(error).__name__} cannot be shown: {describe_error(failure)}")
-    headers = {INDEX_HEADER: str(machine.client.reflected)}
+    headers = {INDEX_HEADER: str(machine.reflected)}
     return HttpRefused(409, message, type=type(error).__name__, fields=fields, headers=headers)
 
 
 async def form_response(machine: TargetMachine, form: Form, value: object, *, wrap: str = "") -> web.Response:
     """Return a response with a call's result in the JSON form; with `wrap`, as an object with that one field."""
+    headers = {INDEX_HEADER: str(machine.reflected)}
+    return web.Response(
+        body=await encode_form(form, value, wrap), content_type="application/json", headers=headers
+    )
+
+
+async def encode_form(form: Form, value: object, wrap: str = "") -> bytes:
+    """Return the body of a `form_response`. Raises HttpRefused if the value does not match the form."""
 
     def encode() -> bytes:
         data = form.write(value)
         return msgspec.json.encode({wrap: data} if wrap else data) + b"\n"
 
-    headers = {INDEX_HEADER: str(machine.client.reflected)}
     try:
-        body = await thread_if_large(len(msgspec.msgpack.encode(value)), encode)
+        return await thread_if_large(len(msgspec.msgpack.encode(value)), encode)
     except Exception as error:  # noqa: BLE001 - the user's classes may hold other values than they declare
         reason = f"the call ran, but its result does not match its annotation: {describe_error(error)}"
         raise HttpRefused(500, reason, applied="unknown") from None
-    return web.Response(body=body, content_type="application/json", headers=headers)
 
 
 async def _read_ahead(
@@ -159,13 +179,14 @@ async def _read_ahead(
     result = await calls.options(deadline=calls.deadline - patience, level=Level.LINEARIZABLE).call(
         query, *arguments
     )
-    if machine.client.reflected < index:
+    if machine.reflected < index:
         reason = f"the log of {machine.name} has no index {index}: pass one of its {INDEX_HEADER} headers"
         raise HttpRefused(400, reason, fields={"path": "level"})
     return result
 
 
-def _level(request: web.Request) -> Level:
+def level_of(request: web.Request) -> Level:
+    """Return the request's read level. Raises ValueError if it is invalid."""
     return Level.parse(request.query.get("level", "linearizable"))
 
 

@@ -1,8 +1,12 @@
 """The routes that call a state machine's method: `POST /v1/METHOD`, and the older `POST /call/METHOD`."""
 
+import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
 from typing import Any
 
+import msgspec
 from aiohttp import web
 
 from raftlog.machine.calls import (
@@ -18,17 +22,22 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.json_calls import read_arguments, result_form
 from raftlog.machine.json_form import BadJson
 from raftlog.machine.method import Method
+from raftlog.machine.sharding import shard_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import (
+    ALL_SHARDS,
     CALL_PARAMETERS,
     IDEMPOTENCY_KEY,
     INDEX_HEADER,
     authorize_call,
     call_options,
     declared_error,
+    encode_form,
     form_response,
+    level_of,
     role_for,
+    route_call,
     run_call,
 )
 from raftlog.server.http.call_runner import MAX_DEADLINE as MAX_DEADLINE
@@ -43,7 +52,7 @@ from raftlog.server.http.routing import (
     raise_if_denied,
     with_named_variant,
 )
-from raftlog.server.services.routing import has_method, methods_of
+from raftlog.server.services.routing import check_level_of_all_shards, has_method, methods_of
 from raftlog.util.event_loop import thread_if_large
 from raftlog.util.text import describe_error
 
@@ -51,10 +60,11 @@ from raftlog.util.text import describe_error
 def v1_call_routes(machines: HttpMachines) -> Sequence[Route]:
     """Return the routes `POST /v1/METHOD`, which take arguments by name and respond with `{"result": ...}`.
 
-    Values are in the form of `raftlog.machine.json_form`, and errors are typed.
+    Values are in the form of `raftlog.machine.json_form`, and errors are typed. `POST /v1/all-shards/METHOD` runs a
+    call in each shard, and its result is the list of their results.
     """
 
-    async def handle(request: web.Request) -> web.Response:
+    async def handle(request: web.Request, *, all_shards: bool = False) -> web.Response:
         name, content = request.match_info["name"], await request.read()
         machine = machines.find(request, lambda kind: has_method(kind, name), f"the method {name}")
         raise_if_denied(request[PERMIT].why_denied_within(AccessRole.READ, machine.name))
@@ -65,15 +75,55 @@ def v1_call_routes(machines: HttpMachines) -> Sequence[Route]:
             arguments = await thread_if_large(len(content), lambda: read_arguments(method, content))
         except BadJson as error:
             raise HttpRefused(400, f"{method.call.where}: {error}", fields={"path": error.path}) from None
+        if all_shards:
+            return await _call_all_shards(request, machine, method, arguments)
         try:
             value = await run_call(request, machine, method, arguments)
         except MachineError as error:
             raise declared_error(error, machine) from None
         return await form_response(machine, result_form(method), value, wrap="result")
 
-    return with_named_variant(
-        Route("POST", r"/v1/{name:[\s\S]*}", AccessRole.READ, handle, takes_limited_roles=True)
+    route = Route("POST", r"/v1/{name:[\s\S]*}", AccessRole.READ, handle, takes_limited_roles=True)
+    of_all_shards = replace(route, path=ALL_SHARDS + "{name}", handler=partial(handle, all_shards=True))
+    return (*with_named_variant(of_all_shards), *with_named_variant(route))
+
+
+async def _call_all_shards(
+    request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], arguments: Sequence[object]
+) -> web.Response:
+    """Run a call in every shard. Unless all succeed, respond with an error that has each shard's own response."""
+    if not machine.shards:
+        raise HttpRefused(400, f"{machine.name} has no shards: call /v1/{method.name}")
+    try:
+        if shard_of(method.call, method.call.encode(*arguments), machine.shards) is not None:
+            raise ValueError(f"this call has a shard key, so it runs in one shard: call /v1/{method.name}")
+        check_level_of_all_shards(level_of(request))
+    except (TypeError, ValueError) as error:
+        raise HttpRefused(400, str(error)) from None
+    authorize_call(request, machine, method, arguments)
+
+    async def call(shard: TargetMachine) -> msgspec.Raw | HttpRefused:
+        try:
+            value = await run_call(request, shard, method, arguments)
+            return msgspec.Raw((await encode_form(result_form(method), value)).rstrip())
+        except MachineError as error:
+            return declared_error(error, shard)
+        except HttpRefused as error:
+            return error
+
+    results = await asyncio.gather(*(call(machine.shard(number)) for number in range(machine.shards)))
+    if not (failures := {at: result for at, result in enumerate(results) if isinstance(result, HttpRefused)}):
+        return json_response({"result": results})
+    number, first = next(iter(failures.items()))
+    reason = (
+        f"{len(failures)} of {machine.shards} shards have no result; {machine.shard(number).name}: {first}"
     )
+    shards = [
+        failures[at].body if at in failures else {"result": result} for at, result in enumerate(results)
+    ]
+    if method.call.is_query or all(shard.get("applied") == "no" for shard in shards):
+        raise HttpRefused(first.status, reason, type=first.type, fields={**first.fields, "shards": shards})
+    raise HttpRefused(504, reason, fields={"shards": shards}, applied="unknown")
 
 
 def call_routes(machines: HttpMachines) -> Sequence[Route]:
@@ -117,7 +167,7 @@ async def _call(
     try:
         arguments = decode_arguments(method, content)
         # JSON holds values that a call cannot, such as integers beyond 64 bits.
-        method.call.encode(*arguments)
+        route_call(request, machine, method, method.call.encode(*arguments))
         options = call_options(request, machine)
     except (TypeError, ValueError) as error:
         return _error_response(400, "failed", str(error))
@@ -147,7 +197,7 @@ async def _call(
         return _error_response(
             500, "fault", f"the call ran, but /call/ cannot show its result; use /v1/: {error}"
         )
-    response.headers[INDEX_HEADER] = str(machine.client.reflected)
+    response.headers[INDEX_HEADER] = str(machine.reflected)
     return response
 
 

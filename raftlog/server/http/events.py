@@ -30,6 +30,8 @@ from raftlog.server.services.subscriptions import ISOLATED_SECONDS
 from raftlog.util.event_loop import thread_if_large
 from raftlog.util.text import describe_error
 
+_UNREACHABLE_SECONDS = 15.0
+
 
 def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]:
     """Return the routes that stream a state machine's events, each exactly once and in log order.
@@ -102,11 +104,19 @@ async def stream_events(
     def check_role() -> None:
         raise_if_denied(request[PERMIT].why_events_denied(machine.name, prefix))
 
+    async def next_chunk() -> bytes:
+        # A subscription waits for ever for a placed group whose nodes are all down, and sends no keepalives then.
+        try:
+            async with asyncio.timeout(None if machine.locate is None else _UNREACHABLE_SECONDS):
+                return await anext(chunks, b"")
+        except TimeoutError:
+            raise HttpRefused(503, f"no node with a replica of {machine.name} responds") from None
+
     async with aclosing(chunks):
         check_role()
         # Read the first chunk before sending headers, so that a failure can still set the HTTP status.
         try:
-            text = await anext(chunks, b"")
+            text = await next_chunk()
         except CallFailed as failed:
             raise HttpRefused(503, str(failed)) from None
         except SubscriptionRefused as refused:
@@ -127,7 +137,7 @@ async def stream_events(
                 elif clock() - serving_at > ISOLATED_SECONDS:
                     break
                 await response.write(text)
-                text = await anext(chunks, b"")
+                text = await next_chunk()
     return response
 
 

@@ -282,7 +282,7 @@ class FrontEndRoutes:
             reason = "this request could not be answered; the node's log says why"
             raise HttpRefused(500, reason, applied="unknown") from error
         if isinstance(entry, FrontEndRoute) and not response.prepared and not entry.streams:
-            response.headers.setdefault(INDEX_HEADER, str(machine.client.reflected))
+            response.headers.setdefault(INDEX_HEADER, str(machine.reflected))
         return response
 
     async def _members_of(self, name: str) -> Sequence[Mapping[str, Any]]:

@@ -63,10 +63,11 @@ def openapi_routes(first: type[StateMachine], machines: HttpMachines) -> Sequenc
 
     async def show(request: web.Request) -> web.Response:
         permit = request[PERMIT]
+        sharded = frozenset(machine.name for machine in machines.running if machine.shards)
         if machine_named_in(request):
             machine = machines.find(request, lambda _: True, "")
             raise_if_denied(permit.why_denied_within(AccessRole.READ, machine.name))
-            return json_response(merged_document(((machine.kind, machine.name),)))
+            return json_response(merged_document(((machine.kind, machine.name),), sharded))
         if not (running := machines.running):
             return json_response(merged_document(((first, ""),)))
         allowed = (
@@ -74,7 +75,7 @@ def openapi_routes(first: type[StateMachine], machines: HttpMachines) -> Sequenc
         )
         return json_response(
             merged_document(
-                tuple((machine.kind, machine.name if machine.group else "") for machine in allowed)
+                tuple((machine.kind, machine.name if machine.group else "") for machine in allowed), sharded
             )
         )
 
@@ -82,8 +83,12 @@ def openapi_routes(first: type[StateMachine], machines: HttpMachines) -> Sequenc
 
 
 @lru_cache(maxsize=16)
-def merged_document(machines: tuple[tuple[type[StateMachine], str], ...]) -> dict[str, Any]:
+def merged_document(
+    machines: tuple[tuple[type[StateMachine], str], ...], sharded: frozenset[str] = frozenset()
+) -> dict[str, Any]:
     """Merge the OpenAPI documents of several state machines, given as (class, name in paths).
+
+    `sharded` has the names of those with shards.
 
     Raises:
         HttpRefused: no class has named methods, or a type cannot be described.
@@ -94,7 +99,7 @@ def merged_document(machines: tuple[tuple[type[StateMachine], str], ...]) -> dic
         documents = [_cached(kind, name) for kind, name in typed]
         for document in documents:
             components.schemas |= document["components"]["schemas"]
-        paths = [typed_paths(kind, name, components) for kind, name in typed]
+        paths = [typed_paths(kind, name, components, sharded=name in sharded) for kind, name in typed]
     except (TypeError, ValueError) as error:  # a retried request would crash one node after another
         raise HttpRefused(500, f"a machine's types cannot be described: {describe_error(error)}") from error
     if not documents:

@@ -10,7 +10,13 @@ from raftlog.machine.json_calls import arguments_form, result_form
 from raftlog.machine.json_form import Components, Schema, class_form, error_form
 from raftlog.machine.method import Method
 from raftlog.machine.typed_machine import Machine, machine_methods
-from raftlog.server.http.call_runner import IDEMPOTENCY_KEY, INDEX_HEADER, MAX_DEADLINE, MAX_IDEMPOTENCY_KEY
+from raftlog.server.http.call_runner import (
+    ALL_SHARDS,
+    IDEMPOTENCY_KEY,
+    INDEX_HEADER,
+    MAX_DEADLINE,
+    MAX_IDEMPOTENCY_KEY,
+)
 from raftlog.server.http.front_end import FrontEndRoute, typed_routes
 from raftlog.server.http.routing import ERROR_TYPES, PREFIX
 
@@ -59,7 +65,9 @@ _INDEX = {
 }
 
 
-def typed_paths(machine: type[Machine], name: str, components: Components) -> dict[str, dict[str, Any]]:
+def typed_paths(
+    machine: type[Machine], name: str, components: Components, *, sharded: bool = False
+) -> dict[str, dict[str, Any]]:
     """Return the OpenAPI paths of a state machine, and add their schemas to `components`.
 
     A `name` is added as a prefix to paths and operation ids.
@@ -67,6 +75,12 @@ def typed_paths(machine: type[Machine], name: str, components: Components) -> di
     operations = [
         ("post", f"/v1/{method.name}", _call(method, components))
         for method in machine_methods(machine).values()
+    ]
+    operations += [
+        ("post", ALL_SHARDS + method.name, _call(method, components, all_shards=True))
+        for method in machine_methods(machine).values()
+        if sharded
+        and not (method.call.shard_rule and method.call.shard_rule.paths)  # a named key is never absent
     ]
     if machine.emits:
         operations.append(("get", "/v1/events", _events(machine, components)))
@@ -83,8 +97,10 @@ def typed_paths(machine: type[Machine], name: str, components: Components) -> di
     return paths
 
 
-def _call(method: Method[..., ..., Any], components: Components) -> Schema:
+def _call(method: Method[..., ..., Any], components: Components, *, all_shards: bool = False) -> Schema:
     result = result_form(method).schema(components, is_input=False)
+    if all_shards:
+        result = {"type": "array", "items": result, "description": "The result of each shard."}
     arguments = arguments_form(method).inline_schema(components, is_input=True)
     success = {
         "description": "The value that the method returned.",
@@ -93,7 +109,7 @@ def _call(method: Method[..., ..., Any], components: Components) -> Schema:
     }
     is_command = not method.call.is_query
     return {
-        **_heading(f"v1.{method.name}", method, "v1"),
+        **_heading(f"v1.{'all_shards.' * all_shards}{method.name}", method, "v1"),
         "parameters": [_TIMEOUT, _KEY if is_command else _LEVEL],
         "requestBody": {"required": bool(method.call.required), "content": _json(arguments)},
         "responses": {"200": success, **_errors(method.errors, components, is_command=is_command)},

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, replace
-from typing import Literal, NamedTuple
+from typing import Literal
 from urllib.parse import unquote
 
 import msgspec
@@ -10,6 +10,8 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from raftlog.client import Client
+from raftlog.core.group_list import shard_name
+from raftlog.core.ids import Index
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
@@ -19,8 +21,12 @@ from raftlog.server.services.routing import (
     RunningMachine,
     UnclearMachine,
     find_machine,
+    groups_of_call,
+    is_placed,
+    name_of,
     running_machines,
 )
+from raftlog.transport.client.consistency import Level
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import printable
 
@@ -137,28 +143,50 @@ def check_query(request: web.Request, names: Collection[str], *, repeatable: Col
             raise HttpRefused(400, f"the URL has the parameter {name!r} twice", fields={"path": name})
 
 
-class TargetMachine(NamedTuple):
+@dataclass(slots=True)
+class TargetMachine:
     """The state machine that an HTTP request is for."""
 
     name: str
     kind: type[StateMachine]
     client: Client
-    """A client bound to this state machine, which calls through the local node."""
+    """A client bound to this state machine, which calls through the local node unless the machine is placed."""
     is_serving: Callable[[], bool] = lambda: True
     """Returns whether the local node is in contact with the state machine's leader."""
+    shards: int = 0
+    """The number of shards; 0 if the request is for a single group, which may be one shard."""
+    locate: Callable[[bytes, Level | None], str] | None = None
+    """Returns the name of an encoded call's group, or "" for all shards. None unless the state machine is placed."""
+    called: str = ""
+    """The result of `locate` for the request's last call."""
+
+    def shard(self, number: int) -> "TargetMachine":
+        name = shard_name(self.name, number)
+        return TargetMachine(name, self.kind, self.client.machine(name))
+
+    @property
+    def reflected(self) -> Index:
+        """The index that results reflect at most, in the log of the last routed call; 0 if all shards were asked."""
+        if not self.shards:
+            return self.client.reflected
+        return self.client.machine(self.called).reflected if self.called else 0
 
 
 class HttpMachines:
     """Looks up a node's state machines for HTTP handlers. The set may change between any two requests."""
 
-    def __init__(self, node: Callable[[], Node | None], client: Callable[[], Client]) -> None:
-        """Create the lookup. `node` returns the running node or None; `client` returns a client of that node."""
+    def __init__(self, node: Callable[[], Node | None], client: Callable[[bool], Client]) -> None:
+        """Create the lookup.
+
+        `node` returns the running node or None. `client` returns the node's client for placed state machines if its
+        argument is true, and otherwise its local client.
+        """
         self._node = node
         self._client = client
 
     @property
     def running(self) -> list[RunningMachine]:
-        """The state machines that run on this node, starting with that of group 0."""
+        """The state machines that this node serves, starting with that of group 0."""
         node = self._node()
         return [] if node is None else running_machines(node)
 
@@ -170,8 +198,10 @@ class HttpMachines:
 
     def replica(self, name: str) -> StateMachine | None:
         """Return this node's instance of the state machine `name`, or None if it does not run here."""
-        node, groups = self._node(), [machine.group for machine in self.running if machine.name == name]
-        return node.replica(groups[0]).applier.machine if node is not None and groups else None
+        if (node := self._node()) is None:
+            return None
+        groups = [group for group in node.groups() if name_of(node, group) == name]
+        return node.replica(groups[0]).applier.machine if groups else None
 
     def find(
         self, request: web.Request, fits: Callable[[type[StateMachine]], bool], description: str
@@ -191,10 +221,18 @@ class HttpMachines:
             raise HttpRefused(400, f"{error}, as in {PREFIX}NAME{request.path}") from None
         except NoSuchMachine as error:
             raise HttpRefused(404, str(error)) from None
+        if is_placed(node, machine.group):
+
+            def locate(body: bytes, level: Level | None) -> str:
+                first, *others = groups_of_call(node, machine, body, level)
+                return "" if others else name_of(node, first)
+
+            client = self._client(True).machine(machine.name)
+            return TargetMachine(machine.name, machine.kind, client, shards=machine.shards, locate=locate)
         return TargetMachine(
             machine.name,
             machine.kind,
-            self._client().machine(machine.name),
+            self._client(False).machine(machine.name),
             lambda: node.serves(machine.group) and node.is_group_serving(machine.group),
         )
 

@@ -5,6 +5,7 @@
 - `unary`: serves single calls with JSON arguments.
 - `subscriptions`: serves event streams.
 - `routing`: finds the state machine that a request is for.
+- `gateway`: forwards requests for placed groups to the nodes that have them.
 - `limits`: bounds the memory that one client can use.
 """
 

@@ -1,15 +1,19 @@
 """Finds the state machine that a request is for, by its name or by a method, event type or path that it has."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from typing import Any, NamedTuple
 
-from raftlog.core.ids import GroupId
+from raftlog.core.group_list import shard_name, without_shard
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.method import Method
+from raftlog.machine.shard_key import NotShardable
+from raftlog.machine.sharding import NoShardKey, call_in, shard_of, why_wrong_shard
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.node import Node
+from raftlog.transport.client.consistency import Level, LevelKind
 
 
 class UnclearMachine(NoSuchMachine):
@@ -21,21 +25,23 @@ class MachineNotReady(NoSuchMachine):
 
 
 class RunningMachine(NamedTuple):
-    """A state machine that runs on this node."""
+    """A state machine or shard whose class this node has loaded. If it is placed, its replicas may be elsewhere."""
 
     group: GroupId
     name: str
     kind: type[StateMachine]
     by_name_only: bool = False
+    shards: int = 0
+    """The number of shards, of which `group` is the first. 0 for a single group, which may be one shard."""
 
 
 def running_machines(node: Node) -> list[RunningMachine]:
-    """Return the state machines that run on the node, starting with that of group 0."""
+    """Return the state machines that the node can serve, starting with group 0's. A sharded one appears once."""
     machines = node.machines
     return [
-        RunningMachine(machine.group, machine.name, kind, machine.by_name_only)
+        RunningMachine(machine.group, machine.machine_name, kind, machine.by_name_only, machine.shards)
         for machine in machines.directory.machines
-        if (kind := machines.class_of(machine.group)) is not None
+        if not machine.shard and (kind := machines.class_of(machine.group)) is not None
     ]
 
 
@@ -43,6 +49,50 @@ def name_of(node: Node, group: GroupId) -> str:
     """Return the name of a group's state machine, or "" if it has none; only cluster-wide roles apply then."""
     machine = node.machines.directory.of_group(group)
     return "" if machine is None else machine.name
+
+
+def is_placed(node: Node, group: GroupId) -> bool:
+    """Return whether a group is on only some nodes, so that its requests may have to be forwarded."""
+    return group != META_GROUP and node.machines.listed.placement_of(group) is not None
+
+
+def groups_of_call(
+    node: Node, machine: RunningMachine, body: bytes, level: Level | None
+) -> Sequence[GroupId]:
+    """Return the group that runs an encoded call, or all shards if the call is a query whose results are merged.
+
+    `level` is None for a command.
+
+    Raises:
+        NotShardable: the call has no shard, or belongs to another shard than the one that was named.
+    """
+    if not machine.shards:
+        listed = node.machines.listed.find(machine.group)
+        if (
+            listed
+            and listed.shards
+            and (reason := why_wrong_shard(machine.kind, body, listed.shard, listed.shards))
+        ):
+            raise NotShardable(reason)
+        return [machine.group]
+    call = call_in(machine.kind, body)
+    if (shard := shard_of(call, body, machine.shards)) is not None:
+        return [GroupId(machine.group + shard)]
+    if call.merge is None or level is None:
+        raise NoShardKey(
+            f"this call of {call.where} has no shard key: name one shard, from {shard_name(machine.name, 0)} to "
+            f"{shard_name(machine.name, machine.shards - 1)}, or ask all shards"
+        )
+    check_level_of_all_shards(level)
+    return [GroupId(machine.group + shard) for shard in range(machine.shards)]
+
+
+def check_level_of_all_shards(level: Level) -> None:
+    """Raise NotShardable if a level names a log index, which has a meaning in only one shard."""
+    if level.promise is LevelKind.AT_LEAST and level.bound:
+        raise NotShardable(
+            f"this query asks all shards, but {level} refers to one shard's log: use another level"
+        )
 
 
 def find_machine(
@@ -59,10 +109,10 @@ def find_machine(
         UnclearMachine: several state machines match.
         MachineNotReady: this node does not know or run all state machines yet.
     """
-    running = running_machines(node)
     if name:
-        return _named(node, running, name)
-    listed = node.machines.directory.machines
+        return _named(node, name)
+    running = running_machines(node)
+    listed = [machine for machine in node.machines.directory.machines if not machine.shard]
     if fits(running[0].kind) or (len(listed) == 1 and not node.machines.awaited):
         return running[0]
     if node.machines.awaited or len(running) < len(listed):
@@ -103,14 +153,15 @@ def methods_of(kind: type[StateMachine]) -> Mapping[str, Method[..., ..., Any]]:
     return {name: method for method in methods for name in method.call.ids}
 
 
-def _named(node: Node, running: list[RunningMachine], name: str) -> RunningMachine:
+def _named(node: Node, name: str) -> RunningMachine:
     try:
-        group = node.machines.directory.named(name).group
+        first = node.machines.directory.groups_named(name)[0]
     except NoSuchMachine as error:
         if node.machines.awaited or not node.serving:
             raise MachineNotReady(f"this node knows no state machine {name!r} yet") from error
         raise
-    for machine in running:
-        if machine.group == group:
-            return machine
-    raise MachineNotReady(f"this node does not run the state machine {name}: ask another node")
+    if (kind := node.machines.class_of(first.group)) is None:
+        raise MachineNotReady(f"this node does not run the state machine {name}: ask another node")
+    if name != without_shard(name):
+        return RunningMachine(first.group, first.name, kind, by_name_only=True)
+    return RunningMachine(first.group, first.machine_name, kind, first.by_name_only, first.shards)

@@ -4,6 +4,7 @@ from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
 from raftlog.server.access import Permit
 from raftlog.server.services.client_stream import ClientStream
+from raftlog.server.services.gateway import Gateway
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.unary import answer_call
 from raftlog.transport.client.link import Link
@@ -13,9 +14,18 @@ class Service:
     """Serves commands and queries to any number of clients. All state lives in the node and in the streams."""
 
     def __init__(
-        self, node: Node, *, limits: ServiceLimits | None = None, machine: type[Machine] | None = None
+        self,
+        node: Node,
+        *,
+        limits: ServiceLimits | None = None,
+        machine: type[Machine] | None = None,
+        gateway: Gateway | None = None,
     ) -> None:
-        """Create the service. `machine` is the class of group 0, if unary calls can name its methods."""
+        """Create the service. `machine` is the class of group 0, if unary calls can name its methods.
+
+        Without a `gateway`, unary calls of placed state machines are rejected.
+        """
+        self._gateway = gateway
         self._node = node
         self._limits = limits or ServiceLimits()
         self._machine = machine
@@ -41,4 +51,4 @@ class Service:
         Raises:
             CallRefused: the request is invalid or not allowed, and had no effect.
         """
-        return await answer_call(self._node, self._machine, self._limits, request, permit)
+        return await answer_call(self._node, self._machine, self._limits, request, permit, self._gateway)

@@ -3,6 +3,7 @@
 Also defines `CallRefused`, with which all unary services reject a request.
 """
 
+import asyncio
 from collections.abc import Sequence
 from enum import Enum
 from functools import partial
@@ -12,6 +13,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from raftlog.core.entry import Command
+from raftlog.core.group_list import without_shard
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.calls import (
     ArgumentsRefused,
@@ -27,22 +29,29 @@ from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.idempotency import FIRST_KEY_ID, NO_KEYS_YET, key_fields
 from raftlog.machine.json_calls import error_fields, read_arguments, read_words, result_form, signature_of
 from raftlog.machine.method import Method
-from raftlog.machine.result import Kind, Result, result_too_large
+from raftlog.machine.result import Kind, Result, refusal, result_too_large
+from raftlog.machine.shard_key import NotShardable
+from raftlog.machine.sharding import call_in, merge_results
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.node import Node
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.access import AccessRole, Permit
+from raftlog.server.services.gateway import Forwarded, Gateway
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.responses import too_large
 from raftlog.server.services.routing import (
     MachineNotReady,
+    RunningMachine,
     find_by_method,
     find_machine,
+    groups_of_call,
     has_method,
+    is_placed,
     name_of,
     running_machines,
 )
 from raftlog.transport.client.consistency import Level
+from raftlog.transport.client.frames import Query
 from raftlog.util.event_loop import future_of_callback, thread_if_large
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import describe_error
@@ -74,6 +83,7 @@ async def answer_call(
     limits: ServiceLimits,
     encoded: bytes,
     permit: Permit | None,
+    gateway: Gateway | None = None,
 ) -> bytes:
     """Execute an encoded pb.CallRequest, and return the encoded pb.CallReply. `machine` is the class of group 0.
 
@@ -99,8 +109,11 @@ async def answer_call(
                 "with `json`, give no `method`, `body` or `client_id`, and `arguments` or `words`",
             )
         request.method = request.json.method
-    group = request.group = _group(node, machine, request)
-    if not node.serves(group):
+    group, shards = _group(node, machine, request)
+    request.group = group
+    if gateway is not None and not is_placed(node, group):
+        gateway = None
+    if gateway is None and (shards or not node.serves(group)):
         raise CallRefused(Code.INVALID_ARGUMENT, f"this node has no group {group}")
     if group != META_GROUP:
         kind = node.machines.class_of(group)
@@ -115,7 +128,14 @@ async def answer_call(
     version = machine.version if machine is not None and request.method else 1
     if key := request.json.idempotency_key:
         request.client_id, request.sequence, request.answered_below = key_fields(key, body)
-    result = await (_query(node, request, body) if query else _execute(node, request, version, body, permit))
+    call = _level(request) if query else _command(request, version, body, permit)
+    index = 0
+    if gateway is not None:
+        result, index = await _forward(node, gateway, group, shards, call, body)
+    else:
+        result = await (
+            _query(node, group, call, body) if isinstance(call, Level) else _execute(node, group, call)
+        )
     may_retry = result.kind is Kind.FAILED
     if key and result.kind is Kind.SESSION_EXPIRED:  # the group took the key for the id of a session
         result = NO_KEYS_YET
@@ -128,8 +148,8 @@ async def answer_call(
     if (size := reply.ByteSize()) > limits.frame_bytes:
         size_error = too_large if query else result_too_large
         reply = _reply(machine, request, size_error(size, limits.frame_bytes))
-    if node.serves(group):  # the group may have been removed during the call
-        reply.index = node.status_frame(group).reflected
+    is_local = gateway is None and node.serves(group)  # the group may have been removed during the call
+    reply.index = node.status_frame(group).reflected if is_local else index
     return reply.SerializeToString()
 
 
@@ -142,23 +162,24 @@ def _decode(encoded: bytes) -> pb.CallRequest:
         ) from None
 
 
-def _group(node: Node, first: type[Machine] | None, request: pb.CallRequest) -> GroupId:
-    """Return the group that a request is for. `first` is the class of group 0."""
+def _group(node: Node, first: type[Machine] | None, request: pb.CallRequest) -> tuple[GroupId, int]:
+    """Return the group that a request is for, and its `RunningMachine.shards`. `first` is the class of group 0."""
     if request.machine and request.group:
         raise CallRefused(
             Code.INVALID_ARGUMENT, "a state machine has one group: give its name or its number, not both"
         )
     is_for_first = not request.method or (first is not None and has_method(first, request.method))
     if not request.machine and (request.group or is_for_first):
-        return GroupId(request.group)
+        return GroupId(request.group), 0
     try:
-        return find_by_method(node, request.machine, request.method).group
+        machine = find_by_method(node, request.machine, request.method)
     except MachineNotReady as error:
         # A caller cannot tell UNAVAILABLE from a lost response, but released callers expect that code.
         code = Code.FAILED_PRECONDITION if request.HasField("json") else Code.UNAVAILABLE
         raise CallRefused(code, str(error)) from None
     except NoSuchMachine as error:
         raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
+    return machine.group, machine.shards
 
 
 def _methods(node: Node, name: str, permit: Permit | None) -> list[pb.MethodInfo]:
@@ -223,23 +244,22 @@ def _json_body(method: Method[..., ..., Any], call: pb.JsonCall) -> bytes:
         raise ArgumentsRefused(f"{error}; the method is {signature_of(method)}") from None
 
 
-async def _execute(
-    node: Node, request: pb.CallRequest, version: int, body: bytes, permit: Permit | None
-) -> Result:
-    group = GroupId(request.group)
+def _command(request: pb.CallRequest, version: int, body: bytes, permit: Permit | None) -> Command:
     has_key = request.client_id >= FIRST_KEY_ID
     answered_below = request.answered_below if has_key else min(request.answered_below, request.sequence)
     command = Command(request.client_id, request.sequence, answered_below, _USER_MACHINE, version, body)
+    return command if permit is None else permit.authenticate([command])[0]
+
+
+async def _execute(node: Node, group: GroupId, command: Command) -> Result:
     refused = node.check(group, command)
     if refused is not None:
         return Result(Kind.FAILED, refused.body)
-    commands = [command] if permit is None else permit.authenticate([command])
-    results: Sequence[Result] = await future_of_callback(partial(node.submit, group, commands))
+    results: Sequence[Result] = await future_of_callback(partial(node.submit, group, [command]))
     return results[0]
 
 
-async def _query(node: Node, request: pb.CallRequest, body: bytes) -> Result:
-    group = GroupId(request.group)
+def _level(request: pb.CallRequest) -> Level:
     try:
         level = Level.parse(request.level or "linearizable")
     except ValueError as error:
@@ -250,11 +270,40 @@ async def _query(node: Node, request: pb.CallRequest, body: bytes) -> Result:
             "reply's index"
         )
         raise CallRefused(Code.INVALID_ARGUMENT, reason)
+    return level
+
+
+async def _query(node: Node, group: GroupId, level: Level, body: bytes) -> Result:
     refused: Result | None = await future_of_callback(partial(node.read, group, level))
     if refused is not None:
         return refused
     answer = node.query(group, _USER_MACHINE, body)
     return answer if isinstance(answer, Result) else await answer
+
+
+async def _forward(
+    node: Node, gateway: Gateway, group: GroupId, shards: int, call: Command | Level, body: bytes
+) -> Forwarded:
+    """Run a command, or a query at a level, on the holders of a placed group or of the call's shards."""
+    if (kind := node.machines.class_of(group)) is None:
+        raise CallRefused(Code.FAILED_PRECONDITION, f"this node does not run group {group}: ask another node")
+    machine = RunningMachine(group, without_shard(name_of(node, group)), kind, shards=shards)
+    try:
+        groups = groups_of_call(node, machine, body, call if isinstance(call, Level) else None)
+    except NotShardable as error:
+        raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
+    row = Query(call.promise, _USER_MACHINE, 1, body, call.bound or 0) if isinstance(call, Level) else call
+    if len(groups) == 1:
+        return await gateway.run(groups[0], row)
+    responses = await asyncio.gather(*(gateway.run(shard, row) for shard in groups))
+    try:
+        return Forwarded(
+            merge_results(call_in(kind, body), body, [response.result for response in responses])
+        )
+    except Exception as error:  # noqa: BLE001 - user code: a retried call would stop one node after another
+        return Forwarded(
+            refusal(Kind.FAULT, f"the shards' results cannot be merged: {describe_error(error)}")
+        )
 
 
 def _reply(machine: type[Machine] | None, request: pb.CallRequest, result: Result) -> pb.CallReply:

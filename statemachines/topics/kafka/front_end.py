@@ -110,6 +110,10 @@ class FrontEnd:
         """Periodically register this broker, enforce timeouts, and run compaction and retention."""
         expire_at = time.monotonic() + _EXPIRE_SECONDS
         while True:
+            if not self._node.is_local:  # this node is no broker, and only refers clients to the brokers
+                await self._transactions.enforce_timeouts()  # clears a former leader's warning
+                await asyncio.sleep(_WATCH_SECONDS if self._node.cluster else _ANNOUNCE_SECONDS)
+                continue
             is_announced = False
             try:
                 is_announced = await self._registration.announce()

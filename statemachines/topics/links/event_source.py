@@ -55,6 +55,11 @@ class EventSource(Worker[EventsLink, Cursor]):
                     0, start, wait=_STORE_SECONDS, kinds=tuple(self._decoders)
                 )
             except Compacted as compacted:
+                if not self.other_end.node.is_local:
+                    raise LinkBlocked(
+                        f"no reachable replica of {self.link.machine} has the events from {start} to "
+                        f"{compacted.first}: remove the connector and create it again to continue without them"
+                    ) from None
                 raise LinkBlocked(
                     f"this node has no events from {start} to {compacted.first}: have another node lead the "
                     "topics (`raftlog transfer`), or remove the connector and create it again to continue "

@@ -91,8 +91,9 @@ class LinkRunner:
     async def _watch_topics(self) -> None:
         seen = None
         while True:
-            if seen == (present := (self._node.applied(0), self._node.leader(0))):
-                await self._node.wait_for_change(0)
+            present = self._node.is_local and (self._node.applied(0), self._node.leader(0))
+            if seen == present:
+                await (self._node.wait_for_change(0) if present else asyncio.sleep(_ROUND_SECONDS))
             else:
                 seen = present
                 self._round_due.set()
@@ -111,7 +112,7 @@ class LinkRunner:
 
     async def _reconcile(self) -> None:
         """Update the metrics, start and stop workers to match the links, and store the changed statuses."""
-        states = await self._topics.call(Topics.links)
+        states = await self._topics.call(Topics.links) if self._node.is_local else []
         for name, (text, value) in _GAUGES.items():
             self._node.set_gauge(
                 name, text, "link", {state.link.name: value(state.status) for state in states}
@@ -144,7 +145,10 @@ class LinkRunner:
     async def _close_unused_ends(self) -> None:
         """Delete the state that databases keep for links that were removed, or that a restored `Topics` lacks."""
         for database in map(LinkEnd, filter(_is_database, self._node.machines().values())):
-            if self._swept.get(database.node.machine_id) == (applied := database.applied):
+            if (
+                self._swept.get(database.node.machine_id) == (applied := database.applied)
+                and database.node.is_local
+            ):
                 continue
             with suppress(CallError, MachineError, TimeoutError):  # the next sweep tries again
                 ends = set(await database.call(Sql.link_ends, self._node.machine_name))
@@ -182,6 +186,8 @@ class LinkRunner:
         for state in await self._topics.call(Topics.links):
             if state.id == id:
                 worker = self._worker(state)
+                if not worker.other_end.node.is_local:
+                    await worker.other_end.catch_up()  # fetches its feature level and restore point
                 with self._subscription(worker):
                     await worker.run()
 
@@ -200,6 +206,11 @@ class LinkRunner:
 
     def _worker(self, state: LinkState) -> Worker[Any, Any]:
         link, machines, report = state.link, self._node.machines(), partial(self._set_status, state.id)
+        if f"{link.machine}.0" in machines:
+            raise LinkBlocked(
+                f"{link.machine} is sharded, and a connector follows one log: create a connector for each shard, "
+                f"such as {link.machine}.0"
+            )
         if (other_end := machines.get(link.machine)) is None:
             raise LinkBlocked(
                 f"the leader runs no state machine {link.machine!r}, only: {', '.join(machines)}"

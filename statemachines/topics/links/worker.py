@@ -62,7 +62,7 @@ class LinkEnd:
         async with asyncio.timeout(CALL_SECONDS):
             await asyncio.sleep(0)  # a query that is answered at once would let nothing else run
             answer = await self.node.call(0, method, *args, **kwargs)
-            if not method.call.is_query and self.node.leader(0) != self.node.id:
+            if not method.call.is_query and self.node.is_local and self.node.leader(0) != self.node.id:
                 await self.node.catch_up(0)
             return answer
 

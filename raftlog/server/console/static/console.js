@@ -35,8 +35,16 @@ function showSilence(error) {
   );
 }
 
+const withoutShard = (name) => name.split(".")[0];
+
 function showTabs(state, machine) {
-  const tabs = ["", ...state.names].map((name) => ({ name, current: name === machine }));
+  const whole = withoutShard(machine);
+  const tabs = ["", ...new Set(state.names.map(withoutShard))].map((name) => ({ name, current: name === whole }));
+  const shards = state.names.filter((name) => name.startsWith(`${whole}.`));
+  showOptions("#shard", [whole, ...shards]);
+  if ($("#shard").value !== machine) $("#shard").value = machine;
+  $("#shard-choice").hidden = shards.length === 0;
+  if (shards.length && machine === whole) $("#entries-section").hidden = true; // each shard has its own log
   showAll($("nav"), tabs, ({ name, current }) => make("a", { href: `#/${name}`, ariaCurrent: current ? "page" : null }, name || "Cluster"), true);
   showOptions("#entries-machine", state.names);
   $("#entries-choice").hidden = Boolean(machine) || state.names.length < 2;
@@ -78,6 +86,7 @@ function showPlace() {
 
 addEventListener("hashchange", () => (showPlace(), refresh()));
 $("#entries-machine").onchange = $("#span").onchange = refresh;
+$("#shard").onchange = () => (location.hash = `#/${$("#shard").value}`);
 $("#notice button").onclick = () => ($("#notice").hidden = true);
 $("#confirm-cancel").onclick = () => $("#confirm").close("no");
 

@@ -11,7 +11,7 @@ const [LEAST_PAUSE, MOST_PAUSE] = [1000, 20_000];
 
 /** Parse the location `#/MACHINE/MOMENT?PARAMETERS`. Without MACHINE it is the cluster page; without MOMENT, now. */
 export function place() {
-  const [, machine = "", at = "", query = ""] = location.hash.match(/^#\/([\w-]*)(?:\/([\w:.+-]*))?(?:\?(.*))?$/) ?? [];
+  const [, machine = "", at = "", query = ""] = location.hash.match(/^#\/([\w.-]*)(?:\/([\w:.+-]*))?(?:\?(.*))?$/) ?? [];
   return { machine, at, parameters: Object.fromEntries(new URLSearchParams(query)) };
 }
 

@@ -20,7 +20,7 @@ from statemachines.topics.messages import Part
 class Group:
     """A machine with its log's last index; also what `OwnNode` is to a link."""
 
-    id = 1
+    id, is_local = 1, True
 
     def __init__(self, world, name, machine, index=0):
         self.world, self.machine_name, self.machine = world, name, machine

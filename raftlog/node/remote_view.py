@@ -1,0 +1,96 @@
+"""`ReplicaView`: a replica's status and events, as a query for the front ends of nodes that lack the replica."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from raftlog.core.ids import Index, NodeId, Term
+from raftlog.machine.event import BEGINNING, Emitted, Position
+from raftlog.machine.result import Kind, Result, refusal
+from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventStream
+from raftlog.node.replica import Replica
+from raftlog.storage import DiskError
+
+REPLICA_VIEW = 255
+"""The `Query.machine` of a `ViewRequest`. Like any built-in table, the view needs the cluster-wide role `read`."""
+MAX_WAIT = 5.0
+_NO_EVENTS = refusal(Kind.FAILED, "this node has no events of the state machine")
+
+
+class ViewRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """A request for a `ReplicaView`, which may wait up to `wait` seconds for news."""
+
+    wait: float = 0.0
+    applied: Index = 0
+    """The applied index that the sender knows. Any other index is news."""
+    events_from: Position | None = None
+    """The position of the wanted events, if any. Only an event of one of the `kinds` is news then."""
+    kinds: tuple[str, ...] = ()
+
+
+class EventBatch(msgspec.Struct, frozen=True):
+    """Some events, and the position after them. With `is_gone`, `end` is the oldest retained position instead."""
+
+    rows: Sequence[Emitted] = ()
+    end: Position = BEGINNING
+    is_gone: bool = False
+
+
+class ReplicaView(msgspec.Struct, frozen=True, kw_only=True):
+    """What a replica knows of its group. The defaults stand for a group of which nothing is known."""
+
+    leader: NodeId | None = None
+    term: Term = 0
+    applied: Index = 0
+    members: tuple[NodeId, ...] = ()
+    voters: tuple[NodeId, ...] = ()
+    level: int = 0
+    restored_at: Index = 0
+    events: EventBatch = EventBatch()
+
+
+async def answer_view(replica: Replica, body: bytes, done: Callable[[Result], None]) -> None:
+    """Call `done` with the encoded `ReplicaView` for an encoded `ViewRequest`, or with a rejection."""
+    try:
+        request = msgspec.msgpack.decode(body, type=ViewRequest)
+    except (ValueError, RecursionError) as error:
+        return done(refusal(Kind.BAD_COMMAND, f"this is no request for a replica's view: {error}"))
+    events, wait = EventBatch(), min(MAX_WAIT, request.wait)
+    if request.events_from is not None:
+        if replica.raft.state.fence.active or (stream := replica.apply_queue.events) is None:
+            return done(_NO_EVENTS)
+        try:
+            async with asyncio.timeout(2 * MAX_WAIT):  # the stream of a closed replica may never open
+                events = await read_events(stream, request.events_from, wait, request.kinds)
+        except (DiskError, TimeoutError):
+            return done(_NO_EVENTS)
+    elif wait and request.applied == replica.applied:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait):
+                await replica.wait_for_change()
+    membership = replica.membership
+    view = ReplicaView(
+        leader=replica.raft.leader,
+        term=replica.raft.state.term,
+        applied=replica.applied,
+        members=membership.ids,
+        voters=membership.voters,
+        level=membership.versions.level,
+        restored_at=max(membership.restored_at, 0),
+        events=events,
+    )
+    return done(Result(Kind.OK, msgspec.msgpack.encode(view)))
+
+
+async def read_events(
+    stream: EventStream, start: Position, wait: float, kinds: tuple[str, ...]
+) -> EventBatch:
+    """Return the next events, or else an empty batch once an event of `kinds` exists or `wait` seconds have passed."""
+    batch = await stream.read(start)
+    if isinstance(batch, EventsGone):
+        return EventBatch((), batch.first, is_gone=True)
+    if batch is None and wait:
+        return EventBatch((), max(start, await stream.wait_for_events(start, EventFilter(kinds=kinds), wait)))
+    return EventBatch((), start) if batch is None else EventBatch(batch.rows, batch.end)

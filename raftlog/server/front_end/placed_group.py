@@ -1,0 +1,86 @@
+"""`PlacedGroup`, through which an `OwnNode` reaches a state machine whose replicas may be on other nodes."""
+
+import asyncio
+from collections.abc import Callable
+
+import msgspec
+
+from raftlog.core.entry import Command
+from raftlog.core.ids import GroupId
+from raftlog.machine.calls import CallFailed, call_error
+from raftlog.machine.event import Position
+from raftlog.machine.result import Kind, Result
+from raftlog.node import Node
+from raftlog.node.remote_view import MAX_WAIT, REPLICA_VIEW, EventBatch, ReplicaView, ViewRequest
+from raftlog.server.services.gateway import Gateway
+from raftlog.transport.client.consistency import LevelKind
+from raftlog.transport.client.frames import Query
+from raftlog.util.event_loop import future_of_callback
+
+_decode_view = msgspec.msgpack.Decoder(ReplicaView).decode
+_RETRY_SECONDS = 0.25
+
+
+class PlacedGroup:
+    """Forwards a front end's calls, and keeps the last status that a holder has sent.
+
+    Queries are linearizable, because consecutive queries may reach different replicas.
+    """
+
+    def __init__(self, gateway: Callable[[], Gateway], group: GroupId) -> None:
+        self._gateway = gateway
+        self._group = group
+        self._in_order = asyncio.Lock()
+        self.view = ReplicaView()
+        self.pending_commands = 0
+
+    def submit(self, node: Node, command: Command) -> "asyncio.Future[Result]":
+        """Run a command once the earlier commands have their results, since those may need another attempt."""
+        self.pending_commands += 1
+        return future_of_callback(lambda done: node.start_background(self._run_in_order(command, done)))
+
+    async def _run_in_order(self, command: Command, done: Callable[[Result], None]) -> None:
+        async with self._in_order:
+            response = await self._gateway().run(self._group, command)
+        self.pending_commands -= 1
+        done(response.result)
+
+    async def query(self, machine: int, body: bytes) -> Result:
+        return (await self._gateway().run(self._group, _query(machine, body))).result
+
+    async def refresh(self, request: ViewRequest | None = None) -> EventBatch:
+        """Update `view`, and return the requested events. Raises CallFailed if no holder has a leader."""
+        result = await self.query(REPLICA_VIEW, msgspec.msgpack.encode(request or ViewRequest()))
+        if result.kind is not Kind.OK:
+            self.view = msgspec.structs.replace(self.view, leader=None)
+            raise call_error("read", result)
+        self.view = _decode_view(result.body)
+        return self.view.events
+
+    async def wait_for_change(self) -> None:
+        """Wait a few seconds at most until the group has applied more than `view` shows."""
+        try:
+            await self.refresh(ViewRequest(wait=MAX_WAIT, applied=self.view.applied))
+        except CallFailed:
+            await asyncio.sleep(_RETRY_SECONDS)
+
+    async def events(self, start: Position, wait: float, kinds: tuple[str, ...]) -> EventBatch:
+        """Return the events from `start` on. They count as gone only if no reachable holder has them."""
+        request, gateway = ViewRequest(wait=wait, events_from=start, kinds=kinds), self._gateway()
+        batch = await self.refresh(request)
+        # A new replica has no events from before its first snapshot.
+        for address in gateway.holders(self._group):
+            if not batch.is_gone:
+                break
+            result, _ = await gateway.run_at(
+                address, self._group, _query(REPLICA_VIEW, msgspec.msgpack.encode(request))
+            )
+            if result.kind is Kind.OK:
+                batch = min(
+                    batch, _decode_view(result.body).events, key=lambda some: (some.is_gone, some.end)
+                )
+        return batch
+
+
+def _query(machine: int, body: bytes) -> Query:
+    return Query(LevelKind.LINEARIZABLE, machine, 1, body)
