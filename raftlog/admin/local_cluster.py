@@ -23,6 +23,7 @@ from raftlog.admin.bootstrap import plan_bootstrap, require_statuses, write_reco
 from raftlog.admin.codec import read_start
 from raftlog.admin.group_view import group_views, select_groups
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled, commands
+from raftlog.admin.members.placement import drain
 from raftlog.admin.values import StartProgress
 from raftlog.client.cluster_file import (
     FORMAT,
@@ -54,6 +55,7 @@ _STOP_SECONDS = 10.0
 _CHANGE_SECONDS = 60.0
 _RESIZE_SECONDS = 3600.0
 """The timeout for resizing a cluster. Old nodes may have gigabytes to read, and new nodes gigabytes to fetch."""
+_MAX_PORT = 65_535
 _STEADY_SECONDS = 10.0
 _BACKOFFS = (0.2, 0.5, 1.0, 2.0, 5.0, 10.0)
 
@@ -330,7 +332,7 @@ class LocalCluster:
     async def leader(self, machine: str | None = None) -> int | None:
         """Return the number of the node that leads a state machine (by default the first), or None if none leads.
 
-        If several nodes claim leadership, the highest term wins.
+        If several nodes claim leadership, the highest term wins. Name a shard as `carts.3`; `carts` means `carts.0`.
 
         Raises:
             NoSuchMachine: the responding nodes have no state machine of that name.
@@ -479,8 +481,19 @@ class LocalCluster:
         await self.until_serving(seconds=_RESIZE_SECONDS)
         while len(self._processes) < self._nodes:
             await self.add(seconds=_RESIZE_SECONDS)
+        if leaving := self.names[self._nodes :]:
+            await self._change(self._drain(leaving))
         for node in reversed(range(self._nodes, len(self._processes))):
             await self.remove(node)
+
+    async def _drain(self, names: Sequence[str]) -> None:
+        """Drain nodes together, so that no replica moves to a node that leaves next."""
+        members = Members(self._operator, self.addresses)
+        view = await members.view()
+        nodes = [member.id for member in view.membership.members if member.name in names]
+        if view.has_placed_groups and nodes:
+            self._on_event(f"moving the replicas off {', '.join(names)}")
+            await drain(members, nodes, timeout=_CHANGE_SECONDS, patience=_RESIZE_SECONDS)
 
     async def _initialise(self) -> None:
         """Initialise the nodes unless they are a cluster already; an interrupted initialisation is completed."""
@@ -660,4 +673,10 @@ def _numbered_address(first_port: int | None, entry: NodeEntry) -> str:
 
     A node thus keeps its port when other nodes are removed.
     """
-    return "" if first_port is None else f"{LOCALHOST}:{first_port + int(entry.name[1:]) - 1}"
+    if first_port is None:
+        return ""
+    if (port := first_port + int(entry.name[1:]) - 1) > _MAX_PORT:
+        raise ClusterFailed(
+            f"{entry.name} would get port {port}, which does not exist: begin below {first_port}"
+        )
+    return f"{LOCALHOST}:{port}"

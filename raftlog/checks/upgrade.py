@@ -22,7 +22,7 @@ from raftlog.checks.determinism import CheckFailed
 from raftlog.checks.diagnosis.shrinker import shrink_commands
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.reproduction import as_test
-from raftlog.core.group_list import GroupList
+from raftlog.core.group_list import GroupList, without_shard
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.versions import LEVEL, Versions
@@ -84,6 +84,7 @@ def check_upgrade(
 
     - It stops after 10 seconds, but covers at least the last 100 commands. Commands that fail with the old class, or
       that the old class does not know, are ignored.
+    - Shards share those 10 seconds. The node begins with its longest log, and may not get to the other shards.
     - If the cluster has already reached the higher `version`, both classes are compared at the earlier version,
       without the migration.
     - If the newest snapshot exceeds 64 MiB, both classes start from their initial state, so effects on older data
@@ -102,6 +103,7 @@ def check_upgrade(
         commands: commands from `encode_call` with the old class; None generates them from its annotations.
         backup: a backup file or a copy of a node's data directory, whose state and recorded commands are used.
         machine: the name of a state machine in `backup`. By default, the only one, or the only one of this class.
+            Each of its shards in `backup` is checked, unless you name one, such as `carts.3`.
 
     Example:
         check_upgrade(shop_v1.Shop, shop.Shop)
@@ -116,10 +118,15 @@ def check_upgrade(
             f"{new.__name__} has version {new.version}, and {old.__name__} had {old.version}: no node starts with it"
         )
     if backup is not None:
-        history = _read_history(Path(backup), old, new, machine)
-        if commands is not None:
-            history.commands += _recorded(old, commands)
-        _check(old, new, history)
+        for name, history in _read_histories(Path(backup), old, new, machine):
+            if commands is not None:
+                history.commands += _recorded(old, commands)
+            try:
+                _check(old, new, history)
+            except CheckFailed as failed:
+                if name != without_shard(name):
+                    failed.add_note(f"This was found in the shard {name}.")
+                raise
     elif commands is not None:
         _check(old, new, _History(_recorded(old, commands)))
     else:
@@ -269,43 +276,53 @@ def _warn_of_version(old: Schema, new: Schema) -> None:
             return
 
 
-def _read_history(backup: Path, old: type[StateMachine], new: type[StateMachine], name: str) -> _History:
-    """Read the history of the state machine's group from a backup file or data directory."""
+def _read_histories(
+    backup: Path, old: type[StateMachine], new: type[StateMachine], name: str
+) -> Iterator[tuple[str, _History]]:
+    """Yield the name and the history of each of the state machine's groups in a backup file or data directory."""
     classes = (old.name, new.name)
     if backup.is_dir():
         offline = asyncio.run(_read_node(backup))
-        group = _choose_group(backup, offline.listed, offline.identity.machine, classes, name)
-        return _read_directory(backup, offline, group, old.version)
+        groups = _choose_groups(backup, offline.listed, offline.identity.machine, classes, name)
+        if not (stored := [replica.group for replica in offline.groups if replica.group in groups]):
+            raise LookupError(
+                f"{backup} has no replica of {name or old.name}: use a backup, or the directory of another node"
+            )
+        for group in stored:
+            yield offline.listed.name_of(group), _read_directory(backup, offline, group, old.version)
+        return
     summary = check_backup(backup)
-    group = _choose_group(backup, summary.listed, summary.groups[0].machine, classes, name)
+    groups = _choose_groups(backup, summary.listed, summary.groups[0].machine, classes, name)
     with backup.open("rb") as source:
         for manifest, parts in BackupReader(source, str(backup)).groups():
-            if manifest.group == group:
+            if manifest.group in groups:
                 own = list(islice(parts, len(manifest.own)))
                 shared = [SharedFile(part, len(part)) for part in parts]
-                return _History([], [*shared, *own])
+                yield summary.listed.name_of(manifest.group), _History([], [*shared, *own])
+                if manifest.group == groups[-1]:
+                    return
             for _ in parts:
                 pass
-    raise LookupError(f"{backup} has no group {group}")
+    raise LookupError(f"{backup} has no group {groups[-1]}")
 
 
-def _choose_group(
+def _choose_groups(
     backup: Path, listed: GroupList, first: str, classes: Collection[str], name: str
-) -> GroupId:
-    """Return the group of the state machine called `name`, or else of one of `classes`. `first` is group 0's class."""
-    names = machine_names(listed, first)
+) -> list[GroupId]:
+    """Return the groups called `name`, or else those of one of `classes`. `first` is group 0's class."""
+    names = {group: without_shard(full) for group, full in machine_names(listed, first).items()}
     class_of = {META_GROUP: first} | {listing.id: listing.machine for listing in listed.groups}
     if name:
-        matches = [group for group in names if names[group] == name.lower()]
+        matches = [group for group in names if name.lower() in (names[group], listed.name_of(group))]
     else:
         matches = [group for group in names if len(names) == 1 or class_of[group] in classes]
-    if len(matches) != 1:
-        machines = ", ".join(f"{names[group]} ({class_of[group]})" for group in names)
+    if len({names[group] for group in matches}) != 1:
+        machines = ", ".join(dict.fromkeys(f"{names[group]} ({class_of[group]})" for group in names))
         raise LookupError(
             f"{backup} has the state machines {machines}: name one of them, as in "
             f"machine={names[max(matches or names)]!r}"
         )
-    return matches[0]
+    return matches
 
 
 async def _read_node(directory: Path) -> OfflineNode:

@@ -137,6 +137,8 @@ class Replica:
             versions=Versions(context.level, newest.version),
             calls=newest.encoded_catalog,
         )
+        if skipped and context.wal.listed.placement_of(group) is not None:
+            self.raft.state.skipped_entries = tuple(command.entry for command in skipped)
         # The components that verify the state, save it in snapshots, and restore it.
         self.quarantine = Quarantine(
             self.raft, self.apply_queue, context.clock, FORWARD_TIMEOUT * settings.election_timeout

@@ -1,6 +1,7 @@
 """Builds a server's `Node` and runs it, from the moment the node belongs to a cluster until the server stops."""
 
 import asyncio
+from collections import defaultdict
 from functools import partial
 
 from raftlog.machine.applying.faults import LocalFailure
@@ -37,10 +38,13 @@ class NodeRunner:
         self._port = port
         self._stopping = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
+        self._comparison_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.node: Node | None = None
         folder = context.directory.folder
         self._upgrade_checks = (
-            None if folder is None else UpgradeChecks(context.options, folder, context.start, context.log)
+            None
+            if folder is None
+            else UpgradeChecks(context.options, folder, context.directory.node, context.start, context.log)
         )
 
     async def check_class(self, wal: Wal) -> None:
@@ -171,7 +175,9 @@ class NodeRunner:
         caught_up = partial(node.read, check.group, Level.LINEARIZABLE)
         while check.group in wal.groups() and await future_of_callback(caught_up) is not None:  # noqa: ASYNC110 - no event tells of a leader
             await asyncio.sleep(_RETRY_SECONDS)
-        await check.compare_received(wal)
+        # Each comparison starts two processes, so the shards of a state machine take turns.
+        async with self._comparison_locks[check.machine_name]:
+            await check.compare_received(wal)
 
     def _set_health(self, serving: bool) -> None:
         if not self._port.health.closed:

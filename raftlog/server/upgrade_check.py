@@ -8,11 +8,12 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from raftlog.core.group_list import GroupList, ListedGroup
-from raftlog.core.ids import META_GROUP, GroupId, Index
+from raftlog.core.group_list import GroupList, ListedGroup, without_shard
+from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.core.versions import Versions
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.replay import spec_of
@@ -36,15 +37,28 @@ _MAX_CHANGES = 10
 
 
 class UpgradeChecks:
-    """The upgrade checks of one startup, one for each of the cluster's state machines."""
+    """The upgrade checks of one startup, one for each replica that the node starts with."""
 
     def __init__(
-        self, options: ServeOptions, directory: Path, start: StartupProgress, log: Callable[..., None]
+        self,
+        options: ServeOptions,
+        directory: Path,
+        node: NodeId,
+        start: StartupProgress,
+        log: Callable[..., None],
     ) -> None:
         self._options = options
         self._directory = directory
         self._make_check = partial(UpgradeCheck, options, directory, start, log)
-        self._checks = {META_GROUP: self._make_check(options.machine)}
+        self._node = node
+        self._log = log
+        self._checks = {
+            META_GROUP: self._make_check(options.machine, SourceStore(directory, options.machine))
+        }
+        self._classes: dict[GroupId, tuple[type[StateMachine], SourceStore]] = {}
+        """The placed classes, by first group. When a replica arrives, the files may already have the next version."""
+        self._since_at_start: dict[GroupId, int | None] = {}
+        """The `Holder.since` of the replicas that the node started with. Later replicas have no past to compare."""
 
     async def compare(self, wal: Wal) -> None:
         """Check every changed class. A class that fails to load is skipped; the node runs without it.
@@ -54,19 +68,42 @@ class UpgradeChecks:
         """
         for listed in wal.listed.groups:
             if listed.id in wal.groups():
+                self._since_at_start[listed.id] = wal.listed.stored_since(listed.id, self._node)
                 with suppress(BadMachine):
                     self._checks[listed.id] = self._check_of(listed, wal)
-        for check in self._checks.values():
+        for _, checks in groupby(self._checks.values(), key=lambda check: check.machine_name):
+            await self._compare_machine(wal, list(checks))
+
+    async def _compare_machine(self, wal: Wal, checks: list["UpgradeCheck"]) -> None:
+        """Check the groups of one state machine, longest log first. All shards together get `check_seconds`."""
+        needed = [check for check in checks if check.is_needed] or checks[:1]
+        needed.sort(key=lambda check: -wal.recovered(check.group).last)
+        now = asyncio.get_running_loop().time
+        deadline = now() + self._options.check_seconds
+        for done, check in enumerate(needed):
+            if done and now() >= deadline:
+                text = f"had time to compare the changed class on {done} of {len(needed)} shards"
+                self._log(text, machine=check.machine_name)
+                return
             await check.compare(wal)
 
+    def _class_of(self, listed: ListedGroup) -> tuple[type[StateMachine], SourceStore]:
+        first = GroupId(listed.id - listed.shard)
+        if (loaded := self._classes.get(first)) is None:
+            machine = self._options.class_of(listed)
+            loaded = machine, SourceStore(self._directory, machine)
+            if listed.placement is not None:
+                self._classes[first] = loaded
+        return loaded[0], loaded[1].for_group(listed.id)
+
     def _check_of(self, listed: ListedGroup, wal: Wal) -> "UpgradeCheck":
-        machine, needs = self._options.class_of(listed), wal.recovered(listed.id).versions
+        (machine, sources), needs = self._class_of(listed), wal.recovered(listed.id).versions
         if reason := Versions(self._options.level, machine.version).why_unsupported(needs):
             raise CannotServe(
                 f"node {self._options.display_name} was not started, because of the state machine "
                 f"{listed.name}: {reason}"
             )
-        return self._make_check(machine, listed.id, listed.name)
+        return self._make_check(machine, sources, listed.id, listed.name)
 
     @property
     def changed(self) -> list["UpgradeCheck"]:
@@ -78,13 +115,19 @@ class UpgradeChecks:
         self._checks[META_GROUP].store_sources()
 
     def load(self, listed: ListedGroup) -> type[StateMachine]:
-        """Load the class of an additional group that is about to run, and store its sources.
+        """Load the class of an additional group, and store its sources if the group is about to run here.
 
         Raises:
             BadMachine: the class cannot be loaded, or it has changed and was not checked at startup.
         """
-        machine, check = self._options.class_of(listed), self._checks.get(listed.id)
-        if check is None and (check := self._make_check(machine, listed.id, listed.name)).is_needed:
+        machine, sources = self._class_of(listed)
+        is_new = False
+        if listed.placement is not None:
+            if (since := listed.placement.since(self._node)) is None:
+                return machine
+            is_new = since != self._since_at_start.get(listed.id)
+        check = self._checks.get(listed.id) or self._make_check(machine, sources, listed.id, listed.name)
+        if not is_new and listed.id not in self._checks and check.is_needed:
             raise BadMachine(
                 "its class has changed since it last ran here: start the node again, to have it compared"
             )
@@ -92,12 +135,12 @@ class UpgradeChecks:
         return machine
 
     def remove_ended(self, listed: GroupList) -> None:
-        """Delete the stored sources of state machines that were removed from the cluster."""
-        remove_ended_code(self._directory, listed)
+        """Delete the stored sources of removed state machines, and of replicas that have moved away."""
+        remove_ended_code(self._directory, listed, self._node)
 
 
 class UpgradeCheck:
-    """The upgrade check of one state machine. For an unchanged class it costs one file name lookup."""
+    """The upgrade check of one state machine or shard. For an unchanged class it costs one file name lookup."""
 
     def __init__(
         self,
@@ -106,6 +149,7 @@ class UpgradeCheck:
         start: StartupProgress,
         log: Callable[..., None],
         machine: type[StateMachine],
+        sources: SourceStore,
         group: GroupId = META_GROUP,
         name: str = "",
     ) -> None:
@@ -115,7 +159,8 @@ class UpgradeCheck:
         self._machine = machine
         self.group = group
         self._name = name
-        self._sources = SourceStore(directory, machine, group)
+        self.machine_name = without_shard(name)
+        self._sources = sources
         self._start = start
         self._log = partial(log, machine=name) if name else log
         self._compared: tuple[Path, Index] | None = None

@@ -12,6 +12,7 @@ import shutil
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from copy import copy
 from difflib import SequenceMatcher
 from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
@@ -22,7 +23,7 @@ from types import ModuleType
 import msgspec
 
 from raftlog.core.group_list import GroupList
-from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.machine.applying.fingerprint import digest_of, sources
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.fsync import sync_file
@@ -73,6 +74,12 @@ class SourceStore:
         texts = [(module.__name__, source) for module, source in self._sources]
         self.name = digest_of(texts).hexdigest() if texts else ""
         """The fingerprint of the current class's sources; empty if the class has no sources that can be stored."""
+
+    def for_group(self, group: GroupId) -> "SourceStore":
+        """Return the store of a group with the same class, without reading the source files again."""
+        store = copy(self)
+        store._folder = _folder_of(self._folder.parent, group)
+        return store
 
     def previous_class(self) -> Path | None:
         """Return the folder of the class that ran last, if the current class must be compared with it.
@@ -159,12 +166,12 @@ def _by_age(folder: Path) -> list[Path]:
     return []
 
 
-def remove_ended_code(directory: Path, listed: GroupList) -> None:
-    """Remove the stored sources of removed groups, ignoring I/O errors."""
+def remove_ended_code(directory: Path, listed: GroupList, node: NodeId) -> None:
+    """Remove the stored sources of groups that were removed or have left the node, ignoring I/O errors."""
     with suppress(OSError):
         for folder in list(directory.glob(f"{FOLDER}-*")):
             group = folder.name.removeprefix(f"{FOLDER}-")
-            if group.isdecimal() and listed.was_removed(GroupId(int(group))):
+            if group.isdecimal() and not listed.is_on(GroupId(int(group)), node):
                 shutil.rmtree(folder, ignore_errors=True)
 
 

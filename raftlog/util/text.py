@@ -203,3 +203,8 @@ def read_file(path: Path, max_bytes: int = MAX_SETTINGS_FILE_BYTES) -> bytes:
     if max(size, len(content)) > max_bytes:
         raise OSError(errno.EFBIG, f"it is larger than {max_bytes} bytes", str(path))
     return content
+
+
+def natural_key(name: str) -> str:
+    """Return a sort key under which `n2` comes before `n10`."""
+    return re.sub(r"[0-9]+", lambda number: number[0].zfill(20), name)

@@ -21,7 +21,7 @@ from random import Random
 from typing import Any
 
 from raftlog.client import Client
-from raftlog.core.entry import Command
+from raftlog.core.entry import Command, CommandId
 from raftlog.core.group_list import ListedGroup
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership
@@ -151,6 +151,7 @@ class Host:
         self.node: Node | None = None
         self.boots = 0
         self.zone = ""
+        self.skipped: Mapping[GroupId, Sequence[CommandId]] = {}
         self.free_bytes: int | None = None
         self.rules = ""
         """The failpoints of the next start, in the notation of `raftlog.util.failpoints`."""
@@ -246,6 +247,7 @@ class Host:
             archived=lambda group: self.archives and self.archives.needed_after(group),
             load_machine=world.load_machine,
             zone=self.zone,
+            skipped=self.skipped,
             free_bytes=lambda: self.free_bytes,
         )
         service, events = Service(node), EventService(node)

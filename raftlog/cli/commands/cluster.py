@@ -23,6 +23,7 @@ from raftlog.cli.parameters import DIRECTORY, ELECTION_TIMEOUT, HEARTBEAT
 from raftlog.cli.terminal import print_note, spinner
 from raftlog.client.blocking import BlockingClient
 from raftlog.client.cluster_file import ClusterFailed
+from raftlog.core.group_list import without_shard
 from raftlog.machine.calls import CallError
 from raftlog.machine.directory import ServedMachine
 from raftlog.server.front_end.port import has_front_end
@@ -231,7 +232,9 @@ def commands_to_try(cluster: LocalCluster, machines: Sequence[GroupView]) -> str
 def _examples(machines: Sequence[GroupView], dir_flag: str) -> Iterator[str]:
     """Yield example commands for the first state machine of each class in `_EXAMPLES`."""
     for kind, examples in _EXAMPLES.items():
-        if names := [view.name for view in machines if view.machine == kind]:
+        if names := [
+            without_shard(view.name) for view in machines if view.machine == kind and not view.listed.shard
+        ]:
             flags = dir_flag if len(names) == 1 else f"--machine {names[0]} {dir_flag}"
             yield from (example.format(flags=flags) for example in examples)
     if len(machines) > 1:

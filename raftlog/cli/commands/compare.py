@@ -24,7 +24,7 @@ from raftlog.cli.terminal import progress
     show_default=True,
     help="Seconds to wait for a node before leaving it out.",
 )
-@click.option("--machine", metavar="NAME", help="Only this state machine.  [default: each in turn]")
+@click.option("--machine", metavar="NAME", help="Only this state machine or shard.  [default: each in turn]")
 @click.pass_obj
 def command(invocation: Invocation, timeout: float, machine: str | None) -> None:
     """Compare the complete state of all nodes at the same log index.

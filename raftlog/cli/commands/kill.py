@@ -19,7 +19,9 @@ from raftlog.cli.terminal import spinner
 @click.command("kill")
 @click.argument("node", default="leader")
 @directory_option
-@click.option("--machine", metavar="NAME", help="Kill this state machine's leader.  [default: the first]")
+@click.option(
+    "--machine", metavar="NAME", help="Kill the leader of this state machine or shard.  [default: the first]"
+)
 @json_option
 @click.pass_obj
 def command(invocation: Invocation, node: str, directory: Path, machine: str | None) -> None:
@@ -37,7 +39,8 @@ async def _kill(invocation: Invocation, name: str, directory: Path, machine: str
         if (problem := cluster_problem(answers)) is not None:
             raise CommandFailed(f"{problem}: nothing was done")
         running = {answer.name: answer for answer in answers.values() if isinstance(answer, StatusReply)}
-        if (victim := _leader(answers, machine) if name == "leader" else running.get(name)) is None:
+        leader = _leader(answers, machine)
+        if (victim := leader if name == "leader" else running.get(name)) is None:
             raise CommandFailed(f"there is no running node {name}; running nodes: {', '.join(running)}")
         nodes.send_signal(victim, signal.SIGKILL)
         began = time.monotonic()
@@ -59,5 +62,10 @@ async def _kill(invocation: Invocation, name: str, directory: Path, machine: str
 
 
 def _leader(answers: NodeStatuses, machine: str | None) -> StatusReply | None:
-    leader = select_groups(group_views(answers.values()), machine)[0].leader
+    first, *others = select_groups(group_views(answers.values()), machine)
+    if machine and others:
+        raise click.UsageError(
+            f"each shard of {machine} has its own leader: name one, as in --machine {first.name}"
+        )
+    leader = first.leader
     return None if leader is None else leader.node

@@ -13,7 +13,7 @@ from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.parameters import EXISTING_DIRECTORY
 from raftlog.cli.terminal import bytes_bar
 from raftlog.core.entry import Entry, EntryKind, decode_commands
-from raftlog.core.group_list import NO_GROUPS, GroupList
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import GroupId
 from raftlog.core.membership import Membership, decode_membership
 from raftlog.core.persistent_state import HardState
@@ -39,6 +39,7 @@ from raftlog.storage.segments.records import (
 from raftlog.storage.snapshots import Manifest
 from raftlog.storage.wal.inspection import (
     BatchRow,
+    DumpPosition,
     ListRow,
     LogReport,
     LogRow,
@@ -97,12 +98,12 @@ async def _verify(directory: Path) -> LogReport:
 
 
 async def _dump(invocation: Invocation, directory: Path, *, payloads: bool) -> int:
-    unreadable, listed = 0, NO_GROUPS
+    unreadable, position = 0, DumpPosition()
     async with _open_disk(directory, passes=1, label="reading") as disk:
         async for row in dump(disk):
             unreadable += isinstance(row, UnreadableRow)
-            listed = row.listed if isinstance(row, ListRow) else listed
-            for value, line in _dump_lines(row, listed, payloads=payloads):
+            position.advance(row)
+            for value, line in _dump_lines(row, position, payloads=payloads):
                 invocation.report(value, line)
     return unreadable
 
@@ -172,9 +173,12 @@ def _report_lines(directory: Path, report: LogReport) -> Iterator[str]:
         if group.fenced:
             yield f"{label} is FENCED until it has the state of a peer: {group.fenced}"
     with_log = {group.group for group in report.groups}
+    elsewhere = _groups_elsewhere(report)
     for listed_group in listed.groups:
-        if with_log and listed_group.id not in with_log:
+        if with_log and listed_group.id not in with_log and listed_group.id not in elsewhere:
             yield f"{group_label(listed_group.id, listed_group.name)}: listed, and begun at the next start"
+    if elsewhere:
+        yield f"stored on other nodes only: {', '.join(map(listed.name_of, elsewhere))}"
     if ended := _ended_groups(listed):
         yield f"groups that have ended, whose records are ignored: {', '.join(map(str, ended))}"
     for snapshot in report.snapshots:
@@ -195,6 +199,7 @@ def _report_lines(directory: Path, report: LogReport) -> Iterator[str]:
 
 def _report_json(report: LogReport) -> dict[str, object]:
     identity = report.identity
+    placed = {"elsewhere": _groups_elsewhere(report)} if report.listed.placements else {}
     return {
         "sound": report.sound,
         "node": f"{identity.node:016x}" if identity else None,
@@ -211,7 +216,13 @@ def _report_json(report: LogReport) -> dict[str, object]:
         "way": report.way_to_start,
         "torn": [str(torn) for torn in report.torn],
         "problems": list(report.problems),
+        **placed,
     } | (_group_list_json(report.listed) if report.listed.changes else {})
+
+
+def _groups_elsewhere(report: LogReport) -> list[GroupId]:
+    listed, identity = report.listed, report.identity
+    return [group for group in listed.placements if identity and not listed.is_on(group, identity.node)]
 
 
 def _group_list_json(listed: GroupList) -> dict[str, object]:
@@ -229,8 +240,11 @@ def _ended_groups(listed: GroupList) -> list[GroupId]:
 # Output of `log dump`.
 
 
-def _dump_lines(row: LogRow, listed: GroupList, *, payloads: bool) -> Iterator[tuple[dict[str, object], str]]:
+def _dump_lines(
+    row: LogRow, position: DumpPosition, *, payloads: bool
+) -> Iterator[tuple[dict[str, object], str]]:
     """Yield the JSON form and the text line of each record in a row of the dump."""
+    listed = position.listed
     match row:
         case ListRow():
             named = "".join(f", {group.id} {group.name}={group.spec}" for group in listed.groups)
@@ -259,6 +273,10 @@ def _dump_lines(row: LogRow, listed: GroupList, *, payloads: bool) -> Iterator[t
             yield _batch_line(row.file, row.batch)
             for record in row.records:
                 fields = _with_name(_record_fields(record, payloads=payloads), listed)
+                position.advance(record)
+                group = GroupId(number if isinstance(number := fields.get("group"), int) else 0)
+                if listed.placement_of(group) is not None and position.is_obsolete(group):
+                    fields["replica"] = "deleted"
                 words = "  ".join(f"{key} {value}" for key, value in fields.items() if key != "kind")
                 yield {"file": row.file, **fields}, f"    {fields['kind']:<11} {words}"
         case SnapshotRow():

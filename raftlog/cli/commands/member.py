@@ -20,7 +20,7 @@ from raftlog.cli.terminal import progress
 from raftlog.core.ids import Index
 from raftlog.core.membership import Member
 from raftlog.server import Address, BadOptions, check_name
-from raftlog.util.text import printable
+from raftlog.util.text import natural_key, printable
 
 _COLUMNS = ("node", "id", "role", "address", "entries", "behind", "note")
 
@@ -306,7 +306,7 @@ def _as_table(view: MembersView) -> Table:
 
 
 def _by_name(view: MembersView) -> list[Member]:
-    return sorted(view.membership.members, key=lambda member: member.name)
+    return sorted(view.membership.members, key=lambda member: natural_key(member.name))
 
 
 def _last_index(view: MembersView, member: Member) -> Index:

@@ -16,6 +16,7 @@ from raftlog.server import Address, BadAddress
 from raftlog.storage import DirectoryIdentity
 from raftlog.storage.directory.new_addresses import load_new_addresses, new_addresses, save_new_addresses
 from raftlog.storage.wal.recovery import memberships
+from raftlog.util.text import natural_key
 
 
 @click.command("readdress")
@@ -42,7 +43,7 @@ def command(invocation: Invocation, directory: Path, new: tuple[str, ...]) -> No
     If the cluster still has a leader, use `raftlog member update` instead.
     """
     identity, membership, moves = asyncio.run(_readdress(directory, new))
-    by_name = sorted(membership.members, key=lambda member: member.name)
+    by_name = sorted(membership.members, key=lambda member: natural_key(member.name))
     members = [
         {
             "node": member.name,

@@ -11,7 +11,8 @@ from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.parameters import EXISTING_DIRECTORY
 from raftlog.cli.stopped_node import stopped_member
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
-from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index
+from raftlog.core.group_list import without_shard
+from raftlog.core.ids import EntryId, GroupId, Index
 from raftlog.machine.event import Position
 from raftlog.machine.naming import machine_names
 from raftlog.machine.typed_machine import method_name_in
@@ -28,7 +29,9 @@ from raftlog.storage.wal.recovery import examine
 @click.argument("directory", metavar="DIR", type=EXISTING_DIRECTORY)
 @click.argument("place", metavar="[ENTRY.COMMAND]", default="")
 @click.option("--undo", is_flag=True, help="Stop skipping the command.")
-@click.option("--machine", default="", metavar="NAME", help="The state machine, if the cluster has several.")
+@click.option(
+    "--machine", default="", metavar="NAME", help="The state machine or shard, if the cluster has several."
+)
 @json_option
 @click.pass_obj
 def command(invocation: Invocation, directory: Path, place: str, undo: bool, machine: str) -> None:
@@ -37,23 +40,26 @@ def command(invocation: Invocation, directory: Path, place: str, undo: bool, mac
     Use this for a command that no node can apply because it exhausts memory or never ends. The nodes' logs and
     `raftlog status` name that command. Stop every node, run `raftlog skip` with the same command on each directory,
     and start the nodes again. The skipped command has no effect, and its caller is told that it was skipped. The
-    log itself is not changed.
+    log itself is not changed. For a placed state machine or a shard, only the nodes that store it must be stopped.
 
     A node that skips different commands than the other nodes diverges from them and is fenced.
     """
-    rows = asyncio.run(_skip(directory, place, machine, undo=undo))
+    rows, is_placed = asyncio.run(_skip(directory, place, machine, undo=undo))
     shown = [
         "  ".join(str(row[key]) for key in ("machine", "command", "method") if key in row) for row in rows
     ] or ["no command is skipped"]
     if place:
-        shown.append("run the same on the directory of every other node before any of them is started")
+        others = f"every other node of {machine}" if is_placed else "every other node"
+        shown.append(f"run the same on the directory of {others} before any of them is started")
     invocation.report({"directory": str(directory), "skipped": rows}, *shown)
 
 
-async def _skip(directory: Path, place: str, machine: str, *, undo: bool) -> list[dict[str, object]]:
+async def _skip(
+    directory: Path, place: str, machine: str, *, undo: bool
+) -> tuple[list[dict[str, object]], bool]:
     """Skip or unskip the command at `place`, if given, and return one output row per skipped command.
 
-    Skipped commands of removed state machines are dropped.
+    Also return whether the named state machine is placed. Skipped commands of deleted replicas are dropped.
     """
     async with stopped_member(directory, read_only=not place) as (disk, identity):
         examined = await examine(disk, identity)
@@ -63,8 +69,13 @@ async def _skip(directory: Path, place: str, machine: str, *, undo: bool) -> lis
             for group, command_ids in (await load_all_skipped(disk)).items()
             if group in examined.groups
         }
-        group = _select_group(names, machine) if place or machine else META_GROUP
+        selected = _select_groups(names, machine, only_one=bool(place))
+        group = selected[0]
         if place:
+            if not examined.listed.is_on(group, identity.node):
+                raise CommandFailed(
+                    f"{directory} has no replica of {names[group]}, and need not skip; nothing was changed"
+                )
             if group not in examined.groups:
                 raise CommandFailed(f"{directory} has no entry of {machine} yet; nothing was changed")
             target = _find_command(
@@ -75,7 +86,7 @@ async def _skip(directory: Path, place: str, machine: str, *, undo: bool) -> lis
                 raise CommandFailed(f"command {target} is not skipped in {directory}: nothing was changed")
             skipped = by_group({**skipped, group: others if undo else (*others, target)})
             await save_skipped(disk, skipped)
-        return [
+        rows: list[dict[str, object]] = [
             {
                 "command": str(command_id),
                 "term": command_id.entry.term,
@@ -83,23 +94,27 @@ async def _skip(directory: Path, place: str, machine: str, *, undo: bool) -> lis
             }
             | ({"machine": names[skipped_group], "group": skipped_group} if examined.listed.changes else {})
             for skipped_group, commands in skipped.items()
-            if place or not machine or skipped_group == group
+            if place or not machine or skipped_group in selected
             for command_id in commands
         ]
+        return rows, examined.listed.placement_of(group) is not None
 
 
-def _select_group(names: Mapping[GroupId, str], machine: str) -> GroupId:
-    """Return the group of the named state machine.
+def _select_groups(names: Mapping[GroupId, str], machine: str, *, only_one: bool) -> list[GroupId]:
+    """Return the groups of the named state machine or shard, or all groups without a name.
 
-    The name is required if there are several, because entry numbers repeat across logs and a wrongly skipped
-    command is lost.
+    A change needs `only_one`, because entry numbers repeat across logs and a wrongly skipped command is lost.
     """
-    matches = [group for group, name in names.items() if machine.lower() in ("", name)]
-    if len(matches) != 1:
+    matches = [group for group, name in names.items() if machine.lower() in ("", name, without_shard(name))]
+    if only_one and machine and len(matches) > 1:
+        raise click.UsageError(
+            f"each shard of {machine} has its own log: name one, as in --machine {names[matches[0]]}"
+        )
+    if not matches or (only_one and len(matches) > 1):
         problem = "several state machines" if matches else f"no state machine {machine!r}"
         choices = ", ".join(f"{name} (group {group})" for group, name in names.items())
         raise click.UsageError(f"the cluster has {problem}: name one of {choices} with --machine")
-    return matches[0]
+    return matches
 
 
 def _find_command(directory: Path, log: GroupLog, place: str, snapshot: Index) -> CommandId:

@@ -29,7 +29,7 @@ _Row = dict[str, object]
     show_default=True,
     help="Give up on a node after this many seconds without progress.",
 )
-@click.option("--machine", metavar="NAME", help="Only this state machine.  [default: each in turn]")
+@click.option("--machine", metavar="NAME", help="Only this state machine or shard.  [default: each in turn]")
 @json_option
 @click.pass_obj
 def command(invocation: Invocation, stall_timeout: float, machine: str | None) -> None:
@@ -39,7 +39,7 @@ def command(invocation: Invocation, stall_timeout: float, machine: str | None) -
     snapshot.
 
     The command returns once the snapshots are durable. Each node handles its state machines one at a time, and
-    continues if one of them fails.
+    continues if one of them fails. Of placed state machines and shards, a node handles only those that it stores.
     """
 
     async def take_all(operator: Operator, addresses: list[str]) -> list[list[_Row | Exception]]:
@@ -58,6 +58,10 @@ def command(invocation: Invocation, stall_timeout: float, machine: str | None) -
     answers = [answer for of_node in invocation.run(take_all) for answer in of_node]
     taken = [answer for answer in answers if isinstance(answer, dict)]
     errors = [answer for answer in answers if isinstance(answer, Exception)]
+    if not answers:
+        errors.append(
+            NoSnapshot(f"none of these nodes stores {machine}: `raftlog placement` shows its nodes")
+        )
     failed = None
     if errors:
         silent = not taken and all(isinstance(error, Unreachable) for error in errors)
@@ -72,6 +76,11 @@ def command(invocation: Invocation, stall_timeout: float, machine: str | None) -
         ),
         failed=failed,
     )
+
+
+async def _has_moved_away(operator: Operator, address: str, group: int) -> bool:
+    status = await operator.status(address)
+    return any(machine.group == group and status.node_id not in machine.nodes for machine in status.machines)
 
 
 def _row_label(row: _Row) -> object:
@@ -96,6 +105,9 @@ async def _take_snapshots(
                 f"{status.name} does not run the state machine {view.name}: see `raftlog status`"
             )
             continue
+        # A replica that is still arriving may have no state yet.
+        if view.listed.replicas and not (view.replicas and status.node_id in view.listed.nodes):
+            continue
         task = bar.add_task(f"{status.name}, {_row_label(row)}", total=None)
 
         def show(reply: SnapshotProgress, task: TaskID = task) -> None:
@@ -108,6 +120,8 @@ async def _take_snapshots(
         except Forbidden:
             raise
         except (NoSnapshot, Refused) as error:
+            if view.listed.replicas and await _has_moved_away(operator, address, view.group):
+                continue
             yield NoSnapshot(f"{error}{machines_suffix([view.name], len(views))}")
         else:
             yield row | {

@@ -1,6 +1,7 @@
 """`raftlog timers`: lists pending timers, and resumes the timers of a restored cluster."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, TypeVar
 
 import click
@@ -14,8 +15,10 @@ from raftlog.cli.output import utc_date
 from raftlog.client.blocking import BlockingCalls, BlockingClient
 from raftlog.core.ids import Micros
 from raftlog.machine.calls import BadCommand
+from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.state_machine import TIMERS
 from raftlog.machine.timer_table import Timers
+from raftlog.transport.client.consistency import Level
 from raftlog.util.text import printable
 
 T = TypeVar("T")
@@ -67,16 +70,25 @@ def resume(invocation: Invocation) -> None:
 def _call_each(invocation: Invocation, call: Callable[[BlockingCalls], T]) -> dict[str, T]:
     """Run `call` on the timer table of each selected state machine, and return the results by machine name."""
     with BlockingClient(invocation.addresses(), tls=invocation.tls(), deadline=invocation.timeout) as client:
-        if not invocation.machine and (directory := read_directory(client)) is not None:
-            names = [machine.name for machine in directory.machines]
-        else:
-            names = [choose_machine(client, invocation.machine, "") or ""]
+        names = _selected_groups(client, invocation.machine)
         try:
             if len(names) == 1 and not invocation.machine:  # nodes of an earlier release refuse a name
                 return {names[0]: call(client.options(machine=TIMERS))}
             return {name: call(client.machine(name).options(machine=TIMERS)) for name in names}
         except BadCommand as error:
             raise CommandFailed("the cluster has no timers until all its members are upgraded") from error
+
+
+def _selected_groups(client: BlockingCalls, name: str) -> list[str]:
+    """Return the names of all groups, or of the named state machine's groups. Each shard has its own timers."""
+    if not name:
+        directory = read_directory(client)
+        return [""] if directory is None else [machine.name for machine in directory.machines]
+    for level in (Level.LOCAL, Level.LINEARIZABLE):  # a local read may miss a new state machine
+        if (directory := read_directory(client, level)) is not None:
+            with suppress(NoSuchMachine):
+                return [machine.name for machine in directory.groups_named(name)]
+    return [choose_machine(client, name, "") or ""]  # explains why there is none
 
 
 def _date(log_time: Micros) -> str:

@@ -132,7 +132,9 @@ class Replication:
     def _send_entries(self, peer: NodeId, progress: Progress) -> None:
         """Send the next batch from memory, have it loaded from disk, or offer a snapshot if it is compacted."""
         state, first = self._state, progress.next_index
-        if state.log.term_at(first - 1) is None:
+        if state.log.term_at(first - 1) is None or (
+            state.skipped_entries and self._must_not_replay(peer, first)
+        ):
             self._snapshot_needed(peer, progress)
             return
         last = self._send_limit(progress)
@@ -143,6 +145,13 @@ class Replication:
             state.outbox.loads.append(LoadEntries(peer, first, last, state.settings.max_append))
             return
         self._replicate(peer, progress, entries)
+
+    def _must_not_replay(self, peer: NodeId, first: Index) -> bool:
+        """Return whether a learner would reach a skipped command from `first` on. A new replica would apply it."""
+        state = self._state
+        return peer in state.membership.learners and any(
+            first <= entry.index and state.log.matches(entry) for entry in state.skipped_entries
+        )
 
     def send_loaded(
         self, peer: NodeId, progress: Progress, first: Index, entries: tuple[Entry, ...] | Missing
@@ -194,6 +203,9 @@ class Replication:
         """
         last = self._state.snapshot
         progress.offered_round = self._last_round()
+        if self._must_not_replay(peer, last.index + 1):
+            self._state.outbox.snapshot_wanted = True
+            return
         if progress.offered is None:
             progress.offered = last.index
         versions = self._state.membership_at(last.index).membership.versions

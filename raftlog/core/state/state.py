@@ -111,6 +111,8 @@ class State:
         """The number that selects the group's preferred leader (`Raft.set_slot`); None if there is only one group."""
         self.chosen_leader: NodeId | None = None
         """The preferred leader of a placed group, which overrides the slot."""
+        self.skipped_entries: tuple[EntryId, ...] = ()
+        """The entries of a placed group with commands that operators have skipped. Learners get a snapshot instead."""
         self.floor = recovered.floor
         """A committed entry without which no node may be elected. This node may have deleted its copy."""
         self._ranked: tuple[Membership | None, object, dict[NodeId, int]] = None, None, {}

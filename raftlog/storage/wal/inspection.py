@@ -10,7 +10,7 @@ from typing import TypeAlias
 import msgspec
 
 from raftlog.core.group_list import NO_GROUPS, GroupList
-from raftlog.core.ids import NOTHING, EntryId, GroupId
+from raftlog.core.ids import NOTHING, EntryId, GroupId, NodeId
 from raftlog.storage.directory.group_list import FILE as LIST_FILE
 from raftlog.storage.directory.group_list import load_group_list
 from raftlog.storage.directory.identity import DirectoryIdentity, load_identity
@@ -26,7 +26,7 @@ from raftlog.storage.segments.format import (
     decode_segment_header,
     segment_sequence,
 )
-from raftlog.storage.segments.records import EntryRecord, Record, decode_records
+from raftlog.storage.segments.records import EntryRecord, GroupListRecord, Record, decode_records
 from raftlog.storage.segments.segment import segment_sequences
 from raftlog.storage.snapshots import Manifest, Snapshots
 from raftlog.storage.snapshots.manifest import decode_manifest, is_manifest
@@ -76,6 +76,33 @@ class ListRow(msgspec.Struct, frozen=True, tag="list"):
 LogRow: TypeAlias = ListRow | SegmentRow | BatchRow | UnreadableRow | SnapshotRow
 
 
+class DumpPosition:
+    """Follows a dump, to distinguish the records of a node's current replicas from those of its deleted replicas."""
+
+    def __init__(self) -> None:
+        self.listed = NO_GROUPS
+        self._node: NodeId | None = None
+        self._list_changes = 0
+
+    def advance(self, item: LogRow | Record) -> None:
+        """Move past a row, or past one record of a batch."""
+        match item:
+            case ListRow():
+                self.listed = item.listed
+            case SegmentRow():
+                self._node = item.header.node
+            case GroupListRecord():
+                self._list_changes = item.changes
+            case _:
+                pass
+
+    def is_obsolete(self, group: GroupId) -> bool:
+        """Return whether a start ignores the group's records at this position."""
+        assert self._node is not None, "records follow the header of their segment"
+        since = self.listed.stored_since(group, self._node)
+        return since is None or since > self._list_changes
+
+
 class GroupReport(msgspec.Struct, frozen=True):
     """The state of one group in an undamaged log."""
 
@@ -123,7 +150,7 @@ class LogReport(msgspec.Struct, frozen=True):
     way_to_start: str = ""
     """How a start would repair the damage, or why it must not. Empty if there is no damage or no known repair."""
     listed: GroupList = NO_GROUPS
-    """The list of groups. Ended groups are not verified, and the next start removes their snapshots."""
+    """The list of groups. Deleted replicas are not verified, and the next start removes their snapshots."""
 
     @property
     def sound(self) -> bool:
@@ -203,9 +230,11 @@ async def verify(disk: Disk) -> LogReport:
     listed = row.listed if isinstance(row, ListRow) else NO_GROUPS
     reports = [await _snapshot_report(disk, name) for name in names if is_manifest(name)]
     snapshots = tuple(report for report in reports if not listed.was_removed(report.group))
+    if identity is not None:
+        snapshots = tuple(report for report in snapshots if listed.is_on(report.group, identity.node))
     problems += [f"{report.file}: {report.problem}" for report in snapshots if report.problem]
     problems += _missing_snapshots(examined, snapshots)
-    problems += [problem async for problem in _bad_entries(disk, listed)]
+    problems += [problem async for problem in _bad_entries(disk)]
     segments = sum(segment_sequence(name) is not None for name in names)
     quarantined = tuple(name for name in names if QUARANTINE_SUFFIX in name)
     if identity is None and segments and not problems:
@@ -289,15 +318,18 @@ def _group_reports(examined: ExaminedLog) -> tuple[GroupReport, ...]:
     )
 
 
-async def _bad_entries(disk: Disk, listed: GroupList) -> AsyncIterator[str]:
+async def _bad_entries(disk: Disk) -> AsyncIterator[str]:
     """Yield a message for each entry that fails its checksum inside an intact batch: it was corrupt when written."""
+    position = DumpPosition()
     async for row in dump(disk):
+        position.advance(row)
         if isinstance(row, BatchRow):
             for record in row.records:
+                position.advance(record)
                 if isinstance(record, EntryRecord) and not record.entry.intact():
                     entry = record.entry
                     reason = f"group {entry.group}: entry {entry.id} does not match its own checksum"
-                    if not listed.was_removed(entry.group):
+                    if not position.is_obsolete(entry.group):
                         yield str(Damage(row.file, record.offset, reason))
 
 

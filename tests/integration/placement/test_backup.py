@@ -1,4 +1,4 @@
-"""Online backups of placed state machines."""
+"""Online backups of placed state machines, and the ways out that a running cluster has when a group is lost."""
 
 import asyncio
 
@@ -7,11 +7,19 @@ import pytest
 from raftlog.admin.backup.format import BackupRefused
 from raftlog.admin.backup.online import BackupOptions, CannotBackUp
 from raftlog.admin.backup.reader import check_backup
+from raftlog.admin.members import commands
 from raftlog.core.versions import PLACES_GROUPS
 from tests.integration.placement.test_moves import increment
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.support.cluster import cluster_test
-from tests.support.placement import add_placed, change_placement, group_leader, hosts_of, wait_until_balanced
+from tests.support.placement import (
+    add_placed,
+    change_placement,
+    group_leader,
+    hosts_of,
+    members_of,
+    wait_until_balanced,
+)
 from tests.support.polling import until
 from tests.support.tally import Tally
 
@@ -71,3 +79,16 @@ async def test_only_latest_copies_a_group_without_a_majority(world, tmp_path):
         await back_up_to(nodes, tmp_path / "b", BackupOptions(stall_timeout=2), asked=asked)
     backup = await back_up_to(nodes, tmp_path / "b", LATEST, asked=asked)
     assert backup.groups[1].last.index == survivor.node.applied(group)
+
+
+@cluster_test(nodes=5)
+async def test_a_state_machine_without_a_majority_can_be_replaced(world):
+    [group] = await add_placed(world, "t", Tally)
+    survivor, *lost = hosts_of(world, group)
+    for host in lost:
+        await host.crash()
+    await asyncio.sleep(5)
+    await survivor.node.machines.remove("t")
+    await commands.remove(members_of(world), [host.name for host in lost], force=False, timeout=20)
+    [group] = await add_placed(world, "t", Tally)
+    assert await increment(world, group) == 1

@@ -2,9 +2,11 @@
 
 import asyncio
 import json
+from itertools import groupby
 
 import pytest
 
+from raftlog import check_upgrade
 from raftlog.testing.loop import run
 from tests.integration.placement.test_moves import increment
 from tests.integration.placement.test_restore import restored
@@ -114,3 +116,24 @@ def test_salvage_names_a_lost_group_and_writes_nothing(tmp_path, words, loss):
     assert result.code == 1
     assert "no current replica of single" in result.err
     assert not list(tmp_path.iterdir())
+
+
+def test_log_distinguishes_deleted_replicas():
+    verified = raftlog("log", "verify", "left")
+    assert verified.code == 0
+    assert "stored on other nodes only: single" in verified.out
+    assert "begun at the next start" not in verified.out
+    for directory, phases in [("outdated", [None]), ("left", ["deleted"]), ("returned", ["deleted", None])]:
+        records = map(json.loads, raftlog("log", "dump", directory, "--json").out.splitlines())
+        marks = (
+            record.get("replica")
+            for record in records
+            if record["kind"] == "entry" and record["group"] == SINGLE
+        )
+        assert [mark for mark, _ in groupby(marks)] == phases
+
+
+def test_tools_say_that_a_directory_has_no_replica():
+    assert "has no replica of single" in raftlog("skip", "left", "3.0", "--machine", "single").error
+    with pytest.raises(LookupError, match="left has no replica of single"):
+        check_upgrade(Tally, Tally, backup="left", machine="single")

@@ -20,13 +20,20 @@ from raftlog.admin.bootstrap import initialise
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.client import Client
 from raftlog.client.cluster_file import reserve_ports
+from raftlog.core.entry import Command
+from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP
+from raftlog.core.membership import Membership
+from raftlog.core.placement import Placement
 from raftlog.core.settings import Settings
 from raftlog.core.versions import MANY_GROUPS
+from raftlog.machine.calls import encode_call
 from raftlog.server import Address, CannotServe, Server
+from raftlog.server.upgrade_check import UpgradeCheck, UpgradeChecks
 from raftlog.upgrade.source_store import SourceStore
 from raftlog.util.clock import SystemClock
 from tests.raftlog.upgrade.changed_classes import ALLOWED, HEAD, REWRITES, SHOP, Change
+from tests.support.cluster import submit
 from tests.support.polling import until
 from tests.support.servers import CLUSTER, member, options
 
@@ -342,3 +349,65 @@ async def test_further_class_that_is_too_old_or_comes_late_does_not_run(
             return "start the node again, to have it compared" in "".join(server.status().impairments)
 
         await until(is_refused, timeout=60, what="the refusal")
+
+
+@pytest.mark.medium
+async def test_shards_are_compared_longest_log_first_within_one_time_limit(
+    shop: Edit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sharded = {"@command\n    def bill": '@command(shard_by="number")\n    def bill'}
+    data, old = tmp_path / "n1", shop(Change(sharded))
+    async with member(data) as server, Operator() as operator:
+        node = server.node
+        await until(partial(has_level, server), timeout=60, what="the feature level")
+        await node.placer.add("shop", "changed_shop:Shop", old.Shop, shards=3)
+        await until(
+            lambda: all(node.serves(group) and node.is_group_serving(group) for group in (1, 2, 3)), 60
+        )
+        for _ in range(3):
+            await submit(
+                node, [Command(0, 0, 0, 1, 1, encode_call(old.Shop.bill, 1, old.State.OPEN))], 2
+            ).wait()
+        await back_up(
+            operator, [str(server.address)], tmp_path / "b", clock=SystemClock(), options=BackupOptions()
+        )
+    changed = shop(Change(sharded | REWRITES["a reordered enum"].edits))
+    with pytest.raises(CannotServe, match=r"^the state machine shop\.1: .*was OPEN"):
+        async with member(data):
+            pass
+    for source in (data, tmp_path / "b"):
+        check = partial(asyncio.to_thread, check_upgrade, old.Shop, changed.Shop, backup=source)
+        await check(machine="shop.0")
+        with pytest.raises(CheckFailed, match=r"in the shard shop\.1"):
+            await check()
+
+    compared = set()
+
+    async def find_no_difference(check: UpgradeCheck, *_: object) -> str:
+        compared.add(check.group)
+        await asyncio.sleep(0.002)
+        return ""
+
+    monkeypatch.setattr(UpgradeCheck, "_difference", find_no_difference)
+    async with member(data, check_seconds=0.001):
+        assert compared == {2}
+
+
+def test_a_replica_returns_after_its_class_has_changed(shop: Edit, tmp_path: Path) -> None:
+    def placed_on(node: int, epoch: int) -> ListedGroup:
+        placement = Placement.on([node], replicas=1, leader=node, epoch=epoch)
+        fields = {"name": "shop", "spec": "changed_shop:Shop", "machine": "Shop", "membership": Membership()}
+        return ListedGroup(id=1, slot=0, placement=placement, **fields)
+
+    start = partial(UpgradeChecks, options(tmp_path), tmp_path, 1, None, print)
+    shop()
+    start().load(placed_on(1, epoch=1))
+    changed, checks = shop(REWRITES["a reordered enum"]), start()
+    fingerprint = SourceStore(tmp_path, changed.Shop).name
+    assert checks.load(placed_on(2, epoch=2)) is changed.Shop
+    assert not (tmp_path / "code-1" / fingerprint).exists()
+    shop(REWRITES["a renamed field"])  # installed, but the node has not restarted
+    assert checks.load(placed_on(1, epoch=3)) is changed.Shop
+    assert (tmp_path / "code-1" / fingerprint).exists()
+    checks.remove_ended(GroupList(changes=4, groups=(placed_on(2, epoch=4),), next_id=2))
+    assert not (tmp_path / "code-1").exists()

@@ -156,7 +156,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
             "_unwritten_base _was_member _written applied applying calls chosen_leader committed digest fetching"
             " floor group hole impaired installing unsupported_reason leaving log_time may_lead "
             "node now origin removed restoring settings"
-            " skipped_digest_index slot snapshot state_digest synced term versions "
+            " skipped_digest_index skipped_entries slot snapshot state_digest synced term versions "
             "vote votes_refused_until wall wall_at",
             clocks=_PART,
             disk=_PART,
