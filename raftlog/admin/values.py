@@ -159,6 +159,8 @@ class LogResponse(msgspec.Struct, frozen=True, kw_only=True):
     leads: bool
     ended_at: Micros = 0
     name: str = ""
+    holders: tuple[int, ...] = ()
+    epoch: int = 0
 
 
 class SourceFile(msgspec.Struct, frozen=True):
@@ -177,6 +179,7 @@ class RunningClass(msgspec.Struct, frozen=True, kw_only=True):
     release: str
     sources_id: str = ""
     sources: tuple[SourceFile, ...] = ()
+    shards: int = 0
 
 
 class ArchivedGroup(msgspec.Struct, frozen=True):
@@ -232,6 +235,16 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     witnesses: tuple[Witness, ...] = ()
     health: ArchiveHealth | None = None
     single_run: bool = False
+    knows_placement: bool = False
+    wants_locations: bool = False
+
+
+class GroupLocation(msgspec.Struct, frozen=True):
+    """The nodes that store a replica of a placed group."""
+
+    group: GroupId
+    name: str
+    nodes: tuple[int, ...]
 
 
 class ArchiveResponse(msgspec.Struct, frozen=True, kw_only=True):
@@ -247,6 +260,10 @@ class ArchiveResponse(msgspec.Struct, frozen=True, kw_only=True):
     saved_mark: int = 0
     heard_mark: int = 0
     since: Micros = 0
+    member_ids: tuple[int, ...] = ()
+    last_group: int = 0
+    uses_placement: bool = False
+    locations: tuple[GroupLocation, ...] = ()
 
 
 class ArchiveStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -13,13 +13,14 @@ from raftlog.util.timestamps import micros as micros
 from raftlog.util.timestamps import time_text as time_text
 from raftlog.util.units import parse_duration
 
-_COMMAND = re.compile(r"(?:([a-z][a-z0-9_-]*):)?(\d{1,19})(?:\.(\d{1,5}))?")
+_COMMAND = re.compile(r"(?:([a-z][a-z0-9_-]*(?:\.\d{1,4})?):)?(\d{1,19})(?:\.(\d{1,5}))?")
 
 
 class CommandRef(NamedTuple):
     """A reference to a command in the log.
 
-    For example, `sql:1234.0` is the first command in entry 1234 of the state machine `sql`.
+    For example, `sql:1234.0` is the first command in entry 1234 of the state machine `sql`. Each shard
+    has its own log, as in `carts.3:1234.0`.
     """
 
     machine: str

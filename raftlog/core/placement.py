@@ -19,7 +19,7 @@ from collections.abc import Collection
 
 import msgspec
 
-from raftlog.core.ids import NOTHING, EntryId, GroupId, Micros, NodeId
+from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros, NodeId
 
 DEFAULT_REPLICAS = 3
 
@@ -41,7 +41,7 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
     replicas: int
     """The number of replicas that the group should have."""
     nodes: tuple[NodeId, ...]
-    """The voters when the last move finished."""
+    """The voters that the group's leader has last confirmed."""
     wanted: tuple[NodeId, ...]
     holders: tuple[Holder, ...]
     leader: NodeId
@@ -115,6 +115,9 @@ class PlacementChange(msgspec.Struct, frozen=True, kw_only=True):
 class ReportRequest(msgspec.Struct, frozen=True):
     """A request for a peer's `NodeReport`."""
 
+    has_archive: bool = False
+    """Whether any member has reported `NodeReport.knows_archive`."""
+
 
 class FinishedMove(msgspec.Struct, frozen=True):
     """A leader's confirmation that its group has exactly the nodes that were wanted at `epoch`."""
@@ -131,6 +134,11 @@ class ReplicaReport(msgspec.Struct, frozen=True):
     """The bytes of the newest snapshot, or of its received part, and of the entries applied since."""
     has_leader: bool
     finished: FinishedMove | None = None
+    first: Index = 0
+    """The first index of the replica's log. This field and the next two are set only during a move."""
+    applied: Index = 0
+    archived: Index | None = None
+    """The index after which the node keeps the log for archives, if it does."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -144,3 +152,4 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     """False if the node's disk is full, or if it cannot run a state machine."""
     free_bytes: int | None = None
     replicas: tuple[ReplicaReport, ...] = ()
+    knows_archive: bool = False

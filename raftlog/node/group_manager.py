@@ -17,6 +17,7 @@ from raftlog.core.entry import Command, CommandId, Entry
 from raftlog.core.group_list import GroupList, ListedGroup, without_shard
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.core.membership import REPLACES_LOG, Membership
+from raftlog.core.placement import Placement
 from raftlog.core.versions import MANY_GROUPS, OutdatedRelease, Versions
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.calls import CallError, CallFailed, call_error, decode_result, encode_call
@@ -552,7 +553,7 @@ def _first_membership(cluster: Membership, version: int, *, replaces: bool) -> M
 MAX_BYTES = 16 << 20
 """The max bytes of entries that are kept of one removed group."""
 MAX_GROUPS = 8
-"""The max number of removed groups whose log tails are kept."""
+"""The max number of removed state machines whose log tails are kept."""
 _GRACE: Micros = 60_000_000
 """How long a log tail is kept at least. A second archiver may still be copying when the first is done."""
 
@@ -567,6 +568,11 @@ class EndedLog(NamedTuple):
     skipped: tuple[CommandId, ...]
     ended_at: Micros
     name: str
+    first_shard: GroupId
+    """The first group of the state machine."""
+    placement: Placement | None
+    """The last placement that this node has stored."""
+    size: int
 
 
 class EndedLogs:
@@ -598,11 +604,19 @@ class EndedLogs:
         # Before a restart, the node may have acknowledged entries that it does not know to be committed yet.
         name, recovered = self._opened.pop(group)
         last = max(committed, state.applied, min(recovered, stored))
-        self.logs[group] = EndedLog(first, tuple(entries), last, tuple(replica.applier.skipped), now, name)
-        if len(self.logs) > MAX_GROUPS:
+        listed, skipped = wal.listed.find(group), tuple(replica.applier.skipped)
+        shard, placement = (0, None) if listed is None else (listed.shard, listed.placement)
+        self.logs[group] = EndedLog(
+            first, tuple(entries), last, skipped, now, name, GroupId(group - shard), placement, size
+        )
+        # The shards of a state machine count once, as long as all tails fit into the same memory.
+        while len(self.logs) > MAX_GROUPS and (
+            len({log.first_shard for log in self.logs.values()}) > MAX_GROUPS
+            or sum(log.size for log in self.logs.values()) > MAX_GROUPS * MAX_BYTES
+        ):
             del self.logs[next(iter(self.logs))]
 
     def release(self, group: GroupId, now: Micros) -> None:
         """Free the entries of a group that no archive needs any more."""
         if now - self.logs[group].ended_at > _GRACE:
-            self.logs[group] = self.logs[group]._replace(entries=())
+            self.logs[group] = self.logs[group]._replace(entries=(), size=0)

@@ -47,6 +47,7 @@ from raftlog.node.membership_sync import MembershipFollower
 from raftlog.node.metrics import NodeCounts, NodeMeasures
 from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.peers import Peers
+from raftlog.node.placement.archive_hold import ArchiveNeeds
 from raftlog.node.placement.follower import PlacementFollower
 from raftlog.node.placement.placer import Placer
 from raftlog.node.remote_view import REPLICA_VIEW, answer_view
@@ -213,7 +214,8 @@ class Node:
         self.snapshot_builder = snapshot_builder
         self.copies = copies
         self.scratch = scratch
-        self.archived = archived
+        archive_needs = ArchiveNeeds(archived, wal, (retention or Retention()).most_bytes)
+        self.archived: Callable[[GroupId], Index | None] = archive_needs.needed_after
         self.ended_logs = EndedLogs()
         self.writer = LogWriter(
             wal,
@@ -262,6 +264,7 @@ class Node:
             self.machines,
             self._replicas,
             self._followers,
+            archives=archive_needs,
             zone=zone,
             free_bytes=free_bytes,
             on_event=on_event,

@@ -65,6 +65,8 @@ class ReadLogReply(_message.Message):
     LEADS_FIELD_NUMBER: _builtins.int
     ENDED_AT_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
+    HOLDERS_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
     entries: _builtins.bytes
     """MessagePack: array of entries from the requested index; empty: the node lacks that entry"""
     first: _builtins.int
@@ -88,6 +90,12 @@ class ReadLogReply(_message.Message):
     """when this node closed the removed group; 0: the group is running"""
     name: _builtins.str
     """the state machine's name, if it was removed"""
+    epoch: _builtins.int
+    """the version of `holders`; higher is newer"""
+    @_builtins.property
+    def holders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the last known nodes of a placed group that was removed"""
+
     def __init__(
         self,
         *,
@@ -104,10 +112,12 @@ class ReadLogReply(_message.Message):
         leads: _builtins.bool = ...,
         ended_at: _builtins.int = ...,
         name: _builtins.str = ...,
+        holders: _abc.Iterable[_builtins.int] | None = ...,
+        epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "birth", b"birth", "code", b"code", "command_version", b"command_version", "current_at", b"current_at", "digest", b"digest", "ended_at", b"ended_at", "entries", b"entries", "first", b"first", "leads", b"leads", "lineage", b"lineage", "name", b"name", "skipped", b"skipped"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "birth", b"birth", "code", b"code", "command_version", b"command_version", "current_at", b"current_at", "digest", b"digest", "ended_at", b"ended_at", "entries", b"entries", "epoch", b"epoch", "first", b"first", "holders", b"holders", "leads", b"leads", "lineage", b"lineage", "name", b"name", "skipped", b"skipped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -142,6 +152,7 @@ class ReadClassReply(_message.Message):
     RELEASE_FIELD_NUMBER: _builtins.int
     SOURCES_ID_FIELD_NUMBER: _builtins.int
     SOURCES_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """the state machine's name"""
     spec: _builtins.str
@@ -150,6 +161,8 @@ class ReadClassReply(_message.Message):
     """the raftlog release"""
     sources_id: _builtins.str
     """empty: the class is not user-defined, or its sources are not stored"""
+    shards: _builtins.int
+    """0: the state machine is not sharded"""
     @_builtins.property
     def classes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the names of the class and its base classes"""
@@ -165,10 +178,11 @@ class ReadClassReply(_message.Message):
         release: _builtins.str = ...,
         sources_id: _builtins.str = ...,
         sources: _abc.Iterable[Global___SourceFile] | None = ...,
+        shards: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["classes", b"classes", "name", b"name", "release", b"release", "sources", b"sources", "sources_id", b"sources_id", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["classes", b"classes", "name", b"name", "release", b"release", "shards", b"shards", "sources", b"sources", "sources_id", b"sources_id", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -216,6 +230,8 @@ class ReportArchiveRequest(_message.Message):
     WITNESSES_FIELD_NUMBER: _builtins.int
     HEALTH_FIELD_NUMBER: _builtins.int
     SINGLE_RUN_FIELD_NUMBER: _builtins.int
+    KNOWS_PLACEMENT_FIELD_NUMBER: _builtins.int
+    WANTS_LOCATIONS_FIELD_NUMBER: _builtins.int
     cluster: _builtins.int
     archive: _builtins.int
     place: _builtins.str
@@ -237,6 +253,10 @@ class ReportArchiveRequest(_message.Message):
     """the number of the last mark that this archiver wrote"""
     single_run: _builtins.bool
     """the archiver runs with --once, and has not finished yet"""
+    knows_placement: _builtins.bool
+    """FAILED_PRECONDITION without it, if the cluster has ever placed a state machine"""
+    wants_locations: _builtins.bool
+    """asks for ReportArchiveReply.locations"""
     @_builtins.property
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchivedGroup]: ...
     @_builtins.property
@@ -264,10 +284,12 @@ class ReportArchiveRequest(_message.Message):
         witnesses: _abc.Iterable[Global___Witness] | None = ...,
         health: Global___ArchiveHealth | None = ...,
         single_run: _builtins.bool = ...,
+        knows_placement: _builtins.bool = ...,
+        wants_locations: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "_last_group", b"_last_group", "health", b"health", "lag_seconds", b"lag_seconds", "last_group", b"last_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "_last_group", b"_last_group", "archive", b"archive", "archiver", b"archiver", "cannot_write", b"cannot_write", "cluster", b"cluster", "ended", b"ended", "groups", b"groups", "health", b"health", "host", b"host", "lag_seconds", b"lag_seconds", "last_group", b"last_group", "mark", b"mark", "place", b"place", "runs", b"runs", "single_run", b"single_run", "trouble", b"trouble", "witnesses", b"witnesses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "_last_group", b"_last_group", "archive", b"archive", "archiver", b"archiver", "cannot_write", b"cannot_write", "cluster", b"cluster", "ended", b"ended", "groups", b"groups", "health", b"health", "host", b"host", "knows_placement", b"knows_placement", "lag_seconds", b"lag_seconds", "last_group", b"last_group", "mark", b"mark", "place", b"place", "runs", b"runs", "single_run", b"single_run", "trouble", b"trouble", "wants_locations", b"wants_locations", "witnesses", b"witnesses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__lag_seconds: _TypeAlias = _typing.Literal["lag_seconds"]  # noqa: Y015
     _WhichOneofArgType__lag_seconds: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds"]  # noqa: Y015
@@ -405,6 +427,10 @@ class ReportArchiveReply(_message.Message):
     SAVED_MARK_FIELD_NUMBER: _builtins.int
     HEARD_MARK_FIELD_NUMBER: _builtins.int
     SINCE_FIELD_NUMBER: _builtins.int
+    MEMBER_IDS_FIELD_NUMBER: _builtins.int
+    LAST_GROUP_FIELD_NUMBER: _builtins.int
+    USES_PLACEMENT_FIELD_NUMBER: _builtins.int
+    LOCATIONS_FIELD_NUMBER: _builtins.int
     chosen: _builtins.int
     """the archiver that should be active"""
     membership_index: _builtins.int
@@ -419,12 +445,23 @@ class ReportArchiveReply(_message.Message):
     """the highest mark number that was reported since this node started"""
     since: _builtins.int
     """the earliest `ArchiveHealth.since` that was reported"""
+    last_group: _builtins.int
+    """the highest group id so far; 0 also from earlier releases"""
+    uses_placement: _builtins.bool
     @_builtins.property
     def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """client addresses"""
 
     @_builtins.property
     def groups(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def member_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """in the order of `members`"""
+
+    @_builtins.property
+    def locations(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupLocation]:
+        """of all placed groups, as of `group_changes`"""
+
     def __init__(
         self,
         *,
@@ -438,14 +475,46 @@ class ReportArchiveReply(_message.Message):
         saved_mark: _builtins.int = ...,
         heard_mark: _builtins.int = ...,
         since: _builtins.int = ...,
+        member_ids: _abc.Iterable[_builtins.int] | None = ...,
+        last_group: _builtins.int = ...,
+        uses_placement: _builtins.bool = ...,
+        locations: _abc.Iterable[Global___GroupLocation] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chosen", b"chosen", "group_changes", b"group_changes", "groups", b"groups", "heard_mark", b"heard_mark", "members", b"members", "membership_index", b"membership_index", "node", b"node", "running", b"running", "saved_mark", b"saved_mark", "since", b"since"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chosen", b"chosen", "group_changes", b"group_changes", "groups", b"groups", "heard_mark", b"heard_mark", "last_group", b"last_group", "locations", b"locations", "member_ids", b"member_ids", "members", b"members", "membership_index", b"membership_index", "node", b"node", "running", b"running", "saved_mark", b"saved_mark", "since", b"since", "uses_placement", b"uses_placement"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReportArchiveReply: _TypeAlias = ReportArchiveReply  # noqa: Y015
+
+@_typing.final
+class GroupLocation(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    name: _builtins.str
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """includes the new and the old node of a move"""
+
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        name: _builtins.str = ...,
+        nodes: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "name", b"name", "nodes", b"nodes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GroupLocation: _TypeAlias = GroupLocation  # noqa: Y015
 
 @_typing.final
 class ArchiveStatus(_message.Message):

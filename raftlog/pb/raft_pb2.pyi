@@ -302,12 +302,17 @@ class ReportRequest(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    HAS_ARCHIVE_FIELD_NUMBER: _builtins.int
+    has_archive: _builtins.bool
+    """some member knows of an archive"""
     def __init__(
         self,
+        *,
+        has_archive: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_archive", b"has_archive"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -322,12 +327,14 @@ class NodeReport(_message.Message):
     CAN_RECEIVE_FIELD_NUMBER: _builtins.int
     FREE_BYTES_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
+    KNOWS_ARCHIVE_FIELD_NUMBER: _builtins.int
     zone: _builtins.str
     """empty: the host of the node's peer address"""
     list_changes: _builtins.int
     """the version of the stored list of groups"""
     can_receive: _builtins.bool
     free_bytes: _builtins.int
+    knows_archive: _builtins.bool
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaReport]: ...
     def __init__(
@@ -338,10 +345,11 @@ class NodeReport(_message.Message):
         can_receive: _builtins.bool = ...,
         free_bytes: _builtins.int | None = ...,
         replicas: _abc.Iterable[Global___ReplicaReport] | None = ...,
+        knows_archive: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "free_bytes", b"free_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "can_receive", b"can_receive", "free_bytes", b"free_bytes", "list_changes", b"list_changes", "replicas", b"replicas", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "can_receive", b"can_receive", "free_bytes", b"free_bytes", "knows_archive", b"knows_archive", "list_changes", b"list_changes", "replicas", b"replicas", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__free_bytes: _TypeAlias = _typing.Literal["free_bytes"]  # noqa: Y015
     _WhichOneofArgType__free_bytes: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes"]  # noqa: Y015
@@ -357,10 +365,18 @@ class ReplicaReport(_message.Message):
     SIZE_FIELD_NUMBER: _builtins.int
     HAS_LEADER_FIELD_NUMBER: _builtins.int
     FINISHED_FIELD_NUMBER: _builtins.int
+    FIRST_FIELD_NUMBER: _builtins.int
+    APPLIED_FIELD_NUMBER: _builtins.int
+    ARCHIVED_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     size: _builtins.int
     """bytes"""
     has_leader: _builtins.bool
+    first: _builtins.int
+    """the first index of the log; this field and the next two are set only during a move"""
+    applied: _builtins.int
+    archived: _builtins.int
+    """the node keeps the log after this index for archives"""
     @_builtins.property
     def finished(self) -> Global___FinishedMove:
         """absent: this replica has not confirmed a move"""
@@ -372,12 +388,17 @@ class ReplicaReport(_message.Message):
         size: _builtins.int = ...,
         has_leader: _builtins.bool = ...,
         finished: Global___FinishedMove | None = ...,
+        first: _builtins.int = ...,
+        applied: _builtins.int = ...,
+        archived: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["finished", b"finished"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_archived", b"_archived", "archived", b"archived", "finished", b"finished"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["finished", b"finished", "group", b"group", "has_leader", b"has_leader", "size", b"size"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_archived", b"_archived", "applied", b"applied", "archived", b"archived", "finished", b"finished", "first", b"first", "group", b"group", "has_leader", b"has_leader", "size", b"size"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__archived: _TypeAlias = _typing.Literal["archived"]  # noqa: Y015
+    _WhichOneofArgType__archived: _TypeAlias = _typing.Literal["_archived", b"_archived"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__archived) -> _WhichOneofReturnType__archived | None: ...
 
 Global___ReplicaReport: _TypeAlias = ReplicaReport  # noqa: Y015
 

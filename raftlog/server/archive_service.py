@@ -10,6 +10,7 @@ from raftlog import __version__
 from raftlog.admin.values import (
     ArchiveReport,
     ArchiveResponse,
+    GroupLocation,
     LogRequest,
     LogResponse,
     RunningClass,
@@ -19,9 +20,11 @@ from raftlog.core.digests import UNKNOWN_ORIGIN
 from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.core.membership import encode_membership
+from raftlog.core.placement import Placement
 from raftlog.machine.naming import spec_of_class
 from raftlog.node import Node
 from raftlog.node.group_manager import EndedLog
+from raftlog.node.replica import Replica
 from raftlog.server.archive_registry import ArchiveRegistry, TooManyArchives
 from raftlog.server.services.unary import CallRefused, Code
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
@@ -59,13 +62,22 @@ class ArchiveService:
         if (removed_log := removed_logs.get(group)) is not None:
             return _read_removed_log(removed_log, request.first)
         node = self._node(group)
+        replica, listed = node.replica(group), node.machines.listed.find(group)
+        placed = listed if listed is not None and listed.placement is not None else None
+        # The old replica of a move has no leader to ask.
+        is_linearizable = request.linearizable and (placed is None or replica.raft.state.is_member)
         # A successful linearizable read proves that we have applied all that was acknowledged before `asked_at`.
         asked_at = node.clock.wall()
-        is_current = request.linearizable and not await future_of_callback(
+        is_current = is_linearizable and not await future_of_callback(
             partial(node.read, group, Level.LINEARIZABLE)
         )
-        replica = self._node(group).replica(group)
+        self._check_open(replica)
         state = replica.raft.state
+        birth = state.log.base.membership.membership if state.log.first == 1 else None
+        if (
+            birth is None and placed is not None
+        ):  # the archiver may have the first entries from an old replica
+            birth = placed.membership
         response = LogResponse(
             entries=b"",
             first=state.log.first,
@@ -75,7 +87,7 @@ class ArchiveService:
             command_version=state.membership_at(state.applied).membership.versions.command_version,
             skipped=msgspec.msgpack.encode(replica.applier.skipped),
             current_at=asked_at if is_current else 0,
-            birth=encode_membership(state.log.base.membership.membership) if state.log.first == 1 else b"",
+            birth=b"" if birth is None else encode_membership(birth),
             leads=replica.raft.leads,
         )
         if not response.first <= request.first <= response.applied:
@@ -105,11 +117,19 @@ class ArchiveService:
             release=__version__,
             sources_id=id,
             sources=tuple(SourceFile(*file) for file in files.items()),
+            shards=served.shards,
         )
 
     def report(self, report: ArchiveReport) -> ArchiveResponse:
         """Record an archiver's progress, and respond with the chosen archiver and the cluster's layout."""
         node = self._node_in_cluster(report.cluster, META_GROUP)
+        listed = node.machines.listed
+        if listed.cluster and not (report.knows_placement or report.ended):
+            raise CallRefused(
+                Code.FAILED_PRECONDITION,
+                "this archiver is of an earlier release, and cannot archive placed or sharded state machines: "
+                "upgrade the archiver",
+            )
         own_id, saved_mark = node.status().node, self._archives.saved_marks.get(report.archive, 0)
         # `witnesses` lists the number of the archive's progress record (mark) that each node is known to have
         # saved. If this node has saved less, it is a clone, and must not hide that by adopting the reported number.
@@ -121,21 +141,34 @@ class ArchiveService:
             raise CallRefused(Code.FAILED_PRECONDITION, str(error)) from None
         # Release the logs of removed state machines that no archive needs any more.
         for group in node.ended_logs.logs:
-            if self._archives.needed_after(group) is None:
+            if node.archived(group) is None:
                 node.ended_logs.release(group, node.clock.wall())
         node.start_background(self._archives.save_when_due())
         return ArchiveResponse(
             chosen=chosen,
             members=node.members(META_GROUP),
             membership_index=node.replica(META_GROUP).raft.state.memberships[-1].index,
-            groups=tuple(machine.group for machine in node.machines.directory.machines),
-            group_changes=node.machines.listed.changes,
+            groups=(META_GROUP, *(group.id for group in listed.groups)),
+            group_changes=listed.changes,
             node=own_id,
             saved_mark=saved_mark,
             heard_mark=self._archives.reported_marks.get(report.archive, 0),
             since=self._archives.since(report.archive),
             running=self._archives.has_other_writer(report),
+            member_ids=node.member_ids(META_GROUP),
+            last_group=listed.next_id - 1,
+            uses_placement=listed.cluster is not None,
+            locations=tuple(
+                GroupLocation(group.id, group.name, _holders(group.placement))
+                for group in (listed.groups if report.wants_locations else ())
+                if group.placement is not None
+            ),
         )
+
+    def _check_open(self, replica: Replica) -> None:
+        """Reject the request if the replica was closed during an await, even if its group has been opened again."""
+        if self._node(replica.group).replica(replica.group) is not replica:
+            raise CallRefused(Code.UNAVAILABLE, f"the replica of group {replica.group} has moved")
 
     def _node_in_cluster(self, cluster: ClusterId, group: GroupId) -> Node:
         if (own_cluster := self._node(META_GROUP).cluster_id) != cluster:
@@ -144,6 +177,10 @@ class ArchiveService:
                 f"this node belongs to cluster {own_cluster:016x}, not to {cluster:016x}",
             )
         return self._node(group)
+
+
+def _holders(placement: Placement | None) -> tuple[int, ...]:
+    return () if placement is None else tuple(holder.node for holder in placement.holders)
 
 
 def _read_removed_log(log: EndedLog, first: Index) -> LogResponse:
@@ -166,6 +203,8 @@ def _read_removed_log(log: EndedLog, first: Index) -> LogResponse:
         leads=False,
         ended_at=log.ended_at,
         name=log.name,
+        holders=_holders(log.placement),
+        epoch=0 if log.placement is None else log.placement.epoch,
     )
 
 

@@ -15,6 +15,7 @@ from raftlog.archive.files.format import (
     FORMAT,
     IDENTITY,
     MARKS,
+    PLACED_FORMAT,
     Batch,
     EntriesFile,
     ForgottenRange,
@@ -70,6 +71,11 @@ class ArchiveFiles:
             content = store.read(IDENTITY)
         except FileMissing:
             if store.names(MARKS):
+                # An archiver removes the file for a moment when it raises the format, and may die in that moment.
+                unknown = cls(store, Identity(format=FORMAT, id="", cluster="", encrypted=False), keys)
+                with suppress(ArchiveDamaged):
+                    if (identity := unknown.newest_mark()[1].identity) and identity.format == PLACED_FORMAT:
+                        return cls(store, identity, keys)
                 raise
             raise ArchiveError(f"{store.place} is not an archive: it has no {IDENTITY}") from None
         return cls(store, cls._parse_identity(store, content), keys)
@@ -77,9 +83,9 @@ class ArchiveFiles:
     @staticmethod
     def _parse_identity(store: Store, content: bytes) -> Identity:
         try:
-            if (version := msgspec.json.decode(content)["format"]) != FORMAT:
+            if (version := msgspec.json.decode(content)["format"]) not in (FORMAT, PLACED_FORMAT):
                 raise ArchiveError(
-                    f"{store.place} has format version {version}, this program reads {FORMAT}: upgrade it"
+                    f"{store.place} has format version {version}, this program reads {PLACED_FORMAT}: upgrade it"
                 )
             identity = msgspec.json.decode(content, type=Identity)
             int(identity.id + identity.cluster, 16)
@@ -159,6 +165,10 @@ class ArchiveFiles:
         # restores the identity file after a crash.
         mark = msgspec.structs.replace(mark, identity=identity, witnesses={})
         self.write_json(mark_name(number + 1, identity.id), mark)
+        self.replace_identity(identity)
+
+    def replace_identity(self, identity: Identity) -> None:
+        """Replace the identity file. The newest mark must have the new identity already."""
         self.store.remove([IDENTITY])
         self.identity = identity
         self._write_identity()

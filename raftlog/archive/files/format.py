@@ -1,4 +1,4 @@
-"""The names and contents of an archive's files, format 1. A file is written once, whole, and never changed.
+"""The names and contents of an archive's files. A file is written once, whole, and never changed.
 
     archive.json                                            `Identity`
     marks/<number>-<archiver>.json.zst                      `Mark`; the highest counts
@@ -17,6 +17,9 @@ In an encrypted archive, code, entries and parts are age files, and end with `.z
 user data. They are all that an archiver needs to resume and to apply retention, since it has no secret key. A part
 that already exists for other keys is written again as `<name>.<fingerprint of the keys>`, and encrypted sources are in
 a folder named after that fingerprint. `SnapshotInfo` has the names in use.
+
+The archive of a cluster that uses placement has format 2. The files are the same, and each shard is a group. The number
+keeps out earlier releases, which would take a shard for a whole state machine.
 """
 
 import re
@@ -26,10 +29,12 @@ import msgspec
 
 from raftlog.core.digests import Origin
 from raftlog.core.entry import CommandId, Entry
+from raftlog.core.group_list import without_shard
 from raftlog.core.ids import ClusterId, GroupId, Index, Micros
 from raftlog.core.membership import Membership
 
 FORMAT: Final = 1
+PLACED_FORMAT: Final = 2
 IDENTITY: Final = "archive.json"
 MARKS, FORGOTTEN, CODE = "marks/", "forgotten/", "code/"
 FOREVER: Final[Micros] = 253_370_764_800_000_000
@@ -91,6 +96,8 @@ class SnapshotInfo(msgspec.Struct, frozen=True, kw_only=True):
     """The file name of the previous snapshot."""
     keys: str = ""
     """The `Keys.fingerprint` of the parts and sources. Empty if unencrypted, or written by release 0.2.0."""
+    shards: int = 0
+    """The number of shards of the state machine, or 0 if it is not sharded."""
 
     @property
     def machine(self) -> str:
@@ -177,7 +184,7 @@ class ForgottenRange(NamedTuple):
     start: Micros
     end: Micros
     machine: str
-    """The name of the affected state machine. Empty if all state machines are affected."""
+    """The name of the affected state machine or shard. Empty if all state machines are affected."""
 
     @property
     def file(self) -> str:
@@ -187,12 +194,22 @@ class ForgottenRange(NamedTuple):
     @classmethod
     def of_file(cls, name: str) -> Self | None:
         """Parse the name of a file in `forgotten/`. Return None for a file that another program put there."""
-        match = re.fullmatch(r"(\d{20})-(\d{20})(?:-([a-z][a-z0-9_-]*))?", name.removeprefix(FORGOTTEN))
+        match = re.fullmatch(
+            r"(\d{20})-(\d{20})(?:-([a-z][a-z0-9_-]*(?:\.\d+)?))?", name.removeprefix(FORGOTTEN)
+        )
         return None if match is None else cls(int(match[1]), int(match[2]), match[3] or "")
+
+    def applies_to(self, name: str) -> bool:
+        """Return whether this range applies to the state machine or shard with this name."""
+        return self.machine in ("", name, without_shard(name))
+
+    def leaves_out(self, name: str) -> bool:
+        """Return whether this range names a state machine or shard, and has no end."""
+        return bool(self.machine) and self.applies_to(name) and self.end == FOREVER
 
     def overlaps(self, machine: str, start: Micros, end: Micros) -> bool:
         """Return whether this range applies to a state machine and overlaps the time from `start` to `end`."""
-        return self.machine in ("", machine) and self.start <= end and start <= self.end
+        return self.applies_to(machine) and self.start <= end and start <= self.end
 
     def covers_snapshot(self, machine: str, snapshot: SnapshotFile) -> bool:
         """Return whether a snapshot holds a state that existed only within this range."""

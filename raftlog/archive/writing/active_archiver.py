@@ -23,6 +23,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from raftlog.admin import Refused
 from raftlog.admin.values import ArchiveGap, ArchiveHealth, LogRequest
 from raftlog.archive.errors import ArchiveDamaged, StoreFailed
 from raftlog.archive.files.catalog import GroupCatalog
@@ -31,6 +32,7 @@ from raftlog.archive.files.format import (
     FOREVER,
     IDENTITY,
     MARKS,
+    PLACED_FORMAT,
     GroupMark,
     Mark,
     SnapshotInfo,
@@ -44,6 +46,7 @@ from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
 from raftlog.archive.writing.entries import EntryArchiver
 from raftlog.archive.writing.integrity import Scrubber, check_witnesses, find_gaps, names_of, usable_files
 from raftlog.archive.writing.snapshots import SnapshotArchiver
+from raftlog.core.group_list import without_shard
 from raftlog.core.ids import META_GROUP, GroupId, Micros
 
 MARK_SECONDS = 5.0
@@ -104,7 +107,7 @@ class ActiveArchiver:
         self._mark_lock = asyncio.Lock()
 
         # Scheduling of reviews, and retention.
-        self._reviewed_inputs: tuple[object, tuple[GroupId, ...]] = None, ()
+        self._reviewed_inputs: tuple[object, frozenset[GroupId]] = None, frozenset()
         """The forgotten ranges, the request count and the followed groups at the time of the last review."""
         self._reviewed_at = -math.inf
         self._review_requests = 0
@@ -214,7 +217,7 @@ class ActiveArchiver:
         ]:
             self._stop(group, left_out=True)
         # Start the listed groups that are not being copied yet, unless they are left out.
-        for group in (group for group in listed if group not in self._groups):
+        for group in sorted(group for group in listed if group not in self._groups):
             mark = self._inactive.get(group) or await self._mark_from_files(group)
             name = mark.name
             if self._is_left_out(group, name):
@@ -256,6 +259,8 @@ class ActiveArchiver:
         return GroupMark(name=name, index=index, time=time, since=since)
 
     async def _name_of(self, group: GroupId) -> str:
+        if group in self._context.locations:
+            return self._context.locations[group].name
         *others, last = self._context.members
         for address in others:
             with suppress(*NODE_ERRORS):
@@ -270,7 +275,7 @@ class ActiveArchiver:
                 name = files.snapshot_name(catalog.group, snapshot)
                 return str((await context.offload(files.read_json, name, SnapshotInfo)).name)
         request = LogRequest(files.identity.cluster_id, catalog.group, first=1, linearizable=False)
-        for address in context.members:
+        for address in context.sources(catalog.group):
             with suppress(*NODE_ERRORS):
                 if name := (await context.nodes.read_log(address, request, _RETRY_SECONDS)).name:
                     return name
@@ -278,11 +283,10 @@ class ActiveArchiver:
 
     def _is_left_out(self, group: GroupId, name: str) -> bool:
         """Return whether a group is excluded from the archive: by `--leave-out`, or forgotten with no end time."""
-        has_open_ended_range = any(
-            forgotten.machine == name and forgotten.end == FOREVER for forgotten in self._context.forgotten
-        )
+        has_open_ended_range = any(forgotten.leaves_out(name) for forgotten in self._context.forgotten)
         return group != META_GROUP and (
-            name in self._context.options.leave_out or (has_open_ended_range and self._is_forgotten_now(name))
+            without_shard(name) in self._context.options.leave_out
+            or (has_open_ended_range and self._is_forgotten_now(name))
         )
 
     def _is_forgotten_now(self, name: str) -> bool:
@@ -298,6 +302,8 @@ class ActiveArchiver:
         context, awaited_number = self._context, 0
         while True:
             await self._read_mark()
+            if not self._cluster_groups():
+                raise Refused("no node has sent the list of state machines yet")
             compared = await self._verify(self.mark)
             context.witnesses = dict(self.mark.witnesses)
             await context.report()
@@ -384,13 +390,16 @@ class ActiveArchiver:
             context = self._context
             if check_witnesses(context, compared=True) and context.responses:
                 self._record_witnesses()
+            identity = (
+                replace(files.identity, format=PLACED_FORMAT) if context.uses_placement else files.identity
+            )
             mark = replace(
                 self.mark,
                 groups=groups,
                 witnesses=context.witnesses,
                 single_run=context.options.once,
                 since=self._since,
-                identity=files.identity,
+                identity=identity,
                 scrubbed=self._scrubber.last,
                 damaged=tuple(sorted(context.damaged)),
             )
@@ -417,6 +426,8 @@ class ActiveArchiver:
                 await offload(files.restore_identity)
                 context.on_event(f"{files.store.place}/{IDENTITY} was lost or damaged, and is written again")
                 self.request_review()
+            if identity.format > files.identity.format:
+                await offload(files.replace_identity, identity)
             self._context.forgotten = await offload(files.forgotten)
 
     # -- snapshots and removals
@@ -443,8 +454,8 @@ class ActiveArchiver:
             await asyncio.sleep(_POLL_SECONDS if succeeded else _RETRY_SECONDS)
 
     @property
-    def _review_inputs(self) -> tuple[object, tuple[GroupId, ...]]:
-        return (self._context.forgotten, self._review_requests), tuple(self._groups)
+    def _review_inputs(self) -> tuple[object, frozenset[GroupId]]:
+        return (self._context.forgotten, self._review_requests), frozenset(self._groups)
 
     @property
     def _is_review_due(self) -> bool:

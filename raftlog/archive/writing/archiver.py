@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
+from msgspec.structs import replace
+
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
 from raftlog.admin.codec import ArchiveStatus
 from raftlog.admin.status import cluster_problem, cluster_statuses, known_archives, member_addresses
@@ -22,6 +24,7 @@ from raftlog.archive.files.store import DirectoryStore, Store, is_url
 from raftlog.archive.writing.active_archiver import MARK_SECONDS, ActiveArchiver
 from raftlog.archive.writing.context import ArchiverContext, ArchiverOptions, ArchiveSource, now
 from raftlog.archive.writing.retention import Removal
+from raftlog.core.group_list import without_shard
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.util.clock import Clock
 
@@ -106,7 +109,7 @@ async def _find_cluster(
         raise ArchiveError(
             f"there is no cluster to archive: {cluster_problem(statuses) or 'its nodes are starting'}"
         )
-    names = {machine.name: machine.group for reply in replies for machine in reply.machines}
+    names = {without_shard(machine.name): machine.group for reply in replies for machine in reply.machines}
     for name in sorted(options.leave_out):
         if name not in names:
             raise ArchiveError(
@@ -260,6 +263,7 @@ class _Archiver:
             single_run=context.options.once and not self._is_finished,
             cannot_write=now() < self._yields_until or context.options.once,
             trouble=self._first_error or ("" if active is None else active.damage or active.suspension),
+            knows_placement=True,
             health=None if active is None else active.health,
             lag_seconds=None if since is None else now() - since,
             mark=0 if active is None else active.mark_number,
@@ -285,7 +289,7 @@ class Reporter:
         self._report = report
         self._membership_index = self._group_changes = -1
         """The versions of the newest membership and the newest group list seen so far."""
-        self.groups: tuple[GroupId, ...] = ()
+        self.groups: frozenset[GroupId] = frozenset()
         self.is_chosen = False
         self._changed = asyncio.Event()
 
@@ -310,9 +314,8 @@ class Reporter:
         Raises Forbidden if all members deny access.
         """
         report = self._report()
-        replies = await asyncio.gather(
-            *(self._send_report(address, report) for address in self._context.members)
-        )
+        members = self._context.members
+        replies = await asyncio.gather(*(self._send_report(address, report) for address in members))
         responses = [reply for reply in replies if isinstance(reply, ArchiveResponse)]
         self._context.responses = responses
         if all(isinstance(reply, Forbidden) for reply in replies):
@@ -323,17 +326,36 @@ class Reporter:
         for answer in responses:
             if answer.membership_index > self._membership_index and answer.members:
                 self._membership_index, self._context.members = answer.membership_index, answer.members
-            if answer.group_changes > self._group_changes:
-                self._group_changes, self.groups = answer.group_changes, answer.groups
-                # Each change is an add or a remove, and each add takes the next id.
-                added = (answer.group_changes + len(answer.groups) - 1) // 2
-                self._context.last_group = max(added, *answer.groups)
+            if answer.membership_index == self._membership_index and answer.member_ids:
+                self._context.addresses = dict(zip(answer.member_ids, answer.members, strict=False))
+        # The locations may be large, and change with each step of a move, so only one node sends them.
+        for answer in sorted(responses, key=lambda response: -response.group_changes):
+            if not answer.uses_placement:
+                self._adopt_groups(answer)
+            elif answer.group_changes > self._group_changes:
+                address = members[replies.index(answer)]
+                located = await self._send_report(address, replace(self._report(), wants_locations=True))
+                if isinstance(located, ArchiveResponse):
+                    self._adopt_groups(located)
         if responses:
             self.is_chosen = 2 * sum(response.chosen == report.archiver for response in responses) >= len(
                 responses
             )
             self._context.is_alone = not any(response.running for response in responses)
             self._changed.set()
+
+    def _adopt_groups(self, response: ArchiveResponse) -> None:
+        if response.group_changes <= self._group_changes:
+            return
+        context = self._context
+        self._group_changes, self.groups = response.group_changes, frozenset(response.groups)
+        context.uses_placement = response.uses_placement
+        context.locations |= {location.group: location for location in response.locations}
+        context.last_group = response.last_group
+        if not response.uses_placement:
+            # Earlier releases send no `last_group`. Each change is an add or a remove, and each add takes the next id.
+            added = (response.group_changes + len(response.groups) - 1) // 2
+            context.last_group = max(added, *response.groups)
 
     async def _send_report(self, address: str, report: ArchiveReport) -> ArchiveResponse | Exception:
         try:

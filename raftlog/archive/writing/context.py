@@ -1,14 +1,21 @@
 """The options, shared state and node interface of an archiver's tasks."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from raftlog.admin import Refused, Unreachable
 from raftlog.admin.snapshots import BadResponse, NoSnapshot, SnapshotReader
 from raftlog.admin.status import StatusSource
-from raftlog.admin.values import ArchiveReport, ArchiveResponse, LogRequest, LogResponse, RunningClass
+from raftlog.admin.values import (
+    ArchiveReport,
+    ArchiveResponse,
+    GroupLocation,
+    LogRequest,
+    LogResponse,
+    RunningClass,
+)
 from raftlog.archive.errors import ArchiveError, StoreFailed
 from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.format import ForgottenRange, SnapshotInfo
@@ -82,6 +89,11 @@ class ArchiverContext:
     """Reports to all members now, which refreshes `responses`."""
     last_group: int = 0
     """The highest group id that the cluster has given out."""
+    uses_placement: bool = False
+    addresses: dict[int, str] = field(default_factory=dict)
+    """The address of each member, by node id."""
+    locations: dict[GroupId, GroupLocation] = field(default_factory=dict)
+    """The last known nodes of each placed group, including removed groups."""
     is_alone: bool = False
     """Whether no other archiver is writing to the archive."""
     errors: dict[str, Exception] = field(default_factory=dict)
@@ -91,6 +103,15 @@ class ArchiverContext:
     def has_store_error(self) -> bool:
         """Whether any activity is currently failing because of the store."""
         return any(isinstance(error, StoreFailed) for error in self.errors.values())
+
+    def sources(self, group: GroupId) -> tuple[str, ...]:
+        """Return the addresses of the members that store a group, or of all members if those are unknown."""
+        location = self.locations.get(group)
+        return self.addresses_of(() if location is None else location.nodes) or self.members
+
+    def addresses_of(self, nodes: Iterable[int]) -> tuple[str, ...]:
+        """Return the addresses of those nodes that are members."""
+        return tuple(self.addresses[node] for node in nodes if node in self.addresses)
 
     def record_outcome(self, activity: str, error: Exception | None) -> None:
         """Record that an activity has failed or, if `error` is None, succeeded.

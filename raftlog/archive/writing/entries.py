@@ -1,4 +1,4 @@
-"""`EntryArchiver`: copies the committed entries of one group from any node into the archive, once a second."""
+"""`EntryArchiver`: copies the committed entries of one group from any of its nodes into the archive, once a second."""
 
 import asyncio
 from contextlib import suppress
@@ -25,6 +25,8 @@ _TIMEOUTS = (1.0, 30.0)
 """The minimum and maximum timeout of a read in seconds. The timeout grows while all nodes are too slow."""
 _GAP_SECONDS = 5.0
 """How long to wait for an unreachable node before recording a gap, if the others have compacted the next entry."""
+_PLACED_GAP_SECONDS = 20.0
+"""The same wait for a placed group, whose old replica may be the only one with the entry. Below `ONCE_SECONDS`."""
 _OVERLAP_BYTES = 4096
 """A last entry up to this size is read again and compared in every round."""
 _DRAIN_SECONDS = 5.0
@@ -116,17 +118,32 @@ class EntryArchiver:
 
     async def _drain(self, deadline: float) -> None:
         """Copy the end of a removed group's log from every node: any of them may have acknowledged the last entry."""
-        members, ends = self._context.members, dict[str, LogResponse]()
+        members, ends = self._context.sources(self.group), dict[str, LogResponse]()
         while True:
+            start = self.index
             for address in (member for member in members if member not in ends):
                 with suppress(*NODE_ERRORS):
                     if (head := (await self._copy_entries(address))[0]).ended_at:
                         ends[address] = head
-            if len(ends) == len(members) or now() >= deadline:
+            # The last replicas of a placed group know its nodes, which may have changed since we last heard.
+            newest = max(ends.values(), key=lambda head: head.epoch, default=None)
+            holders = () if newest is None else newest.holders
+            if holders or (newest is None and self.group in self._context.locations):
+                members = self._context.addresses_of(holders) or self._context.members
+            # Read a new replica again if an old replica has just provided the entries before its log.
+            for address, head in list(ends.items()):
+                if start + 1 < head.first <= self.index + 1 <= head.applied:
+                    del ends[address]
+                    deadline = max(deadline, now() + _RETRY_SECONDS)
+            if (has_all := ends.keys() >= set(members)) or now() >= deadline:
                 break
             await asyncio.sleep(_RETRY_SECONDS)
         times = [response.ended_at for response in ends.values()]
-        if len(ends) == len(members) and all(response.applied <= self.index for response in ends.values()):
+        if (
+            has_all
+            and len(members) >= len(holders)
+            and all(response.applied <= self.index for response in ends.values())
+        ):
             self.ended_at = self.complete_until = max(min(times), self.time, self.complete_until)
         else:
             self.ended_at = max(times, default=0)
@@ -135,7 +152,7 @@ class EntryArchiver:
         """Run one round of copying, from the first node that is up to date and still has the next entry."""
         errors: list[Exception] = []
         compacted: list[tuple[Index, int]] = []  # a node's first index, and its `_source_number`
-        members, begun = self._context.members, now()
+        members, begun, start = self._context.sources(self.group), now(), self.index
         for _ in members:
             address = members[self._source_number % len(members)]
             try:
@@ -147,8 +164,15 @@ class EntryArchiver:
                 errors.append(error)
                 self._address = ""
             self._source_number += 1
+        if compacted and self.index > start:
+            # A node without a leader, such as the old replica of a move, has provided entries that the others lack.
+            self._compacted_since = 0.0
+            if min(compacted)[0] <= self.index + 1:
+                return
         self._compacted_since = (self._compacted_since or now()) if compacted else 0.0
-        if compacted and (not errors or now() - self._compacted_since >= _GAP_SECONDS):
+        may_have_moved = self.group in self._context.locations and (self.index or self.since)
+        patience = _PLACED_GAP_SECONDS if may_have_moved else _GAP_SECONDS
+        if compacted and (not errors or now() - self._compacted_since >= patience):
             # Go on with that node at once. While nodes that hang are asked, it could drop the next entries too.
             first, self._source_number = min(compacted)
             while first is not None:
@@ -220,7 +244,7 @@ class EntryArchiver:
             Refused: no responding node has applied the entry yet.
         """
         errors, is_dropped = list[str](), False
-        for address in self._context.members if self.time else ():
+        for address in self._context.sources(self.group) if self.time else ():
             try:
                 response = await self._read(address, self.index, linearizable=True)
                 entry = (

@@ -24,6 +24,7 @@ from raftlog.archive.files.format import (
 )
 from raftlog.archive.files.store import Store, total_size
 from raftlog.archive.moments import parse_micros, time_text
+from raftlog.core.group_list import without_shard
 from raftlog.core.ids import GroupId, Micros
 from raftlog.util.units import format_duration
 
@@ -189,7 +190,7 @@ def forget_in(
     files.store.create(forgotten.file, b"")
     removal, damage = Removal(), None
     for group, (name, mark) in machines.items():
-        if forgotten.machine in ("", name):
+        if forgotten.applies_to(name):
             removal += forget(files, GroupCatalog.load(files, group, mark), name, [forgotten])
             try:
                 removal += _forget_parts(files, group, mark)
@@ -215,7 +216,7 @@ def describe_suspension(
     ]
     if not suspended:
         return ""
-    names = dict.fromkeys(name for name, _ in suspended)
+    names = dict.fromkeys(time_range.machine or without_shard(name) for name, time_range in suspended)
     last = max((time_range for _, time_range in suspended), key=lambda time_range: time_range.end)
     return (
         f"writes to {', '.join(names)} are not archived until {time_text(last.end)}, because that time is "

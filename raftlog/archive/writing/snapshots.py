@@ -150,7 +150,7 @@ class SnapshotArchiver:
         Return the manifest, and the stored names of the manifest and its parts.
         """
         context, files, group = self._context, self._context.files, self._group
-        members = [address, *(member for member in context.members if member != address)]
+        members = [address, *(member for member in context.sources(group) if member != address)]
         address = members[self._failures % len(members)]
         try:
             taken = await take_snapshot(
@@ -208,6 +208,7 @@ class SnapshotArchiver:
             size=size,
             keys=self._context.files.keys.fingerprint,
             previous=self.newest_name,
+            shards=running.shards,
         )
 
     async def _publish(self, file: SnapshotFile, info: SnapshotInfo) -> None:

@@ -151,9 +151,10 @@ def _report(invocation: Invocation, status: PlacementStatus, *notes: str) -> Non
             move.source,
             move.target,
             format_size(move.size),
-            f"planned ({move.reason})" if move.reason else f"moving, {move.percent} %",
+            f"planned ({move.reason})" if is_planned else move.reason or f"moving, {move.percent} %",
         )
-        for move in (*status.moving, *status.planned)
+        for is_planned, moves in ((False, status.moving), (True, status.planned))
+        for move in moves
     ]
     lines = (
         *status.problems(),

@@ -30,6 +30,7 @@ from raftlog.machine.sharding import shard_rules, why_not_shardable
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.group_manager import GroupHost, GroupManager, NewMachine
 from raftlog.node.membership_sync import MembershipFollower
+from raftlog.node.placement.archive_hold import ArchiveNeeds, needed_by_archive
 from raftlog.node.placement.follower import PlacementFollower
 from raftlog.node.placement.planner import (
     ClusterState,
@@ -42,7 +43,7 @@ from raftlog.node.placement.planner import (
     plan_moves,
     start_moves,
 )
-from raftlog.node.placement.status import PlacementStatus, placement_status
+from raftlog.node.placement.status import HELD, PlacementStatus, placement_status
 from raftlog.node.replica import Replica
 from raftlog.transport.peer.connection_log import OnEvent
 
@@ -65,6 +66,7 @@ class Placer:
         replicas: Mapping[GroupId, Replica],
         followers: Mapping[GroupId, MembershipFollower],
         *,
+        archives: ArchiveNeeds,
         zone: str,
         free_bytes: Callable[[], int | None],
         on_event: OnEvent,
@@ -73,6 +75,9 @@ class Placer:
         self._machines = machines
         self._replicas = replicas
         self._followers = followers
+        self._archives = archives
+        self._held: dict[GroupId, list[NodeId]] = {}
+        """The old replicas of finished moves that stay for an archive, as of the last round."""
         self._zone = zone
         self._free_bytes = free_bytes
         self._on_event = on_event
@@ -103,6 +108,8 @@ class Placer:
 
     def receive(self, peer: NodeId, frame: ReportRequest | NodeReport) -> None:
         if isinstance(frame, ReportRequest):
+            if peer == self._raft.leader:
+                self._archives.cluster_has_archive = frame.has_archive
             self._node.send(self._own_report(), peer)
             # Only the founders of a restored cluster know its first placements, and the leader may have joined later.
             stored = self._node.wal.listed
@@ -116,18 +123,25 @@ class Placer:
         for group, follower in self._followers.items():
             if isinstance(follower, PlacementFollower):
                 replica, placement = self._replicas[group], stored.placement_of(group)
-                is_moving = placement is not None and placement.is_moving
-                finished = follower.finished if is_moving else None
-                reports.append(ReplicaReport(group, replica.size, replica.raft.leader is not None, finished))
-                # An idle leader would take its next step only with its next full heartbeat.
-                if is_moving:
+                report = ReplicaReport(group, replica.size, replica.raft.leader is not None)
+                if placement is not None and placement.is_moving:
+                    report = replace(
+                        report,
+                        finished=follower.finished,
+                        first=replica.raft.state.log.first,
+                        applied=replica.applied,
+                        archived=self._archives.needed_after(group) if self._archives.has_space else None,
+                    )
+                    # An idle leader would take its next step only with its next full heartbeat.
                     replica.context.schedule_full_run()
+                reports.append(report)
         return NodeReport(
             zone=self._zone,
             list_changes=stored.changes,
             can_receive=not self._node.wal.full and self._machines.can_run_placed,
             free_bytes=self._free_bytes(),
             replicas=tuple(reports),
+            knows_archive=self._archives.knows_archive,
         )
 
     @property
@@ -140,7 +154,7 @@ class Placer:
             if member.id == self._raft.state.node:
                 self.receive(member.id, self._own_report())
             else:
-                self._node.send(ReportRequest(), member.id)
+                self._node.send(ReportRequest(self._archives.cluster_has_archive), member.id)
 
     async def _collect_reports(self) -> None:
         """Wait until every member has reported, or counts as silent."""
@@ -203,8 +217,8 @@ class Placer:
                     await self._run_round()
                 is_busy = (
                     self._status is None
-                    or self._status.moving
-                    or (self._status.planned and not self._status.paused)
+                    or any(move.reason != HELD for move in self._status.moving)
+                    or (self._status.planned and not (self._status.paused or self._held))
                 )
                 pause = self._timeout // 5 if is_busy else self._timeout
                 # Count polls rather than elapsed time, or a leader that was suspended would declare all nodes dead.
@@ -217,7 +231,7 @@ class Placer:
                 self._request_reports()
                 await asyncio.sleep(pause / 1e6)
         finally:
-            self._is_running, self._status = False, None
+            self._is_running, self._status, self._held = False, None, {}
 
     async def _run_round(self) -> None:
         """Record finished moves, or else start the next moves."""
@@ -228,22 +242,45 @@ class Placer:
         cluster, now = self._cluster_state(listed), self._node.clock.monotonic()
         if (responsive := set(filter(cluster.is_up, cluster.nodes))) != self._responsive[0]:
             self._responsive = responsive, now
+        self._archives.cluster_has_archive = any(
+            report.knows_archive and node in cluster.nodes and cluster.nodes[node].health is not Health.DEAD
+            for node, report in self._reports.items()
+        )
         is_settled = now - self._responsive[1] >= SETTLE_TIMEOUTS * self._timeout
         plan, placements = await self._node.offload.run(partial(_decide, cluster, is_settled=is_settled))
-        self._status = placement_status(cluster, plan, self._reports, self._silence)
+        self._status = placement_status(cluster, plan, self._reports, self._silence, self._held)
         draining = tuple(node for node in listed.policy.draining if node in cluster.nodes)
         if placements or draining != listed.policy.draining:
             await self._commit(listed, replace(listed.policy, draining=draining), placements)
 
     def _finished_moves(self, listed: GroupList) -> dict[GroupId, Placement]:
-        return {
-            replica.group: placement.finished(replica.finished.floor, listed.changes + 1)
+        """Return the next placements of the groups whose leaders have confirmed a move, and update `_held`."""
+        confirmed = {
+            replica.group: (placement, replica.finished.floor)
             for report in self._reports.values()
             for replica in report.replicas
             if replica.finished is not None
             and (placement := listed.placement_of(replica.group)) is not None
             and placement.epoch == replica.finished.epoch
         }
+        self._held = {}
+        if not confirmed:
+            return {}
+        replicas: dict[GroupId, dict[NodeId, ReplicaReport]] = {group: {} for group in confirmed}
+        for node, report in self._reports.items():
+            for replica in report.replicas:
+                if replica.group in confirmed and replica.first:
+                    replicas[replica.group][node] = replica
+        cluster, changed = self._cluster_state(listed), {}
+        for group, (placement, floor) in confirmed.items():
+            if held := needed_by_archive(cluster, placement, floor.index, replicas[group]):
+                self._held[group] = held
+                # Record the new voters, so that their nodes can receive the next replicas.
+                if placement.nodes != placement.wanted:
+                    changed[group] = replace(placement, nodes=placement.wanted)
+            else:
+                changed[group] = placement.finished(floor, listed.changes + 1)
+        return changed
 
     async def _commit(
         self, listed: GroupList, policy: PlacementPolicy, placements: Mapping[GroupId, Placement]
@@ -333,7 +370,7 @@ class Placer:
         if (placements or policy != listed.policy) and not change.dry_run:
             await self._commit(listed, policy, placements)
         plan = await self._node.offload.run(partial(plan_moves, cluster))
-        status = placement_status(cluster, plan, self._reports, self._silence)
+        status = placement_status(cluster, plan, self._reports, self._silence, self._held)
         if self._status is not None and not change.dry_run:
             self._status = status
         return status

@@ -13,6 +13,9 @@ from raftlog.util.units import format_size
 
 _MAX_LISTED = 5
 
+HELD = "waits for an archive"
+"""The `MoveStatus.reason` of a move whose old replica stays until an archive has its log."""
+
 
 class PlacedNode(msgspec.Struct, frozen=True, kw_only=True):
     """A member, and its share of the placed groups."""
@@ -43,7 +46,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The approximate number of bytes to copy."""
     copied: int = 0
     reason: str = ""
-    """The `Reason` of a planned move."""
+    """The `Reason` of a planned move, or `HELD`."""
 
     @property
     def percent(self) -> int:
@@ -118,8 +121,9 @@ def placement_status(
     plan: Sequence[Move],
     reports: Mapping[NodeId, NodeReport],
     silence: Mapping[NodeId, Micros],
+    held: Mapping[GroupId, Sequence[NodeId]] = {},
 ) -> PlacementStatus:
-    """Summarize the planner's input and its plan."""
+    """Summarize the planner's input and its plan. `held` has the old replicas that stay for an archive."""
     listed, placements = cluster.listed, cluster.listed.placements
     sizes: dict[NodeId | None, dict[GroupId, int]] = {
         node: {replica.group: replica.size for replica in report.replicas} for node, report in reports.items()
@@ -142,6 +146,12 @@ def placement_status(
             reason=reason,
         )
 
+    warnings = list(_warnings(cluster, plan, silence))
+    if waiting := sorted({name_of(node) for nodes in held.values() for node in nodes}):
+        warnings.append(
+            f"old replicas stay on {', '.join(waiting)} until every archive has their logs: if no archiver runs, "
+            "start `raftlog archive`, or retire the archive with `raftlog archive end`"
+        )
     return PlacementStatus(
         list_changes=listed.changes,
         paused=listed.policy.paused,
@@ -162,7 +172,7 @@ def placement_status(
             for node in sorted(cluster.nodes.values(), key=lambda node: (len(node.name), node.name))
         ),
         moving=tuple(
-            describe(group, source, target)
+            describe(group, source, target, HELD if group in held else "")
             for group, placement in placements.items()
             for source, target in zip_longest(placement.outgoing, placement.incoming)
         ),
@@ -172,7 +182,7 @@ def placement_status(
             for group, placement in placements.items()
             if (available := sum(map(cluster.is_up, placement.nodes))) < placement.replicas
         ),
-        warnings=tuple(_warnings(cluster, plan, silence)),
+        warnings=tuple(warnings),
     )
 
 

@@ -91,7 +91,7 @@ def encode_frame(frame: Frame) -> bytes:
         case GroupList():
             encoded.group_list = msgspec.msgpack.encode(frame)
         case ReportRequest():
-            encoded.report_request.SetInParent()
+            encoded.report_request.has_archive = frame.has_archive
         case NodeReport():
             _NODE_REPORT.fill(encoded.node_report, frame)
     return encoded.SerializeToString()
@@ -137,7 +137,7 @@ def decode_frame(frame: bytes) -> Frame:
         case "group_list":
             return _read_group_list(parsed.group_list)
         case "report_request":
-            return ReportRequest()
+            return ReportRequest(parsed.report_request.has_archive)
         case "node_report":
             return _NODE_REPORT.read(parsed.node_report)
         case None:
