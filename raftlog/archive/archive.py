@@ -7,6 +7,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, nullcontext
 from datetime import datetime
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, TypeAlias, TypeVar, overload
 
@@ -31,10 +32,12 @@ from raftlog.archive.reading.class_loader import ClassLoader
 from raftlog.archive.reading.commands import CommandFilter, PastCommand, describe, list_commands
 from raftlog.archive.reading.comparison import Differences, LocalRun, archived_run, compare
 from raftlog.archive.reading.consistent_cut import ConsistentCut
-from raftlog.archive.reading.history import History, MachineHistory
+from raftlog.archive.reading.history import History, MachineHistory, name_one_shard
 from raftlog.archive.reading.past import Past
 from raftlog.archive.reading.restore import write_cut
+from raftlog.archive.reading.sharded_past import ShardedPast
 from raftlog.core.entry import CommandId
+from raftlog.core.group_list import without_shard
 from raftlog.machine.applying.fingerprint import fingerprint
 from raftlog.machine.event import Position
 from raftlog.machine.naming import spec_of_class
@@ -45,7 +48,10 @@ M = TypeVar("M", bound=StateMachine)
 When: TypeAlias = datetime | str | Moment
 """A moment: a datetime, or text such as `yesterday 14:04`, `10min ago`, `before sql:1234.0` or `latest`."""
 MachineRef: TypeAlias = type[StateMachine] | str
-"""A state machine, given by its name or by the class to replay it with. An empty name means the only one."""
+"""A state machine, given by its name or by the class to replay it with. An empty name means the only one.
+
+A name such as `carts.3` selects one shard.
+"""
 
 
 class RestoredMachine(msgspec.Struct, frozen=True, kw_only=True):
@@ -112,14 +118,19 @@ class Archive:
     def at(self, moment: When, machine: MachineRef = "", *, name: str = "") -> Past[Any]:
         """Return a state machine as it was at a moment, as a context manager.
 
-        Pass `name` if several state machines have the same class.
+        Pass `name` if several state machines have the same class. For a sharded state machine, `call` routes each
+        query by its key, and `state` needs the name of one shard, such as `carts.3`.
 
         Example:
             with archive.at("10min ago", KeyValue) as past:
                 print(past.call(KeyValue.get, "color"))
         """
         moment = moment_of(moment)
-        history = self._choose(moment, machine, name)
+        history, *others = shards = self._choose(moment, machine, name)
+        if others:
+            if all(_begins_after(shard, moment) for shard in shards):
+                raise NotArchived(f"{history.machine_name} had no entry yet at {moment}")
+            return ShardedPast(shards, moment, partial(self.open, machine=machine))
         position = history.locate(moment)
         if position.index == 1 and moment.time is not None:
             raise NotArchived(f"{history.name} had no entry yet at {moment}")
@@ -146,7 +157,7 @@ class Archive:
             session: yield only commands of this client session.
             text: yield only commands whose arguments contain this text.
             answers: replay the commands to get their results, which needs a snapshot and the class.
-            internal: include the commands that keep sessions alive.
+            internal: include the commands that keep sessions alive or move replicas.
 
         Example:
             for command in archive.commands("1h ago", method="sell"):
@@ -155,7 +166,7 @@ class Archive:
         command_filter = CommandFilter(method=method, session=session, text=text, internal=internal)
         end = self.last_moment(until)
         is_single_machine = bool(machine or name)
-        chosen = [self._choose(end, machine, name)] if is_single_machine else self.history.at(end)
+        chosen = self._choose(end, machine, name, start) if is_single_machine else self.history.at(end)
         with ExitStack() as stack:
             lists: list[Iterator[PastCommand]] = []
             for history in (history for history in chosen if is_single_machine or history.catalog.snapshots):
@@ -184,13 +195,21 @@ class Archive:
         """Find the command that made a condition true, by binary search. The condition must hold at `until`.
 
         If the condition changed several times, one of the later changes is found. Returns None if the condition
-        holds at every moment that was probed.
+        holds at every moment that was probed. In a sharded state machine, the condition must read a single shard.
 
         Example:
             culprit = archive.find(Shop, lambda past: past.state.stock["tea"] < 0)
         """
         until = self.last_moment(until)
-        history = self._choose(until, machine, name)
+        history, *others = shards = self._choose(until, machine, name, start)
+        if others:
+            with ShardedPast(shards, until, partial(self.open, machine=machine)) as whole:
+                holds(whole)
+                if len(whole.opened) != 1:
+                    raise ArchiveError(
+                        name_one_shard(shards, "a search needs a query with one key, or a shard")
+                    )
+                history = shards[min(whole.opened)]
         first, last = self._range(history, start, until, clamp=True)
         if start is None:
             first = Position(history.catalog.spans()[0].first + 1)
@@ -228,7 +247,30 @@ class Archive:
                 print(change.command.id, change.was, change.now)
         """
         commands, end = [CommandRef.parse(text) for text in without], self.last_moment(until)
-        history = self._choose(end, machine, name or next((command.machine for command in commands), ""))
+        names = [command.machine for command in commands]
+        if names and not name:
+            name = names[0] if len(set(names)) == 1 else without_shard(names[0])
+        shards = self._choose(end, machine, name, start)
+        if len(shards) == 1:
+            return self._replay(shards[0], machine, start, end, commands)
+        for command in commands:
+            if not any(command.machine == shard.name for shard in shards):
+                raise ArchiveError(name_one_shard(shards, f"{command} is in none of them"))
+        differences = Differences(machine=shards[0].machine_name)
+        for shard in shards:
+            if shard.name in names or not commands:
+                own = [command for command in commands if command.machine == shard.name]
+                differences.include(self._replay(shard, machine, start, end, own))
+        return differences
+
+    def _replay(
+        self,
+        history: MachineHistory,
+        machine: MachineRef,
+        start: When | None,
+        end: Moment,
+        commands: Sequence[CommandRef],
+    ) -> Differences:
         first, last = self._range(history, start, end, clamp=False)
         taken_out = self._resolve_skipped(history, commands, last)
         if taken_out:
@@ -261,9 +303,9 @@ class Archive:
             for history in sorted(
                 chosen, key=lambda history: history.group
             ):  # group 0 decides which others exist
-                if history.group not in cut.pasts:
+                if history.group not in {*cut.pasts, *cut.unopened}:
                     raise NotArchived(f"the cluster had no state machine {history.name} at that moment")
-                last = cut.pasts[history.group].position
+                last = cut.state_of(history.group).position
                 taken_out = self._resolve_skipped(
                     history, [command for command in commands if command.machine in ("", history.name)], last
                 )
@@ -273,8 +315,18 @@ class Archive:
                     partial(self._compare, first=first, last=last, without=taken_out, use_archived=False),
                 )
             restored = {
-                group: self._restored(past, differences.get(group)) for group, past in cut.pasts.items()
+                group: _restored(
+                    past.history,
+                    past.position,
+                    past.log_time,
+                    past.applier.class_versions.newest,
+                    differences.get(group),
+                )
+                for group, past in cut.pasts.items()
             }
+            for group, (history, position) in cut.unopened.items():
+                machine_class = self.open(history, position).machine_class
+                restored[group] = _restored(history, position, history.time_at(position), machine_class)
             cut.announce_undo(differences)
             write_cut(cut, Path(file), self._given_classes, replace=replace)
             restored |= {
@@ -313,18 +365,28 @@ class Archive:
 
         return Past(history, position, find_class, checked=checked and self._checked, scratch=self._scratch)
 
-    def _choose(self, moment: Moment, machine: MachineRef, name: str) -> MachineHistory:
-        if isinstance(machine, str):
-            return self.history.choose(moment, name or machine)
-        return self.history.choose(moment, name, machine.name)
+    def _choose(
+        self, moment: Moment, machine: MachineRef, name: str, start: When | None = None
+    ) -> list[MachineHistory]:
+        """Return the shards that the arguments select. `start` is the other end of a range that ends at `moment`."""
+        name, kind = (name or machine, "") if isinstance(machine, str) else (name, machine.name)
+        shards = self.history.choose_shards(moment, name, kind)
+        for command in (moment.command, moment_of(start or LATEST).command) if len(shards) > 1 else ():
+            if command is not None and command.machine in ("", shards[0].machine_name):
+                raise ArchiveError(name_one_shard(shards, f"each may have a command {command}"))
+        return shards
 
     def _predecessors(
         self, chosen: Sequence[MachineHistory], machine: MachineRef
     ) -> Iterator[MachineHistory]:
         """Yield the removed state machines whose names were reused by the chosen state machines."""
+        is_one_shard = len(chosen) == 1 and chosen[0].is_shard and chosen[0].shards > 1
+        name_of = attrgetter("name" if is_one_shard else "machine_name")
+        later = {name_of(history): history.first_group for history in chosen}
         for history in self.history.machines.values():
-            fits = isinstance(machine, str) or machine.name in history.served.classes
-            if fits and any(history.name == later.name and history.group < later.group for later in chosen):
+            if history.group < later.get(name_of(history), 0) and (
+                isinstance(machine, str) or machine.name in history.served.classes
+            ):
                 yield history
 
     def _commands_of_removed(
@@ -427,14 +489,23 @@ class Archive:
                 LocalRun(stack.enter_context(self.open(history, first, machine_class)), last), past, last
             )
 
-    @staticmethod
-    def _restored(past: Past[Any], differences: Differences | None) -> RestoredMachine:
-        before = CommandRef(past.history.name, past.position.index, past.position.ordinal)
-        time = as_datetime(past.log_time) if past.log_time else None
-        return RestoredMachine(
-            name=past.history.name,
-            spec=spec_of_class(past.applier.class_versions.newest),
-            before=str(before),
-            time=time,
-            differences=differences,
-        )
+
+def _restored(
+    history: MachineHistory,
+    position: Position,
+    log_time: int,
+    machine_class: type[StateMachine],
+    differences: Differences | None = None,
+) -> RestoredMachine:
+    return RestoredMachine(
+        name=history.name,
+        spec=spec_of_class(machine_class),
+        before=str(CommandRef(history.name, position.index, position.ordinal)),
+        time=as_datetime(log_time) if log_time else None,
+        differences=differences,
+    )
+
+
+def _begins_after(history: MachineHistory, moment: Moment) -> bool:
+    first = history.catalog.file_with(1)
+    return first is not None and moment.time is not None and moment.time < first.first_time

@@ -36,7 +36,7 @@ def main() -> None:
         while (query := node.receive(bytes)) is not None:
             try:
                 node.send(past.read(query))
-            except CallError as error:
+            except (CallError, ArchiveError) as error:
                 node.send(str(error))
 
 

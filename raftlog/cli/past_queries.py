@@ -73,9 +73,9 @@ def _past() -> Past[Any]:
 def call(query: str, arguments: str) -> None:
     """Run a QUERY of the state machine's class and print the result as JSON."""
     past = _past()
-    if not isinstance(past.state, Machine):
-        raise CommandFailed(f"{past.state.name} takes bytes, and has no queries by name: use `python`")
-    method = method_named(type(past.state), query.rpartition(".")[2])
+    if not issubclass(machine := past.machine_class, Machine):
+        raise CommandFailed(f"{machine.name} takes bytes, and has no queries by name: use `python`")
+    method = method_named(machine, query.rpartition(".")[2])
     if not is_query(method):
         raise CommandFailed(f"{method.call.where} is a command, but archived state is read-only")
     values = decode_arguments(method, arguments.encode(errors="surrogateescape"))

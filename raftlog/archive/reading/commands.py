@@ -50,14 +50,14 @@ class CommandFilter(msgspec.Struct, frozen=True, kw_only=True):
     text: str = ""
     """Text that the command's arguments must contain, ignoring case."""
     internal: bool = False
-    """Whether to include the commands that keep sessions alive."""
+    """Whether to include the commands that keep sessions alive or move replicas."""
 
     def matches(self, command: Command) -> bool:
         """Return whether a command meets all criteria."""
-        if (command.machine == SESSIONS and not self.internal) or self.session not in (
-            None,
-            command.client_id,
-        ):
+        is_internal = command.machine == SESSIONS or (
+            command.machine == GROUPS and method_name_in(command.body) == "place"
+        )
+        if (is_internal and not self.internal) or self.session not in (None, command.client_id):
             return False
         if self.method and self.method.rpartition(".")[2].lower() not in method_name(command).lower().split():
             return False

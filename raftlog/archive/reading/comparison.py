@@ -76,6 +76,16 @@ class Differences(msgspec.Struct, kw_only=True):
         if len(self.changed) < MAX_LISTED:
             self.changed.append(changed)
 
+    def include(self, shard: "Differences") -> None:
+        """Add the differences of one shard to those of its state machine."""
+        self.commands += shard.commands
+        self.count += shard.count
+        self.unapproved += shard.unapproved
+        self.changed = sorted(self.changed + shard.changed, key=lambda change: change.command.time)[
+            :MAX_LISTED
+        ]
+        self.parts = sorted({*self.parts, *shard.parts})
+
 
 class EntryOutcome(msgspec.Struct, frozen=True, array_like=True):
     """The results and emitted events of the commands in one entry."""

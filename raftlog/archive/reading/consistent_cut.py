@@ -28,7 +28,8 @@ MAX_LATEST_REWIND: Micros = 2_000_000
 class ConsistentCut:
     """Mutually consistent states of all state machines at one moment.
 
-    The states stay open from `open` until `close`. The methods raise ArchiveError.
+    The states stay open from `open` until `close`. But the shards of a state machine may not fit into one host's
+    memory together, so shards that no check reads are only located. The methods raise ArchiveError.
     """
 
     def __init__(
@@ -36,12 +37,14 @@ class ConsistentCut:
     ) -> None:
         self._history = history
         self._moment = moment
-        self._open_at = open_at
+        self.open_at = open_at
         self._anchor = None if moment.command is None else history.choose(moment).group
         """The group whose command defines the moment, or None if the moment is a time."""
         self._fixed = {self._anchor}
         """The groups that must not be moved back."""
         self.pasts: dict[GroupId, Past[Any]] = {}
+        self.unopened: dict[GroupId, tuple[MachineHistory, Position]] = {}
+        """The shards that are part of the cut, and not in `pasts`."""
         self.empty: list[ListedGroup] = []
         """The cluster's state machines that are not in the archive, and therefore start empty."""
 
@@ -61,15 +64,11 @@ class ConsistentCut:
         unresolved: set[tuple[str, str]] = set()
         while (
             pair := next(
-                (
-                    candidate
-                    for candidate in _inconsistent_pairs(self._by_name)
-                    if candidate not in unresolved
-                ),
+                (candidate for candidate in self._inconsistent_pairs() if candidate not in unresolved),
                 None,
             )
         ) is not None:
-            ahead, behind = (self._by_name[name] for name in pair)
+            ahead, behind = (_States(self)[name] for name in pair)
             if ahead.history.group in self._fixed:
                 is_resolved = self._advance(behind, pair)
             else:
@@ -86,6 +85,12 @@ class ConsistentCut:
                 f"by the first state machine's clock, the state machine of {self._moment} did not exist: "
                 "name a time"
             )
+
+    def state_of(self, group: GroupId) -> Past[Any]:
+        """Return a group's state, which then stays open."""
+        if group in self.unopened:
+            self.pasts[group] = self.open_at(*self.unopened.pop(group)).__enter__()
+        return self.pasts[group]
 
     def replay(self, past: Past[Any], run: Callable[[Past[Any]], T]) -> T:
         """Replace the state of one state machine by `past`, which is opened and then advanced by `run`.
@@ -124,7 +129,12 @@ class ConsistentCut:
                     "lack later writes before its removal"
                 )
             moment = LATEST
-        self.pasts[machine.group] = self._open_at(machine, machine.locate(moment)).__enter__()
+        position = machine.locate(moment)
+        past = self.open_at(machine, position)
+        if machine.is_shard and machine.group != self._anchor and not _has_hooks(past.machine_class):
+            self.unopened[machine.group] = machine, position
+        else:
+            self.pasts[machine.group] = past.__enter__()
 
     def _check_changed_list(self, before: GroupList, after: GroupList) -> None:
         """Reject a replay that gives a group id to another state machine, and warn of any that it never adds.
@@ -149,14 +159,19 @@ class ConsistentCut:
         listed = self.pasts[META_GROUP].applier.group_list
         for group in [group for group in self.pasts if group != META_GROUP and listed.find(group) is None]:
             self.pasts.pop(group).close()
-        self.empty = []
-        for listed_group in (group for group in listed.groups if group.id not in self.pasts):
+        self.unopened = {group: shard for group, shard in self.unopened.items() if listed.find(group)}
+        self.empty, known = [], {*self.pasts, *self.unopened}
+        for listed_group in (group for group in listed.groups if group.id not in known):
             machine = self._history.machines.get(listed_group.id)
             is_new = machine is None or not (machine.catalog.snapshots or machine.catalog.mark.snapshot)
             is_left_out = machine is not None and machine.is_left_out_at(self._moment)
             if machine is not None and machine.catalog.snapshots and not is_left_out:
                 self._open(machine)
             elif is_left_out or (is_new and self._moment == LATEST):
+                if listed_group.shards and not is_left_out:
+                    self._history.warn_once(
+                        f"{listed_group.machine_name} is incomplete: shards that have no archived snapshot begin empty"
+                    )
                 self.empty.append(listed_group)
             elif is_new and self._latest_list.was_removed(listed_group.id):
                 self._history.warn_once(
@@ -172,7 +187,7 @@ class ConsistentCut:
     @cached_property
     def _latest_list(self) -> GroupList:
         first = self._history.machines[META_GROUP]
-        with self._open_at(first, first.locate(LATEST)) as past:
+        with self.open_at(first, first.locate(LATEST)) as past:
             return past.applier.group_list
 
     @property
@@ -184,9 +199,9 @@ class ConsistentCut:
         machine, end = ahead.history, ahead.position
 
         def is_ahead(past: Past[Any]) -> bool:
-            return pair in _inconsistent_pairs(self._by_name | {pair[0]: past})
+            return pair in self._inconsistent_pairs(past)
 
-        change = Bisection(machine, partial(self._open_at, machine), is_ahead).find_change(
+        change = Bisection(machine, partial(self.open_at, machine), is_ahead).find_change(
             machine.earliest_before(end), end
         )
         if change is None:
@@ -197,7 +212,7 @@ class ConsistentCut:
         ):
             return False
         self.pasts.pop(machine.group).close()
-        self.pasts[machine.group] = self._open_at(machine, change).__enter__()
+        self.pasts[machine.group] = self.open_at(machine, change).__enter__()
         return True
 
     def _advance(self, behind: Past[Any], pair: tuple[str, str]) -> bool:
@@ -209,14 +224,37 @@ class ConsistentCut:
             return False
         self._fixed.add(group)
         last = behind.history.catalog.last_contiguous(behind.position.index - 1)
-        while pair in _inconsistent_pairs(self._by_name):
+        while pair in self._inconsistent_pairs():
             if behind.position.index > last:
                 return False
             behind.go_to(Position(behind.position.index + 1))
         return True
 
+    def _inconsistent_pairs(self, *replacements: Past[Any]) -> Iterator[tuple[str, str]]:
+        opened = self._by_name | {past.history.name: past for past in replacements}
+        for name, past in opened.items():
+            if check := getattr(type(past.state), "consistency_check", ""):
+                yield from pkgutil.resolve_name(check)(name, _States(self, *replacements))
 
-def _inconsistent_pairs(pasts: Mapping[str, Past[Any]]) -> Iterator[tuple[str, str]]:
-    for name, past in pasts.items():
-        if check := getattr(type(past.state), "consistency_check", ""):
-            yield from pkgutil.resolve_name(check)(name, pasts)
+
+class _States(Mapping[str, Past[Any]]):
+    """The states of a cut by name, with optional replacements. A shard is opened when it is first read."""
+
+    def __init__(self, cut: ConsistentCut, *replacements: Past[Any]) -> None:
+        self._cut = cut
+        self._replacements = {past.history.name: past for past in replacements}
+        self._groups = {past.history.name: group for group, past in cut.pasts.items()}
+        self._groups |= {history.name: group for group, (history, _) in cut.unopened.items()}
+
+    def __getitem__(self, name: str) -> Past[Any]:
+        return self._replacements.get(name) or self._cut.state_of(self._groups[name])
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._groups)
+
+    def __len__(self) -> int:
+        return len(self._groups)
+
+
+def _has_hooks(machine: type) -> bool:
+    return any(getattr(machine, hook, "") for hook in ("consistency_check", "after_undo"))

@@ -1,8 +1,9 @@
 """`History` and `MachineHistory`: find an archive's state machines, map moments to log positions, and read entries."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
+from itertools import groupby
 
 from msgspec.structs import replace
 
@@ -22,6 +23,7 @@ from raftlog.archive.files.format import (
 )
 from raftlog.archive.moments import CommandRef, Moment, time_text
 from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
+from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine
 from raftlog.machine.event import Position
@@ -47,6 +49,7 @@ class History:
         self._on_note = on_note
         self.on_progress = on_progress
         self._noted: set[str] = set()
+        self._times: dict[Moment, Moment] = {}
         number = None
         try:
             number, self.mark = files.newest_mark()
@@ -80,6 +83,19 @@ class History:
                 machine.catalog = GroupCatalog.load(
                     files, machine.group, machine.catalog.mark, self.mark.damaged
                 )
+        self._add_missing_shards()
+
+    def _add_missing_shards(self) -> None:
+        """Add an empty history for each shard that no file names, so that the other shards are not taken for all."""
+        complete: set[GroupId] = set()
+        for machine in list(self.machines.values()):
+            if machine.is_shard and machine.first_group not in complete and machine.shards:
+                complete.add(machine.first_group)
+                for shard in range(machine.shards):
+                    group = GroupId(machine.first_group + shard)
+                    empty = MachineHistory(self, GroupCatalog(group, GroupMark(), []))
+                    self.machines.setdefault(group, empty).name = shard_name(machine.machine_name, shard)
+        self.machines = dict(sorted(self.machines.items()))
 
     def warn_once(self, text: str) -> None:
         """Report a warning, unless the same warning was reported before."""
@@ -88,25 +104,58 @@ class History:
             self._on_note(text)
 
     def at(self, moment: Moment) -> list["MachineHistory"]:
-        """Return one state machine per name.
+        """Return one state machine per name, with all its shards.
 
         For a name that was reused, return the state machine that had the name at the moment, or else the last one.
         """
-        by_name: dict[str, MachineHistory] = {}
-        for machine in self.machines.values():
-            earlier = by_name.get(machine.name)
-            if earlier is None or moment.time is None or moment.time > earlier.catalog.mark.complete_until:
-                by_name[machine.name] = machine
-        return list(by_name.values())
+        return [shard for shards in self._shards_by_name(moment).values() for shard in shards]
+
+    def _shards_by_name(self, moment: Moment) -> dict[str, list["MachineHistory"]]:
+        by_name: dict[str, list[MachineHistory]] = {}
+        for _, members in groupby(self.machines.values(), key=lambda machine: machine.first_group):
+            shards = list(members)
+            earlier = by_name.get(shards[0].machine_name, ())
+            if moment.time is None or all(
+                moment.time > shard.catalog.mark.complete_until for shard in earlier
+            ):
+                by_name[shards[0].machine_name] = shards
+        return by_name
 
     def choose(self, moment: Moment, name: str = "", kind: str = "") -> "MachineHistory":
-        """Select a state machine by name, by class name (`kind`), or by the moment's command.
+        """Select one log like `choose_shards`, and reject a name that stands for several shards."""
+        if len(shards := self.choose_shards(moment, name, kind)) > 1:
+            raise NotArchived(name_one_shard(shards, "each has its own log"))
+        return shards[0]
 
-        Without any of these, the archive must have exactly one state machine.
+    def choose_name(self, moment: Moment, name: str = "", kind: str = "") -> str:
+        """Return the name of the state machine that `choose_shards` selects, or of the shard if `name` is a shard."""
+        first = self.choose_shards(moment, name, kind)[0]
+        return first.machine_name if name == without_shard(name) else first.name
+
+    def choose_shards(self, moment: Moment, name: str = "", kind: str = "") -> list["MachineHistory"]:
+        """Select a state machine by name, by class name (`kind`), or by the moment's command, and return its shards.
+
+        Without any of these, the archive must have exactly one state machine. The list has one element for a name
+        such as `carts.3`, and for a state machine that is not sharded.
         """
-        machines = self.at(moment)
         if not (name or kind) and moment.command is not None:
             name = moment.command.machine
+        by_name = self._shards_by_name(moment)
+        # Only a shard with a snapshot knows the class.
+        machines = [
+            max(shards, key=lambda shard: bool(shard.catalog.snapshots)) for shards in by_name.values()
+        ]
+        shards = by_name[self._choose_among(machines, moment, without_shard(name), kind).machine_name]
+        if name == without_shard(name):
+            return shards
+        if named := [shard for shard in shards if shard.name == name.strip().lower()]:
+            return named
+        known = " to ".join(dict.fromkeys((shards[0].name, shards[-1].name)))
+        raise NotArchived(f"the archive has no shard {name!r}; it has {known}")
+
+    def _choose_among(
+        self, machines: list["MachineHistory"], moment: Moment, name: str, kind: str
+    ) -> "MachineHistory":
         # Prefer the state machines of the requested class that still existed at the moment.
         if not name:
             if not (machines := [machine for machine in machines if machine.catalog.snapshots]):
@@ -117,9 +166,8 @@ class History:
             machines = [machine for machine in machines if not machine.has_ended_by(moment)] or machines
         if not (name or kind):
             if len(machines) > 1:
-                raise NotArchived(
-                    f"name a state machine: the archive has {', '.join(machine.name for machine in machines)}"
-                )
+                names = ", ".join(machine.machine_name for machine in machines)
+                raise NotArchived(f"name a state machine: the archive has {names}")
             return machines[0]
         directory = MachineDirectory(tuple(machine.served for machine in machines), changes=1)
         try:
@@ -136,11 +184,25 @@ class History:
         """Convert a moment that refers to a command into a time, which also applies to other state machines."""
         if moment.command is None:
             return moment
-        return Moment(self.choose(moment).entry(moment.command.entry).log_time - (not moment.after))
+        if moment not in self._times:  # every shard asks
+            time = self.choose(moment).entry(moment.command.entry).log_time
+            self._times[moment] = Moment(time - (not moment.after))
+        return self._times[moment]
+
+
+def name_one_shard(shards: Sequence["MachineHistory"], reason: str) -> str:
+    """Return the error message for a request that needs a single shard."""
+    return (
+        f"{shards[0].machine_name} has {len(shards):,} shards, and {reason}: "
+        f"name one of {shards[0].name} to {shards[-1].name}"
+    )
 
 
 class MachineHistory:
-    """The archived snapshots and entries of one state machine. A `Position` means the state just before its command."""
+    """The archived snapshots and entries of one state machine or shard.
+
+    A `Position` means the state just before its command.
+    """
 
     def __init__(self, archive: History, catalog: GroupCatalog) -> None:
         self.archive = archive
@@ -154,11 +216,36 @@ class MachineHistory:
         return self.catalog.mark.name or (self._newest.name if self._newest else f"group-{self.group}")
 
     @property
+    def machine_name(self) -> str:
+        """The state machine's name, without the number of the shard."""
+        return without_shard(self.name)
+
+    @property
+    def is_shard(self) -> bool:
+        return self.name != self.machine_name
+
+    @property
+    def shard(self) -> int:
+        return int(self.name.partition(".")[2] or 0)
+
+    @property
+    def shards(self) -> int:
+        """The number of shards of the state machine; 0 if it is not sharded, or this shard has no snapshot."""
+        return 0 if self._newest is None else self._newest.shards
+
+    @property
+    def first_group(self) -> GroupId:
+        """The group of the state machine's first shard."""
+        return GroupId(self.group - self.shard)
+
+    @property
     def served(self) -> ServedMachine:
-        """The state machine as an entry of a `MachineDirectory`."""
+        """The whole state machine as an entry of a `MachineDirectory`."""
         classes = ("?",) if self._newest is None else self._newest.classes
-        is_default = self.name == default_name(classes[0])
-        return ServedMachine(group=self.group, name=self.name, classes=classes, has_default_name=is_default)
+        is_default = self.machine_name == default_name(classes[0])
+        return ServedMachine(
+            group=self.group, name=self.machine_name, classes=classes, has_default_name=is_default
+        )
 
     @cached_property
     def _newest(self) -> SnapshotInfo | None:
@@ -180,7 +267,7 @@ class MachineHistory:
         """
         time = self.archive.as_time(moment).time or FOREVER
         if any(
-            forgotten.machine == self.name and forgotten.start <= time and forgotten.end == FOREVER
+            forgotten.leaves_out(self.name) and forgotten.start <= time
             for forgotten in self.archive.forgotten
         ):
             return True
@@ -235,6 +322,12 @@ class MachineHistory:
                 f"{self.name} is left out of the archive: its latest moment is {time_text(spans[-1].end)}"
             )
         return Position(spans[-1].last + 1)
+
+    def time_at(self, position: Position) -> Micros:
+        """Return the log time of the state at a position, without a replay."""
+        index = position.index - (not position.ordinal)
+        nearest = self.base_snapshots(position)[0]
+        return nearest.time if nearest.last == index else self.entry(index).log_time
 
     def earliest_before(self, position: Position) -> Position:
         """Return the earliest position from which the archived entries lead to `position` without a gap."""

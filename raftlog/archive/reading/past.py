@@ -3,6 +3,7 @@
 import gc
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from types import TracebackType
@@ -25,6 +26,7 @@ from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.machine.sharding import why_wrong_shard
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater, ApplyStopped, StateMachine
 from raftlog.storage.snapshots import Manifest
 
@@ -146,6 +148,17 @@ class Past(Generic[M]):
         return cast(M, self.applier.machine)
 
     @property
+    def machine_class(self) -> type[StateMachine]:
+        """The class whose queries `read` accepts. Before the `with` block, the class that will replay the entries."""
+        if "applier" in vars(self):
+            return type(self.state)
+        *nearer, first = self.history.base_snapshots(self._start)
+        for snapshot in nearer:
+            with suppress(ArchiveDamaged):
+                return self._find_class(self.history.info(snapshot))
+        return self._find_class(self.history.info(first))
+
+    @property
     def position(self) -> Position:
         """The position of the next command to apply."""
         return self.applier.position
@@ -178,6 +191,10 @@ class Past(Generic[M]):
 
     def read(self, body: bytes) -> Result:
         """Run an encoded query against the past state, and return the encoded result."""
+        if (shards := self.info.shards) and (
+            problem := why_wrong_shard(self.machine_class, body, self.history.shard, shards)
+        ):
+            raise CallFailed("the query", Refusal(problem))
         try:
             return self.applier.query(body)
         except AnswerBeside as deferred:

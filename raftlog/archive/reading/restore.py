@@ -46,20 +46,29 @@ def write_cut(
         past.cut_short()
     states = {group: _State(past.applier, past.membership) for group, past in cut.pasts.items()}
     states |= {listed.id: _initial_state(listed, classes) for listed in cut.empty}
-    time = max(state.applier.log_time for state in states.values())
+    times = [history.time_at(position) for history, position in cut.unopened.values()]
+    time = max(times + [state.applier.log_time for state in states.values()])
     cluster = ClusterId(cut.pasts[META_GROUP].cluster)
-    header = Header(cluster=cluster, taken_at=time, release=__version__, groups=tuple(sorted(states)))
+    header = Header(
+        cluster=cluster, taken_at=time, release=__version__, groups=tuple(sorted({*states, *cut.unopened}))
+    )
     # Writing is async, and the caller's thread may already run an event loop, so use another thread.
     with BackupWriter(file, header, replace=replace) as writer, ThreadPoolExecutor(1) as executor:
         for group in header.groups:
-            executor.submit(asyncio.run, _write(writer, states[group], time)).result()
+            if group in states:
+                executor.submit(asyncio.run, _write(writer, states[group], time)).result()
+                continue
+            with cut.open_at(*cut.unopened[group]) as past:
+                executor.submit(
+                    asyncio.run, _write(writer, _State(past.applier, past.membership), time)
+                ).result()
         writer.commit()
 
 
 def _initial_state(listed: ListedGroup, classes: Sequence[type[StateMachine]]) -> _State:
     named = [candidate for candidate in classes if candidate.name == listed.machine]
     try:
-        machine_class = load_listed_machine(listed, dict(zip([listed.name], named, strict=False)))
+        machine_class = load_listed_machine(listed, dict(zip([listed.machine_name], named, strict=False)))
     except BadMachine as error:
         raise ReplayFailed(f"{listed.name} begins empty, but its class cannot be loaded: {error}") from error
     return _State(

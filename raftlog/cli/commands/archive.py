@@ -34,6 +34,7 @@ from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, from_environment, json_option, node_arguments, tls_options
 from raftlog.cli.parameters import FILE, GroupWithDefault, Seconds
 from raftlog.cli.terminal import print_note
+from raftlog.core.group_list import without_shard
 from raftlog.core.ids import ClusterId, Micros
 from raftlog.util.clock import SystemClock
 from raftlog.util.fsync import sync_file
@@ -169,7 +170,8 @@ def follow_command(
     end = min(group.complete_until for group in present)
     until, forgotten = time_text(end), ArchiveFiles.open(store, keys).forgotten()
     suspension = describe_suspension(forgotten, [group.name for group in present], end)
-    left_out = [group.name for group in mark.groups.values() if group.left_out and not group.ended]
+    excluded = (group.name for group in mark.groups.values() if group.left_out and not group.ended)
+    left_out = list(dict.fromkeys(map(without_shard, excluded)))
     summary = (
         f"is not complete: {suspension}" if suspension else f"has all that was acknowledged before {until}"
     )
@@ -296,7 +298,7 @@ def verify_command(invocation: Invocation, place: str, key: Path | None) -> None
     help="End of the range, which may be in the future. A date means the start of that day, "
     "unless --from is on the same day. Required without --machine.  [default with --machine: forever]",
 )
-@click.option("--machine", default="", metavar="NAME", help="Only this state machine.")
+@click.option("--machine", default="", metavar="NAME", help="Only this state machine or shard.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @dry_run_option
 @json_option
@@ -329,12 +331,17 @@ def forget_command(
     first, last = _range_to_forget(start, until, now)
     with open_archive(place) as (archive, _):
         history = archive.history
-        chosen = history.choose(LATEST, machine) if machine else None
+        chosen = history.choose_shards(LATEST, machine)[0] if machine else None
+        name = machine and history.choose_name(LATEST, machine)
+        if chosen is not None and name != chosen.machine_name and until is None:
+            raise CommandFailed(
+                f"a restore of {chosen.machine_name} needs all its shards: give --until, or name the state machine"
+            )
         if chosen is not None and chosen.group == 0 and until is None:
             raise CommandFailed(
                 f"every restore needs {chosen.name}, whose log lists the other state machines: give --until"
             )
-        forgotten = ForgottenRange(first, last, "" if chosen is None else chosen.name)
+        forgotten = ForgottenRange(first, last, name)
         machines = {
             archived.group: (archived.name, archived.catalog.mark) for archived in history.machines.values()
         }

@@ -7,6 +7,7 @@ import click
 
 from raftlog.archive import Past
 from raftlog.archive.moments import Moment
+from raftlog.archive.reading.sharded_past import ShardedPast
 from raftlog.cli.archive_options import MOMENT, open_archive, place_option, reading_options
 from raftlog.cli.invocation import Invocation, json_option, machine_option
 from raftlog.cli.past_queries import QUERIES_HELP, run_query
@@ -34,9 +35,11 @@ def command(
     with open_archive(place, **options) as (archive, bar), ExitStack() as stack:
 
         def find_past(kind: str) -> Past[Any]:
-            name = archive.history.choose(moment, invocation.machine, kind).name
+            name = archive.history.choose_name(moment, invocation.machine, kind)
             past = stack.enter_context(archive.at(moment, name))
             bar.hide()
+            if isinstance(past, ShardedPast):
+                past.on_rebuilt = bar.hide
             return past
 
         run_query(question, find_past, json=invocation.json)

@@ -58,7 +58,7 @@ def command() -> None:
 @click.option("--method", default="", help="Only commands of this method.")
 @click.option("--session", type=click.IntRange(0), help="Only commands of this session.")
 @click.option("--grep", "text", default="", help="Only commands whose arguments contain this text.")
-@click.option("--all", "internal", is_flag=True, help="Include session keep-alives.")
+@click.option("--all", "internal", is_flag=True, help="Include session keep-alives and moves of replicas.")
 @click.option(
     "--answers/--no-answers", default=True, help="Show results, which requires the class and a replay."
 )
@@ -151,7 +151,7 @@ def find_command(
             queried: list[str] = []
 
             def find_last(kind: str) -> Past[Any]:
-                queried.append(archive.history.choose(last_moment, invocation.machine, kind).name)
+                queried.append(archive.history.choose_name(last_moment, invocation.machine, kind))
                 return stack.enter_context(archive.at(last_moment, queried[0]))
 
             last = _query_output(question, find_last)
