@@ -93,7 +93,7 @@ async def add_machine(
     # An earlier release would ignore the two numbers, and add the state machine to all nodes.
     if (shards or replicas) and (reason := view.membership.versions.why_no_placement()):
         raise ChangeNotDone(reason)
-    await _check_on_all(members, view.membership.members, flag, on_warning)
+    await _check_on_all(members, view.membership.members, flag, shards, on_warning)
     added = await members.request_from_leader(
         lambda address: members.operator.add_machine(
             address, flag.name, flag.spec, shards=shards, replicas=replicas
@@ -163,11 +163,17 @@ async def wait_for_archives(members: Members, name: str, *, timeout: float) -> l
 
 
 async def _check_on_all(
-    members: Members, nodes: Sequence[Member], flag: MachineFlag, on_warning: Callable[[str], None]
+    members: Members,
+    nodes: Sequence[Member],
+    flag: MachineFlag,
+    shards: int,
+    on_warning: Callable[[str], None],
 ) -> None:
     """Raise ChangeNotDone unless all responding nodes have the same class and the same releases of its dependencies."""
     checks = (
-        members.operator.add_machine(node.client_address, flag.name, flag.spec, only_check=True)
+        members.operator.add_machine(
+            node.client_address, flag.name, flag.spec, only_check=True, shards=shards
+        )
         for node in nodes
     )
     checked: dict[str, AddedMachine] = {}

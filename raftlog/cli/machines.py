@@ -155,8 +155,8 @@ def _choose(directory: MachineDirectory | None, name: str, kind: str) -> str:
     if directory is None:
         raise NoSuchMachine("the cluster's release supports only one state machine: omit --machine")
     if name:
-        served = directory.named(name)
+        served = directory.groups_named(name)[0]
         if kind and kind not in served.classes:
             raise NoSuchMachine(f"the state machine {served.name} runs {served.classes[0]}, not {kind}")
-        return served.name
-    return directory.of_class(kind).name
+        return name.strip().lower()
+    return directory.groups_of_class(kind)[0].machine_name

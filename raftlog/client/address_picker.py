@@ -3,7 +3,7 @@
 Each engine's connection and each subscription has its own `AddressPicker`.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from random import Random
 from typing import TypeGuard
@@ -21,6 +21,24 @@ _ROUNDS_BEFORE_FALLBACK = 2
 """The number of failed rounds over all members after which the client's original addresses are tried as well."""
 
 
+class KnownNodes:
+    """What the engines of one client have learned about the cluster's nodes."""
+
+    def __init__(self, time: Callable[[], float], avoid: float) -> None:
+        self._time = time
+        self._avoid = avoid
+        self._silent_until: dict[str, float] = {}
+        self.members: Sequence[str] = ()
+        """The addresses that a node reported last."""
+
+    def record_silence(self, address: str) -> None:
+        self._silent_until[address] = self._time() + self._avoid
+
+    def is_silent(self, address: str) -> bool:
+        """Return whether an engine has recently waited for this node in vain."""
+        return address in self._silent_until and self._silent_until[address] > self._time()
+
+
 class AddressPicker:
     """Chooses the next address to dial: a leader hint if there is one, otherwise the known addresses round-robin.
 
@@ -29,7 +47,8 @@ class AddressPicker:
     that clients do not all reconnect at once.
     """
 
-    def __init__(self, configured: Sequence[str], random: Random) -> None:
+    def __init__(self, configured: Sequence[str], random: Random, nodes: KnownNodes | None = None) -> None:
+        self._nodes = nodes
         self._configured = tuple(configured)
         self._members: tuple[str, ...] = ()
         """The members' addresses, once a node has reported them. The original addresses may be outdated by then."""
@@ -53,8 +72,19 @@ class AddressPicker:
         proxy.
         """
         if reached in members:
+            if self._nodes is not None:
+                self._nodes.members = members
             configured = [address for address in self._configured if address in members]
             self._members = (*configured, *(address for address in members if address not in configured))
+
+    def record_silence(self, address: str) -> None:
+        """Record that a node has let a timeout pass."""
+        if self._nodes is not None:
+            self._nodes.record_silence(address)
+
+    def avoids(self, address: str) -> bool:
+        """Return whether a redirect to `address` would probably cost another timeout."""
+        return False
 
     def record_success(self) -> None:
         """Reset the failure count and the backoff, because the current node has served a call."""
@@ -85,12 +115,59 @@ class AddressPicker:
         pause = 0.0 if self._failures < len(known) else self._next_delay()
         # The reported members may be outdated, so fall back to the configured addresses too.
         if self._members and self._failures >= _ROUNDS_BEFORE_FALLBACK * len(known):
-            known = (*known, *(address for address in self._configured if address not in known))
+            known = tuple(
+                dict.fromkeys((*known, *self._configured, *(self._nodes.members if self._nodes else ())))
+            )
         return known[self._cursor % len(known)], pause
 
     def _next_delay(self) -> float:
         pause = _OVERLOAD_BACKOFF if self._overloaded else self._backoff.next()
         return pause * (0.5 + self._random.random())
+
+
+class ReplicaPicker(AddressPicker):
+    """Chooses the next address for a placed group: its replicas first, and then any node, which will redirect.
+
+    Silent nodes come last, so that one dead host does not cost each of many shards a timeout.
+    """
+
+    _nodes: KnownNodes
+
+    def __init__(
+        self, replicas: Sequence[str], configured: Sequence[str], random: Random, nodes: KnownNodes
+    ) -> None:
+        super().__init__(configured, random, nodes)
+        self._members = (
+            tuple(replicas) if nodes.members else ()
+        )  # without members, the client is behind a proxy
+        self._has_choice = len(replicas) > 1
+        self._tried: set[str] = set()
+        self._current = ""
+
+    def record_failure(self, *, full: bool = False) -> None:
+        if not self._failures:
+            self._tried.clear()
+        self._tried.add(self._current)
+        super().record_failure(full=full)
+
+    def set_members(self, members: Sequence[str], reached: str) -> None:
+        if reached in members:
+            self._members = self._nodes.members = tuple(members)  # nodes list the replicas first
+
+    def avoids(self, address: str) -> bool:
+        return self._has_choice and self._nodes.is_silent(address)
+
+    def next(self) -> tuple[str, float]:
+        if self._leader_hint is not None:
+            self._current = self._leader_hint
+            return super().next()
+        known = dict.fromkeys((*self._members, *self._nodes.members, *self._configured))
+        candidates = [address for address in known if not self.avoids(address)] or list(known)
+        if self._tried.issuperset(candidates):
+            self._tried.clear()
+        address = next(address for address in candidates if address not in self._tried)
+        self._current = address
+        return address, 0.0 if self._failures < len(candidates) else self._next_delay()
 
 
 def checked_target(target: object) -> tuple[str, ...] | Path:

@@ -102,6 +102,10 @@ class BlockingCalls:
         """Run a query, and return its result with the position from which to subscribe to later events."""
         return self._run(self._calls().call_with_position(query, *args, **kwargs))
 
+    def call_all_shards(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> list[R]:
+        """Run a command or query in every shard, at different instants, like `Calls.call_all_shards`."""
+        return self._run(self._calls().call_all_shards(method, *args, **kwargs))
+
     def outcome(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> Outcome[R]:
         """Run a command or query, and return `Ok(result)` or the error as a value instead of raising."""
         return outcome_of(method, self._result_of(method, encode_call(method, *args, **kwargs)))
@@ -265,6 +269,10 @@ class BlockingClient(BlockingCalls):
                 print(change)
         """
         return BlockingStream(_BoundRun(self._threads), make(self._client))
+
+    def shards(self, machine: type[Machine]) -> list[Self]:
+        """Return a view of this client for each shard of a state machine, like `Client.shards`."""
+        return [self.machine(shard._name) for shard in self._run(self._client.shards(machine))]
 
     def pipeline(self) -> "BlockingPipeline":
         """Create a pipeline, whose commands are applied in call order. Enter the pipeline with `with`."""

@@ -23,11 +23,14 @@ from raftlog.client.options import ClientLimits
 from raftlog.client.pipeline import Pipeline
 from raftlog.client.router import Router
 from raftlog.client.subscription import E, Subscription
+from raftlog.core.group_list import shard_name
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.machine.calls import call_error
+from raftlog.machine.directory import ServedMachine
 from raftlog.machine.event import BEGINNING, Event, Now, Position
 from raftlog.machine.result import Result
 from raftlog.machine.sessions import LONGEST_TTL, SHORTEST_TTL
+from raftlog.machine.typed_machine import Machine
 from raftlog.transport.address import check_ports
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import Routing
@@ -203,6 +206,24 @@ class Client(Calls):
                 if self._own_dialer is not None:
                     await self._own_dialer.close()
 
+    async def shards(self, machine: type[Machine]) -> list[Self]:
+        """Return a view of this client for each shard of a state machine, or only this client if there are no shards.
+
+        Raises:
+            CallFailed: the cluster has no such state machine, or cannot be reached.
+
+        Example:
+            shards = await client.shards(Carts)
+            shard_of_ada = shards[shard_of_key("ada", len(shards))]
+        """
+        router = self._root._running_router()
+        target = await router.current_target(
+            partial(router.target_of, self._name, machine.name), self._deadline
+        )
+        if isinstance(target, Result):
+            raise call_error(f"the shards of {machine.name}", target)
+        return [self.machine(shard_name(target.name, shard)) for shard in range(target.shards)] or [self]
+
     def pipeline(self) -> Pipeline:
         """Create a pipeline, whose commands are applied in call order. Close the pipeline before the client.
 
@@ -227,6 +248,8 @@ class Client(Calls):
         until: Awaitable[object] | None = None,
     ) -> Subscription[E]:
         """Subscribe to the events of the given classes (`raftlog docs events`).
+
+        The events of a sharded state machine are merged, and are in order only within each shard.
 
         Args:
             start: a position from an earlier subscription or from `call_with_position`; by default the very first
@@ -260,10 +283,20 @@ class Client(Calls):
             find_end=partial(self._end_of_events, router),
             until=until,
             tasks=router.tasks,
+            find_shards=partial(self._emitting_shards, router),
         )
         subscription.closed = root._is_closing  # a closing client would never close it
         self._subscriptions[next(self._subscription_ids)] = subscription
         return subscription
+
+    async def _emitting_shards(self, router: Router, kinds: Sequence[str]) -> list[ServedMachine]:
+        """Return the shards that a subscription must merge, or nothing if they cannot be found now."""
+        target = await router.current_target(
+            partial(router.emitting_target, self._name, kinds), self._deadline
+        )
+        if isinstance(target, Result) or not target.shards or router.directory is None:
+            return []
+        return router.directory.groups_named(target.name)
 
     async def _end_of_events(
         self, router: Router, kinds: Sequence[str]
@@ -327,7 +360,7 @@ class Client(Calls):
     ) -> OrderedEngine:
         assert self._dialer is not None, "a client that was entered has a dialer"
         random = Random(self._random.getrandbits(64))
-        return OrderedEngine(self._addresses, self._dialer, random, options, on_directory)
+        return self._running_router().new_engine(OrderedEngine, options, self._dialer, random, on_directory)
 
     def _default_dialer(self) -> Dialer:
         if self._tls is not None:

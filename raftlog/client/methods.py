@@ -17,6 +17,8 @@ from raftlog.client.outcome import Ok, Outcome
 from raftlog.client.router import Router, Routes
 from raftlog.machine.calls import (
     CallError,
+    CallFailed,
+    CallUnknown,
     decode_result,
     encode_call,
     is_query,
@@ -26,9 +28,10 @@ from raftlog.machine.calls import (
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.method import Call, Method
-from raftlog.machine.result import Kind, Result
+from raftlog.machine.result import Kind, Refusal, Result, refusal
+from raftlog.machine.sharding import merge_results
 from raftlog.machine.typed_machine import Machine, machine_methods
-from raftlog.transport.client.consistency import Level
+from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import MISROUTED
 
 P = ParamSpec("P")
@@ -40,6 +43,9 @@ CALLS_PER_CHUNK = 4_096
 
 USER_MACHINE = 1
 _OK = Kind.OK
+_INDEX_OF_ONE_SHARD = refusal(
+    Kind.FAILED, "a log index belongs to one shard: ask all shards at another level, such as own-writes"
+)
 
 
 class Calls:
@@ -150,7 +156,7 @@ class Calls:
         except AttributeError:
             raise not_a_method_error(method) from None
         body, level = spec.encode(*args, **kwargs), self._query_level() if spec.is_query else COMMAND
-        if self._key or (engine := self._routes().engine(self._name, spec.owner)) is None:
+        if self._key or (engine := self._routes().engine(self._name, spec, body)) is None:
             return decode_result(method, await self._run(body, level, spec))
         call, answer = engine.queue_call(body, level, self._deadline, self._machine, spec.version, spec)
         try:
@@ -190,12 +196,53 @@ class Calls:
             raise TypeError(f"{query.name} is a command: only a query's result has a position")
         result, position, expires_at = MISROUTED, BEGINNING, _now() + self._deadline
         while result is MISROUTED:
-            if isinstance(engine := await self._engine_for(query.call, expires_at), Result):
-                return decode_result(query, engine), position
-            result, position = await engine.query_with_position(
-                body, self._query_level(), expires_at - _now(), self._machine, version_of(query)
-            )
+            if isinstance(found := await self._find_engines(query.call, body, expires_at), Result):
+                return decode_result(query, found), position
+            read = body, self._query_level(), expires_at - _now(), self._machine, version_of(query)
+            if isinstance(found, list):
+                answers = await asyncio.gather(*(engine.query_with_position(*read) for engine in found))
+                result = merge_results(query.call, body, [result for result, _ in answers])
+                position = Position.of_shards([position for _, position in answers])
+            else:
+                result, position = await found.query_with_position(*read)
         return decode_result(query, result), position
+
+    async def call_all_shards(
+        self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> list[R]:
+        """Run a command or query in every shard, concurrently, and return the results in the order of the shards.
+
+        The shards run the call at different instants. The list has a single result if the state machine is not
+        sharded, or if the call has a shard key. The errors are those of `call`. A command that fails in some
+        shards, and may have taken effect in others, raises `CallUnknown`.
+
+        Example:
+            carts = sum(await client.call_all_shards(Carts.count))
+        """
+        body, level = (
+            encode_call(method, *args, **kwargs),
+            self._query_level() if is_query(method) else COMMAND,
+        )
+        results, expires_at = [MISROUTED], _now() + self._deadline
+        while MISROUTED in results:
+            if isinstance(
+                found := await self._find_engines(method.call, body, expires_at, all_shards=True), Result
+            ):
+                return [decode_result(method, found)]
+            engines = found if isinstance(found, list) else [found]
+            results = await asyncio.gather(
+                *(self._send(one, body, level, method.call, expires_at) for one in engines)
+            )
+        outcomes = [outcome_of(method, result) for result in results]
+        errors = {shard: error for shard, error in enumerate(outcomes) if not isinstance(error, Ok)}
+        if not errors:
+            return [outcome.value for outcome in outcomes if isinstance(outcome, Ok)]
+        shard, error = next(iter(errors.items()))
+        changed_nothing = all(isinstance(outcome, CallFailed | MachineError) for outcome in outcomes)
+        if level is not COMMAND or len(outcomes) == 1 or changed_nothing:
+            raise error
+        reason = f"only {len(outcomes) - len(errors)} of {len(outcomes)} shards confirmed the command"
+        raise CallUnknown(method.call.where, Refusal(f"{reason}; shard {shard}: {error}")) from error
 
     async def outcome(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> Outcome[R]:
         """Run a command or query, and return `Ok(result)` or the error as a value instead of raising.
@@ -274,7 +321,7 @@ class Calls:
         level = self._query_level() if method.is_query else COMMAND
         routes, expires_at = self._routes(), None
         if isinstance(routes, Router) and self._machine == USER_MACHINE and not self._key:
-            route = partial(routes.engine, self._name, method.owner)
+            route = partial(routes.engine, self._name, method, body)
             if (engine := route()) and (attempts := routes.blocking_attempts.get(engine)):
                 expires_at = engine.time + self._deadline
                 call = PendingCall(
@@ -292,10 +339,34 @@ class Calls:
                     return result
         return run_on_loop(self._run(body, level, method, expires_at))
 
-    async def _engine_for(self, method: Call | None, expires_at: float) -> Engine | Result:
-        """Return the engine of the group that serves `method`, or a failed result if no group is found in time."""
-        routes, owner = self._routes(), method.owner if method and self._machine == USER_MACHINE else ""
-        return routes.engine(self._name, owner) or await routes.find(self._name, owner, expires_at - _now())
+    async def _find_engines(
+        self, method: Call | None, body: bytes, expires_at: float, *, all_shards: bool = False
+    ) -> Engine | list[Engine] | Result:
+        """Return the engine for a call, the engines of all shards, or a failed result if no group is found in time."""
+        routes, method = self._routes(), method if self._machine == USER_MACHINE else None
+        found = routes.engine(self._name, method, body) or await routes.find(
+            self._name,
+            method,
+            body,
+            expires_at - _now(),
+            all_shards=all_shards or bool(method and method.merge),
+        )
+        if (
+            isinstance(found, list)
+            and method
+            and method.is_query
+            and self._level.promise is LevelKind.AT_LEAST
+        ):
+            return _INDEX_OF_ONE_SHARD if self._level.bound else found
+        return found
+
+    def _send(
+        self, engine: Engine, body: bytes, level: Level | None, method: Call | None, expires_at: float
+    ) -> Awaitable[Result]:
+        version, timeout = self._version if method is None else method.version, expires_at - _now()
+        if self._key and level is COMMAND:
+            return engine.run_with_key(self._key, body, timeout, self._machine, version, method)
+        return engine.run_call(body, level, timeout, self._machine, version, method)
 
     async def _run(
         self, body: bytes, level: Level | None, method: Call | None, expires_at: float | None = None
@@ -303,14 +374,16 @@ class Calls:
         """Route one encoded call and return its result. Route the call again whenever it reaches the wrong group."""
         result, expires_at = MISROUTED, expires_at or _now() + self._deadline
         while result is MISROUTED:
-            if isinstance(engine := await self._engine_for(method, expires_at), Result):
-                return engine
-            version = self._version if method is None else method.version
-            timeout = expires_at - _now()
-            if self._key and level is COMMAND:
-                result = await engine.run_with_key(self._key, body, timeout, self._machine, version, method)
+            if isinstance(found := await self._find_engines(method, body, expires_at), Result):
+                return found
+            if isinstance(found, list):
+                assert method is not None, "only a method can merge results"
+                results = await asyncio.gather(
+                    *(self._send(one, body, level, method, expires_at) for one in found)
+                )
+                result = merge_results(method, body, results)
             else:
-                result = await engine.run_call(body, level, timeout, self._machine, version, method)
+                result = await self._send(found, body, level, method, expires_at)
         return result
 
     async def _run_bulk(
@@ -318,18 +391,53 @@ class Calls:
     ) -> list[Result]:
         """Route a batch of encoded calls and return their results. Route the misrouted calls again."""
         expires_at = expires_at or _now() + self._deadline
-        if isinstance(engine := await self._engine_for(method, expires_at), Result):
-            return [engine] * len(bodies)
-        bulk = engine.queue_bulk(bodies, level, expires_at, self._machine, method)
-        try:
-            results = await bulk.answer
-        except asyncio.CancelledError:
-            engine.abandon(bulk)
-            raise
+        found = await self._find_engines(method, bodies[0], expires_at)
+        if isinstance(found, list) or self._routes().is_sharded(self._name, method):
+            results = await self._run_in_shards(bodies, level, method, expires_at)
+        elif isinstance(found, Result):
+            return [found] * len(bodies)
+        else:
+            bulk = found.queue_bulk(bodies, level, expires_at, self._machine, method)
+            try:
+                results = await bulk.answer
+            except asyncio.CancelledError:
+                found.abandon(bulk)
+                raise
         if misrouted := [index for index, result in enumerate(results) if result is MISROUTED]:
             retried = await self._run_bulk([bodies[index] for index in misrouted], level, method, expires_at)
             for position, result in zip(misrouted, retried, strict=True):
                 results[position] = result
+        return results
+
+    async def _run_in_shards(
+        self, bodies: Sequence[bytes], level: Level | None, method: Call, expires_at: float
+    ) -> list[Result]:
+        """Send one batch to each shard, and return the results in the order of `bodies`."""
+        results, batches, routes = [MISROUTED] * len(bodies), dict[Engine, list[int]](), self._routes()
+        for position, body in enumerate(bodies):
+            found = routes.engine(self._name, method, body) or await self._find_engines(
+                method, body, expires_at
+            )
+            if isinstance(found, Engine):
+                batches.setdefault(found, []).append(position)
+            else:
+                results[position] = (
+                    found if isinstance(found, Result) else await self._run(body, level, method, expires_at)
+                )
+        pending = {
+            engine: engine.queue_bulk(
+                [bodies[at] for at in positions], level, expires_at, self._machine, method
+            )
+            for engine, positions in batches.items()
+        }
+        try:
+            for engine, positions in batches.items():
+                for position, result in zip(positions, await pending[engine].answer, strict=True):
+                    results[position] = result
+        except asyncio.CancelledError:
+            for engine, bulk in pending.items():
+                engine.abandon(bulk)
+            raise
         return results
 
 

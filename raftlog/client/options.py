@@ -33,7 +33,10 @@ class ClientLimits:
     ping_after: float = 1.0
     """Seconds of silence, with calls in flight, after which the client pings the node."""
     silence_timeout: float = 3.0
-    """Seconds of silence, with calls in flight, after which the client tries another node."""
+    """Seconds of silence, with calls in flight, after which the client tries another node.
+
+    Placed state machines use two thirds of this time, and half of `ping_after`.
+    """
     dial_timeout: float = 2.0
     """Seconds allowed for connecting to one address."""
     refusal_timeout: float = 0.5

@@ -11,10 +11,12 @@ from typing import Self, TypeAlias
 
 from raftlog.client.engine import Engine, EngineOptions, OrderedEngine
 from raftlog.client.methods import Calls
-from raftlog.client.router import Router, Routes
+from raftlog.client.router import Router, Routes, Target
 from raftlog.core.ids import GroupId
 from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.shard_key import NotShardable
 from raftlog.transport.client.consistency import Level
 
 MakeEngine: TypeAlias = Callable[[EngineOptions, Callable[[bytes], object]], OrderedEngine]
@@ -29,7 +31,7 @@ class Pipeline(Calls):
     caller is cancelled.
 
     A pipeline has its own session and link. It accepts no queries, and all its commands must go to the same state
-    machine.
+    machine, and to the same shard.
 
     Example:
         async with client.pipeline() as pipeline:
@@ -82,8 +84,12 @@ class _PipelineRoute:
         self._make_engine = make
         self._entered = self._closed = False
         self._running: tuple[OrderedEngine, asyncio.Task[None]] | None = None
-        self._targets: dict[tuple[str, str], None] = {}
-        """The (state machine name, class name) pairs that the pipeline's commands have addressed."""
+        self._targets: dict[tuple[str, Call | None], bytes] = {}
+        """The first command for each (state machine name, method) pair that the pipeline has addressed."""
+        self._sharded: tuple[Target, GroupId] | None = None
+        """The pipeline's state machine and shard, if the commands are routed by key."""
+        self._stop_reason = ""
+        """Why a command was not for the pipeline's shard. Later commands must not run without that command."""
 
     async def open(self, name: str, timeout: float) -> None:
         if self._entered:
@@ -100,13 +106,14 @@ class _PipelineRoute:
         self._router()  # raises in a forked process
         return self
 
-    def engine(self, name: str, owner: str) -> Engine | None:
-        if self._closed:
+    def engine(self, name: str, method: Call | None, body: bytes) -> Engine | None:
+        if self._closed or self._stop_reason:
             return None
-        if (name, owner) not in self._targets:
-            if isinstance(group := self._group([*self._targets, (name, owner)]), str):
+        if (name, method) not in self._targets or (self._sharded and not self._is_in_shard(method, body)):
+            if isinstance(group := self._group([*self._targets.items(), ((name, method), body)]), str):
+                self._stop_reason = f"the pipeline has stopped: {group}" if self._sharded else ""
                 return None
-            self._targets[name, owner] = None
+            self._targets[name, method] = body
             if self._running is None:
                 engine = self._make_engine(replace(self._router().options, group=group), self._on_directory)
                 self._running = (
@@ -115,24 +122,47 @@ class _PipelineRoute:
                 )
         return None if self._running is None else self._running[0]
 
-    async def find(self, name: str, owner: str, timeout: float) -> Result:
+    async def find(
+        self, name: str, method: Call | None, body: bytes, timeout: float, *, all_shards: bool
+    ) -> Result:
         """Return a failed result that explains why `engine` found no engine."""
-        reason = "the pipeline was closed" if self._closed else self._group([*self._targets, (name, owner)])
+        if self._closed:
+            return refusal(Kind.FAILED, "the pipeline was closed")
+        reason = self._stop_reason or self._group([*self._targets.items(), ((name, method), body)])
         return refusal(Kind.FAILED, str(reason))
 
-    def _group(self, targets: Iterable[tuple[str, str]]) -> GroupId | str:
-        """Return the single group that serves all these calls, or an error message if there is no such group."""
+    def is_sharded(self, name: str, method: Call) -> bool:
+        return self._sharded is not None
+
+    def _is_in_shard(self, method: Call | None, body: bytes) -> bool:
         try:
-            first, *others = {self._router().group_of(*target) for target in targets}
-        except NoSuchMachine as error:
-            return str(error)
-        return "there is no order between state machines: make a pipeline for each" if others else first
+            return self._sharded is not None and self._sharded[0].group_for(method, body) == self._sharded[1]
+        except NotShardable:
+            return False
+
+    def _group(self, calls: Iterable[tuple[tuple[str, Call | None], bytes]]) -> GroupId | str:
+        """Return the single group that serves all these calls, or an error message if there is no such group."""
+        groups: set[GroupId] = set()
+        for (name, method), body in calls:
+            try:
+                target = self._router().target_of(name, method.owner if method else "")
+                if (group := target.group_for(method, body)) is None:
+                    return target.no_key_reason
+            except (NoSuchMachine, NotShardable) as error:
+                return str(error)
+            groups.add(group)
+            if len(groups) > 1:
+                logs = "shards" if target.shards else "state machines"
+                return f"there is no order between {logs}: make a pipeline for each"
+            if target.shards:
+                self._sharded = target, group
+        return groups.pop()
 
     def _on_directory(self, encoded: bytes) -> None:
         assert self._running is not None, "only a running engine receives a directory"
         self._router().first.bind_to(self._running[0].cluster_id)  # group ids are per cluster
         self._router().update_directory(encoded)
-        self._running[0].redirect(self._group(self._targets))
+        self._running[0].redirect(self._group(self._targets.items()))
 
     async def close(self) -> None:
         self._closed = True

@@ -10,35 +10,85 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from random import Random
-from typing import Protocol
+from typing import NamedTuple, Protocol, TypeVar
 
 import msgspec
 
+from raftlog.client.address_picker import AddressPicker, KnownNodes, ReplicaPicker
 from raftlog.client.engine import Engine, EngineOptions
 from raftlog.client.engine.blocking_attempts import BlockingAttempts
+from raftlog.core.group_list import without_shard
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
-from raftlog.machine.directory import MachineDirectory, NoSuchMachine
+from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine, ShardedMachine
 from raftlog.machine.event import Position
+from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.shard_key import NotShardable
+from raftlog.machine.sharding import MalformedCall, shard_of
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.client.frames import MISROUTED, Routing, decode_node_frame
+from raftlog.transport.client.frames import MISROUTED, POSITION_ONLY, Routing, decode_node_frame
 from raftlog.transport.client.link import BlockingDialer, Dialer, Link, LinkBroken, Purpose
 from raftlog.transport.struct_codec import BadFrame
 
+E = TypeVar("E", bound=Engine)
+
 _read_directory = msgspec.msgpack.Decoder(MachineDirectory).decode
 _NO_NAMES = refusal(Kind.FAILED, "the cluster's release supports only one state machine: omit the name")
+_MAX_BLOCKING_SHARDS = 16
+"""The max number of shards that get blocking links, each of which costs two sockets."""
+
+
+class Target(NamedTuple):
+    """The group or the shards that a name or a class stands for."""
+
+    group: GroupId
+    """The only group, or that of shard 0."""
+    shards: int = 0
+    name: str = ""
+    """The name of a sharded state machine."""
+
+    @classmethod
+    def of(cls, groups: Sequence[ServedMachine]) -> "Target":
+        return cls(groups[0].group, groups[0].shards, groups[0].machine_name)
+
+    @property
+    def groups(self) -> list[GroupId]:
+        return [GroupId(self.group + shard) for shard in range(self.shards or 1)]
+
+    def group_for(self, method: Call | None, body: bytes) -> GroupId | None:
+        """Return the group of a call, or None if the call needs a shard key and has none. Raises NotShardable."""
+        if not self.shards:
+            return self.group
+        shard = None if method is None else shard_of(method, body, self.shards)
+        return None if shard is None else GroupId(self.group + shard)
+
+    @property
+    def no_key_reason(self) -> str:
+        return (
+            f"{self.name} is sharded, and this call has no shard key: use call_all_shards, "
+            f"or name one shard, as in client.machine('{self.name}.0')"
+        )
 
 
 class Routes(Protocol):
-    """Finds the engine for a call, by the state machine's `name` or the method's class `owner`. Either may be empty."""
+    """Finds the engine for a call, by the state machine's `name` or the class of `method`, and by the call's key."""
 
-    def engine(self, name: str, owner: str) -> Engine | None:
+    def engine(self, name: str, method: Call | None, body: bytes) -> Engine | None:
         """Return the engine for a call if it is already known, or None if the caller must await `find`."""
         ...
 
-    async def find(self, name: str, owner: str, timeout: float) -> Engine | Result:
-        """Look up the engine for a call. Return a failed result if there is no such engine."""
+    async def find(
+        self, name: str, method: Call | None, body: bytes, timeout: float, *, all_shards: bool
+    ) -> Engine | list[Engine] | Result:
+        """Look up the engine for a call. Return a failed result if there is no such engine.
+
+        With `all_shards`, return the engines of all shards for a call that has no key.
+        """
+        ...
+
+    def is_sharded(self, name: str, method: Call) -> bool:
+        """Return whether calls of a method, which was just routed, may differ in their engines."""
         ...
 
 
@@ -66,6 +116,12 @@ class Router:
         self._links = SharedLinks(dialer, tasks, options.limits.silence_timeout)
         self._engines: dict[GroupId, tuple[Engine, asyncio.Task[None]]] = {}
         self._routes: dict[tuple[str, str], Engine] = {}
+        self._sharded: dict[tuple[str, str], Target] = {}
+        """The routes to sharded state machines. Like `_routes`, keyed by name and class, and read by any thread."""
+        self._blocking_shards = 0
+        self._lookup: asyncio.Future[None] | None = None
+        """Completes with the lookup that is fetching the directory, if there is one."""
+        self.nodes = KnownNodes(asyncio.get_running_loop().time, options.limits.avoid)
         self._blocking_dialer = dialer if isinstance(dialer, BlockingDialer) else None
         self.blocking_attempts: dict[Engine, BlockingAttempts] = {}
         """The blocking links of each engine. Empty if the dialer has no blocking links."""
@@ -76,16 +132,51 @@ class Router:
         self._default_engine: Engine | None = self.first
         """The engine for all calls that name no state machine, or None once the cluster is known to have several."""
 
-    def engine(self, name: str, owner: str) -> Engine | None:
+    def engine(self, name: str, method: Call | None, body: bytes) -> Engine | None:
+        if not name and self._default_engine is not None:
+            return self._default_engine
+        route = name, method.owner if method else ""
+        if (engine := self._routes.get(route)) is not None or (target := self._sharded.get(route)) is None:
+            return engine
+        try:
+            group = target.group_for(method, body)
+        except NotShardable:
+            return None
+        return None if group is None or group not in self._engines else self._engines[group][0]
+
+    async def find(
+        self, name: str, method: Call | None, body: bytes, timeout: float, *, all_shards: bool
+    ) -> Engine | list[Engine] | Result:
+        route = name, method.owner if method else ""
+        target = self._sharded.get(route) or await self._find_target(lambda: self.target_of(*route), timeout)
+        if isinstance(target, Result):
+            return target
+        if not target.shards:
+            engine = self._routes[route] = self._engine_of(target.group)
+            return engine
+        self._sharded[route] = target
+        try:
+            group = target.group_for(method, body)
+        except NotShardable as error:
+            return refusal(Kind.BAD_COMMAND if isinstance(error, MalformedCall) else Kind.FAILED, str(error))
+        if group is not None:
+            return self._engine_of(group)
         return (
-            self._routes.get((name, owner)) if name or self._default_engine is None else self._default_engine
+            list(map(self._engine_of, target.groups))
+            if all_shards
+            else refusal(Kind.FAILED, target.no_key_reason)
         )
 
-    async def find(self, name: str, owner: str, timeout: float) -> Engine | Result:
-        if isinstance(group := await self._find_group(lambda: self.group_of(name, owner), timeout), Result):
-            return group
-        engine = self._routes[name, owner] = self._engine_of(group)
-        return engine
+    def is_sharded(self, name: str, method: Call) -> bool:
+        return (name, method.owner) in self._sharded
+
+    async def current_target(self, choose: Callable[[], Target], timeout: float) -> Target | Result:
+        """Return the target that `choose` picks from an up-to-date directory, or a failed result."""
+        if (
+            failed := await self.refresh(Level.LINEARIZABLE, timeout)
+        ) is not None and failed is not _NO_NAMES:
+            return failed
+        return await self._find_target(choose, timeout)
 
     async def end_of_events(
         self, name: str, kinds: Sequence[str], timeout: float
@@ -100,32 +191,45 @@ class Router:
         """
         deadline = self.first.time + timeout
         while True:
-            group = await self._find_group(
-                lambda: self._emitting_group(name, kinds), deadline - self.first.time
+            target = await self._find_target(
+                lambda: self.emitting_target(name, kinds), deadline - self.first.time
             )
-            if isinstance(group, Result):
-                return group
-            engine = self._engine_of(group)
-            result, position = await engine.query_with_position(
-                b"", Level.LINEARIZABLE, deadline - engine.time, GROUPS, 1
+            if isinstance(target, Result):
+                return target
+            engines = list(map(self._engine_of, target.groups))
+            body = POSITION_ONLY if target.shards else b""
+            reads = [
+                engine.query_with_position(body, Level.LINEARIZABLE, deadline - engine.time, GROUPS, 1)
+                for engine in engines
+            ]
+            results, positions = zip(
+                *(await asyncio.gather(*reads) if target.shards else [await reads[0]]), strict=True
             )
-            if result.kind in (Kind.OK, Kind.BAD_COMMAND):
-                return engine.cluster_id, group, position
-            if result != MISROUTED:
-                return result
+            failures: list[Result] = [
+                result for result in results if result.kind not in (Kind.OK, Kind.BAD_COMMAND)
+            ]
+            if not failures:
+                end = Position.of_shards(positions) if target.shards else positions[0]
+                return engines[0].cluster_id, target.group, end
+            if MISROUTED not in failures:
+                return failures[0]
 
-    def _emitting_group(self, name: str, kinds: Sequence[str]) -> GroupId:
+    def emitting_target(self, name: str, kinds: Sequence[str]) -> Target:
+        """Return the target of a subscription according to the cached directory. Raises like `target_of`."""
         if name or self._default_engine is not None or self.directory is None:
-            return self.group_of(name, "")
-        return self.directory.emitting(kinds).group
+            return self.target_of(name, "")
+        return Target.of(self.directory.groups_emitting(kinds))
 
-    async def _find_group(self, choose: Callable[[], GroupId], timeout: float) -> GroupId | Result:
-        """Return the group that `choose` picks from the directory, or a failed result.
+    async def _find_target(self, choose: Callable[[], Target], timeout: float) -> Target | Result:
+        """Return the target that `choose` picks from the directory, or a failed result.
 
         A missing state machine may be new. The lookup therefore tries the cached directory, then the connected
         node's directory, then a linearizable read.
         """
         deadline, reason = self.first.time + timeout, ""
+        # Concurrent first calls share one lookup, because a directory with many shards is large.
+        if self.directory is None and self._lookup is not None:
+            await asyncio.wait([self._lookup], timeout=max(timeout, 0.0))
         for level in (None, Level.LOCAL, Level.LINEARIZABLE):
             if (
                 level is not None
@@ -149,22 +253,29 @@ class Router:
     def started_engine(self, name: str) -> Engine | None:
         """Return the engine of the named state machine, by default the first, or None if it has not started."""
         try:
-            started = self._engines.get(self.group_of(name, ""))
+            target = self.target_of(name, "")
         except NoSuchMachine:
             return None
+        if target.shards:
+            raise ShardedMachine(
+                f"each shard of {name} has its own log: name one, as in client.machine('{name}.0')"
+            )
+        started = self._engines.get(target.group)
         return None if started is None else started[0]
 
-    def group_of(self, name: str, owner: str) -> GroupId:
-        """Return the group for a call according to the cached directory.
+    def target_of(self, name: str, owner: str) -> Target:
+        """Return the target of a call according to the cached directory.
 
         Raises:
             NoSuchMachine: the directory is unknown, or has no matching state machine.
         """
         if not name and (self._default_engine is not None or not owner):
-            return self._options.group
+            return Target(self._options.group)
         if self.directory is None:
             raise NoSuchMachine("no node has sent the cluster's list of state machines yet")
-        return (self.directory.named(name) if name else self.directory.of_class(owner)).group
+        if name != without_shard(name):
+            return Target(self.directory.named(name).group)
+        return Target.of(self.directory.groups_named(name) if name else self.directory.groups_of_class(owner))
 
     @property
     def options(self) -> EngineOptions:
@@ -174,7 +285,12 @@ class Router:
 
     async def refresh(self, level: Level, timeout: float) -> Result | None:
         """Fetch the directory of state machines. Return None on success, or else the failed result."""
-        result = await self.first.run_call(b"", level, max(timeout, 0.0), GROUPS, 1)
+        lookup = self._lookup = asyncio.get_running_loop().create_future()
+        try:
+            result = await self.first.run_call(b"", level, max(timeout, 0.0), GROUPS, 1)
+        finally:
+            self._lookup = None
+            lookup.set_result(None)
         if result.kind is Kind.OK:
             self.update_directory(result.body)
         elif result != MISROUTED:  # a MISROUTED result comes with the directory
@@ -188,6 +304,7 @@ class Router:
             return cached
         self.directory = directory
         self._routes.clear()
+        self._sharded.clear()
         # The assumption of a single state machine was wrong: reroute pending calls, and switch to shared streams.
         if directory.changes and self._default_engine is not None and self._options.routing:
             self._default_engine = None
@@ -202,16 +319,46 @@ class Router:
     def _is_first(self, owner: str) -> bool:
         """Return whether the methods of the class `owner` are routed to group 0."""
         try:
-            return self.group_of("", owner) == META_GROUP
+            return self.target_of("", owner).group == META_GROUP
         except NoSuchMachine:
             return False
 
+    def placed(self, group: GroupId) -> ServedMachine | None:
+        """Return a placed group's entry in the cached directory, if this client may connect to the group's nodes."""
+        served = None if self.directory is None else self.directory.of_group(group)
+        return served if served and served.addresses and self._options.follow else None
+
+    def new_engine(
+        self,
+        kind: type[E],
+        options: EngineOptions,
+        dialer: Dialer,
+        random: Random,
+        on_directory: Callable[[bytes], object],
+    ) -> E:
+        """Create an engine that starts at the nodes of its group."""
+        if (served := self.placed(options.group)) is None:
+            picker = AddressPicker(self._addresses, random, self.nodes)
+        else:
+            picker = ReplicaPicker(served.addresses, self._addresses, random, self.nodes)
+            # Every node leads some shards, so any dead host stalls calls. Leave it once its successors are elected.
+            limits = options.limits
+            limits = replace(
+                limits, ping_after=limits.ping_after / 2, silence_timeout=limits.silence_timeout * 2 / 3
+            )
+            options = replace(options, limits=limits)
+        return kind(self._addresses, dialer, random, options, on_directory, picker)
+
     def _start(self, options: EngineOptions, dialer: Dialer, random: Random) -> Engine:
-        engine = Engine(self._addresses, dialer, random, options, self.update_directory)
+        engine = self.new_engine(Engine, options, dialer, random, self.update_directory)
         self._engines[options.group] = engine, self.tasks.create_task(engine.run(), name="raftlog client")
-        if self._blocking_dialer is not None:
+        is_shard = bool((served := self.placed(options.group)) and served.shards)
+        self._blocking_shards += is_shard
+        if self._blocking_dialer is not None and (
+            not is_shard or self._blocking_shards <= _MAX_BLOCKING_SHARDS
+        ):
             self.blocking_attempts[engine] = BlockingAttempts(
-                engine, self._blocking_dialer, options.limits, self.tasks
+                engine, self._blocking_dialer, engine.limits, self.tasks
             )
         return engine
 

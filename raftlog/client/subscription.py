@@ -2,7 +2,7 @@
 
 `Client.subscribe` creates a `Subscription`, which has its own link to one node. The subscription tracks its
 position in the event stream, and resumes from there whenever it reconnects. `Until` ends a subscription when the
-awaitable passed as `until=` completes.
+awaitable passed as `until=` completes. For a sharded state machine, `_MergedShards` runs one subscription per shard.
 """
 
 import asyncio
@@ -11,6 +11,7 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from random import Random
 from types import TracebackType
 from typing import Any, Generic, Protocol, Self, TypeVar
@@ -20,10 +21,12 @@ import msgspec
 from raftlog.client.address_picker import AddressPicker
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.machine.calls import CallError
-from raftlog.machine.directory import event_name
+from raftlog.machine.directory import ServedMachine, event_name
 from raftlog.machine.event import BEGINNING, NOW, Emitted, Event, Now, Position, history_of
 from raftlog.machine.invalid_defaults import lenient_decoder
+from raftlog.machine.shard_key import has_shard_tag, shard_of_key
 from raftlog.transport.client.frames import (
+    SHARDED,
     EventsFrame,
     SubscribeFrame,
     decode_events,
@@ -92,7 +95,7 @@ class Batch(msgspec.Struct, Generic[E], frozen=True):
     events: tuple[E, ...]
     """The events in log order. Empty if no matching event occurred up to `position`."""
     places: tuple[Position, ...]
-    """The position of each event."""
+    """The position of each event. In a sharded state machine, all events are of one shard, and so are these."""
     position: Position
     """The position from which to resume after this batch."""
 
@@ -134,6 +137,7 @@ class Subscription(Generic[E]):
         find_end: Callable[[Sequence[str]], Awaitable[tuple[ClusterId, GroupId, Position]]] | None = None,
         until: Awaitable[object] | None = None,
         tasks: asyncio.TaskGroup | None = None,
+        find_shards: Callable[[Sequence[str]], Awaitable[Sequence[ServedMachine]]] | None = None,
     ) -> None:
         """Create a subscription. Applications call `Client.subscribe` instead.
 
@@ -141,7 +145,8 @@ class Subscription(Generic[E]):
             group: a group id, the name of a state machine, or "" for the state machine that emits `kinds`.
             abandon: schedules closing a link, from any thread.
             find_end: returns the current end of the event stream. Required for `start=NOW`.
-            tasks: the task group in which `until` is awaited.
+            tasks: the task group in which `until` is awaited, and in which shards are read.
+            find_shards: returns the shards of the state machine. Required if that is sharded.
         """
         if not kinds:
             raise TypeError("name the kinds of events to subscribe to, such as client.subscribe(Sold)")
@@ -179,6 +184,12 @@ class Subscription(Generic[E]):
         """
         self.closed = False
         self._until = None if until is None or tasks is None else Until(until, tasks, self._end)
+        # A node says whether the state machine is sharded. From then on, `_shards` has all positions and connections.
+        self._random, self._tasks, self._find_shards = random, tasks, find_shards
+        self._subscribe = partial(
+            Subscription, dialer, kinds=kinds, prefix=prefix, follow=follow, abandon=abandon
+        )
+        self._shards: _MergedShards[E] | None = None
 
     @property
     def position(self) -> Position:
@@ -186,12 +197,12 @@ class Subscription(Generic[E]):
 
         The position also advances while no matching events occur.
         """
-        return self._resolved_position(self._position)
+        return self._shards.position if self._shards else self._resolved_position(self._position)
 
     @property
     def at(self) -> Position:
-        """The position of the last delivered event."""
-        return self._resolved_position(self._at)
+        """The position of the last delivered event; in a sharded state machine, within the event's shard."""
+        return self._shards.current.at if self._shards else self._resolved_position(self._at)
 
     def _resolved_position(self, position: Position) -> Position:
         if self._find_end is not None:
@@ -206,6 +217,8 @@ class Subscription(Generic[E]):
             self._abandon(link)
         if (until := getattr(self, "_until", None)) is not None:
             until.abandon()
+        if (shards := getattr(self, "_shards", None)) is not None:
+            shards.abandon()
 
     async def __aenter__(self) -> Self:
         """Resolve `start=NOW`, so that the events of every command called afterwards are delivered.
@@ -241,6 +254,8 @@ class Subscription(Generic[E]):
             Exception: any error that `until` raised.
         """
         while not self._received:
+            if self._shards and self._shards.current._received and not self.closed:
+                return await anext(self._shards.current)
             await self._receive()
         row = self._received.popleft()
         event = self._decoders[row.kind](row.body)
@@ -260,6 +275,11 @@ class Subscription(Generic[E]):
         """
         if not self._received:
             await self._receive()
+        if self._shards:
+            return msgspec.structs.replace(self._shards.current._pop_batch(), position=self.position)
+        return self._pop_batch()
+
+    def _pop_batch(self) -> Batch[E]:
         events = tuple(self._decoders[row.kind](row.body) for row in self._received)
         positions = tuple(row.position.in_history(self._history) for row in self._received)
         self._received.clear()
@@ -273,6 +293,8 @@ class Subscription(Generic[E]):
             if self._until is not None:
                 await self._until.cancel()
         finally:
+            if self._shards:
+                await self._shards.close()
             link, self._link = self._link, None
             if link is not None:
                 await link.close()
@@ -288,12 +310,13 @@ class Subscription(Generic[E]):
         if self._find_end is None or self.closed:
             return
         try:
-            self._cluster_id, self._group, start = await self._find_end(self._kinds)
+            self._cluster_id, group, start = await self._find_end(self._kinds)
         except CallError:
             if self.closed:
                 return  # type: ignore[unreachable] # it was closed meanwhile
             raise
         self._position = self._at = self._next = start
+        self._group = self._group if start.shards else group
         self._history = start.history
         self._find_end = None
 
@@ -305,6 +328,10 @@ class Subscription(Generic[E]):
             self._until.begin()
         await self._resolve_start()
         while not self.closed:
+            if self._shards:
+                if await self._shards.receive():
+                    return
+                continue
             frame = await self._next_frame()
             if frame is not None and await self._accept(frame):
                 return
@@ -339,6 +366,13 @@ class Subscription(Generic[E]):
         """
         if self.closed:
             return False
+        if frame.refusal == SHARDED and self._find_shards is not None:
+            if self._follows_hints and self._address in frame.members:
+                self._nodes = frozenset(frame.members)
+            await self._fail_over(None)
+            if (shards := await self._find_shards(self._kinds)) and not self.closed:
+                self._split(frame.cluster_id, shards)
+            return False
         # A rejection is final, unless this node has deleted the events (`gone`) or another node may serve them
         # (`elsewhere`).
         if frame.refusal and not (frame.gone or frame.elsewhere):
@@ -368,6 +402,40 @@ class Subscription(Generic[E]):
         if not rows:
             self._position = frame.next
         return True
+
+    def _split(self, cluster: ClusterId, shards: Sequence[ServedMachine]) -> None:
+        """Continue with one subscription for each shard.
+
+        Raises:
+            HistoryChanged, SubscriptionRefused: the start is no position in all of these shards.
+        """
+        assert self._tasks is not None, "a client that finds shards has tasks"
+        start, histories = self.position, [history_of(cluster, shard.group) for shard in shards]
+        beginning = Position.of_shards([BEGINNING.in_history(history) for history in histories])
+        if start.history in histories:
+            shard = shards[histories.index(start.history)]
+            if has_shard_tag(self._prefix) and shard_of_key(self._prefix, len(shards)) == shard.shard:
+                self._group = shard.group
+                return
+            raise SubscriptionRefused(
+                f"position {start} is in one shard, and says nothing about the others: "
+                f"subscribe with client.machine({shard.name!r})"
+            )
+        if not start.history and start != BEGINNING:
+            raise SubscriptionRefused(
+                f"{shards[0].machine_name} is sharded, and {start} is no position in all its shards: "
+                "save positions as text, or subscribe to one shard"
+            )
+        if start.history not in ("", beginning.history):
+            raise HistoryChanged(start, beginning)
+        nodes, parts = sorted(self._nodes), list[Subscription[E]]()
+        for shard, position in zip(shards, start.shards or beginning.shards, strict=True):
+            parts.append(
+                self._subscribe(nodes, self._random, start=position, group=shard.group, cluster_id=cluster)
+            )
+            if shard.addresses and shard.addresses[0] in self._nodes:
+                parts[-1]._addresses.set_leader_hint(shard.addresses[0])
+        self._shards = _MergedShards(parts, self._tasks)
 
     async def _check_history(self, frame: EventsFrame) -> bool:
         """Return whether a frame belongs to the subscription's history.
@@ -439,6 +507,84 @@ class Subscription(Generic[E]):
             self._failed.clear()
             if oldest_positions:
                 raise Compacted(self._next.in_history(self._history), min(oldest_positions))
+
+
+class _MergedShards(Generic[E]):
+    """The subscriptions to all shards of a state machine, which take turns in the order in which their frames arrive.
+
+    Invariants: a shard is either being read by a task, in `_arrived`, or in `_idle`, so each shard buffers at most one
+    frame; only `current` delivers events; no task keeps the merged subscription alive.
+    """
+
+    def __init__(self, parts: Sequence[Subscription[E]], tasks: asyncio.TaskGroup) -> None:
+        self._parts = parts
+        self._tasks = tasks
+        self._loop = asyncio.get_running_loop()
+        self._positions = [part.position for part in parts]
+        self._idle = list(range(len(parts)))
+        self._readers: dict[int, asyncio.Task[None]] = {}
+        self._arrived: deque[tuple[int, Exception | None]] = deque()
+        self._changed = asyncio.Event()
+        self._shard = 0
+        self._closed = False
+
+    @property
+    def current(self) -> Subscription[E]:
+        return self._parts[self._shard]
+
+    @property
+    def position(self) -> Position:
+        self._positions[self._shard] = self.current.position
+        return Position.of_shards(self._positions)
+
+    async def receive(self) -> bool:
+        """Wait for a frame of any shard, and make that shard `current`. Return False after `close`."""
+        if self.current._received:
+            return True
+        while self._idle:
+            shard = self._idle.pop()
+            self._readers[shard] = self._tasks.create_task(self._read(shard), name="events of a shard")
+        while not (self._arrived or self._closed):
+            self._changed.clear()
+            await self._changed.wait()
+        if self._closed:
+            return False
+        self._positions[self._shard] = self.current.position
+        self._shard, error = self._arrived.popleft()
+        self._idle.append(self._shard)
+        if isinstance(error, Compacted):
+            first = [*self._positions[: self._shard], error.first, *self._positions[self._shard + 1 :]]
+            raise type(error)(self.position, Position.of_shards(first))
+        if error is not None:
+            raise error
+        return True
+
+    async def _read(self, shard: int) -> None:
+        try:
+            await self._parts[shard]._receive()
+        except Exception as error:  # noqa: BLE001 - the subscriber raises it
+            self._arrived.append((shard, error))
+        else:
+            self._arrived.append((shard, None))
+        self._changed.set()
+
+    async def close(self) -> None:
+        self._closed = True
+        self._changed.set()
+        try:
+            # Closing ends a reader. Cancelling the reader first would leave gRPC with an unfinished read.
+            await asyncio.gather(*(part.close() for part in self._parts), return_exceptions=True)
+        finally:
+            self._cancel_readers()
+
+    def abandon(self) -> None:
+        """Schedule the end of the readers, after which the shards' links are collected. Thread-safe."""
+        with suppress(RuntimeError):  # the loop has ended
+            self._loop.call_soon_threadsafe(self._cancel_readers)
+
+    def _cancel_readers(self) -> None:
+        while self._readers:
+            self._readers.popitem()[1].cancel()
 
 
 class Until:

@@ -19,6 +19,10 @@ class NoSuchMachine(Portable, LookupError):
     """No state machine of the cluster matches a call, or several do. The message says how to select one."""
 
 
+class ShardedMachine(NoSuchMachine):
+    """A request needs a single group, and names a state machine that has shards."""
+
+
 class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
     """One state machine of a cluster, or one shard of a state machine."""
 
@@ -64,16 +68,28 @@ class MachineDirectory(msgspec.Struct, frozen=True):
     """The number of changes to the group list. At 0 the cluster has a single state machine, which gets all calls."""
 
     def named(self, name: str) -> ServedMachine:
-        """Return the state machine with this name, ignoring case. Raises NoSuchMachine if there is none."""
-        for machine in self.machines:
-            if machine.name == name.strip().lower():
-                return machine
-        raise NoSuchMachine(f"the cluster has no state machine {name!r}; it has: {self._listing}")
+        """Return the group with this name, ignoring case. Raises NoSuchMachine, also for a sharded state machine."""
+        groups = self.groups_named(name)
+        return groups[0] if name != without_shard(name) else _unsharded(groups)
 
     def groups_named(self, name: str) -> list[ServedMachine]:
-        """Return all shards of the named state machine, or else the one group with this name. Raises like `named`."""
+        """Return all shards of the named state machine, or else the one group with this name.
+
+        Raises NoSuchMachine if the name is unknown.
+        """
         wanted = name.strip().lower()
-        return [machine for machine in self.machines if machine.machine_name == wanted] or [self.named(name)]
+        for machine in self.machines:
+            if machine.name == wanted:
+                return [machine]
+        if shards := [machine for machine in self.machines if machine.machine_name == wanted]:
+            return shards
+        if whole := next(
+            (one for one in self.machines if one.shards and one.machine_name == without_shard(wanted)), None
+        ):
+            raise NoSuchMachine(
+                f"there is no shard {name!r}: {whole.machine_name} has the shards 0 to {whole.shards - 1}"
+            )
+        raise NoSuchMachine(f"the cluster has no state machine {name!r}; it has: {self._listing}")
 
     def of_group(self, group: GroupId) -> ServedMachine | None:
         """Return the state machine of a group, or None if the group does not exist."""
@@ -81,11 +97,15 @@ class MachineDirectory(msgspec.Struct, frozen=True):
         return self.machines[at] if at < len(self.machines) and self.machines[at].group == group else None
 
     def of_class(self, name: str) -> ServedMachine:
-        """Return the state machine that serves the methods of the named class.
+        """Return the one group of `groups_of_class`. Raises NoSuchMachine, also for a sharded state machine."""
+        return _unsharded(self.groups_of_class(name))
+
+    def groups_of_class(self, name: str) -> list[ServedMachine]:
+        """Return the group or the shards of the state machine that serves the methods of the named class.
 
         Raises NoSuchMachine if no state machine does, or if several do.
         """
-        candidates = [machine for machine in self.machines if name in machine.classes]
+        candidates = [machine for machine in self.machines if name in machine.classes and not machine.shard]
         routable = [machine for machine in candidates if not machine.by_name_only]
         exact = [machine for machine in routable if machine.classes[0] == name]
         # Prefer an exact class to a subclass. But a state machine with a custom name must not take calls away from
@@ -95,22 +115,26 @@ class MachineDirectory(msgspec.Struct, frozen=True):
         return self._choose(candidates, f"of the class {name}")
 
     def emitting(self, kinds: Collection[str]) -> ServedMachine:
-        """Return the state machine that emits all these event types, or any events if `kinds` is empty.
+        """Return the one group of `groups_emitting`. Raises NoSuchMachine, also for a sharded state machine."""
+        return _unsharded(self.groups_emitting(kinds))
+
+    def groups_emitting(self, kinds: Collection[str]) -> list[ServedMachine]:
+        """Return the groups of the state machine that emits all these event types, or any if `kinds` is empty.
 
         Raises:
             NoSuchMachine: no state machine matches, or several do.
         """
-        emitting = [machine for machine in self.machines if machine.events]
+        emitting = [machine for machine in self.machines if machine.events and not machine.shard]
         candidates = [machine for machine in emitting if set(kinds) <= set(machine.events)]
         candidates = candidates or [machine for machine in emitting if machine.emits(kinds)]
         return self._choose(
             candidates, f"that emits {', '.join(sorted(_without_modules(kinds))) or 'events'}"
         )
 
-    def _choose(self, candidates: list[ServedMachine], description: str) -> ServedMachine:
-        """Return the one candidate that gets calls which name no state machine, or raise NoSuchMachine."""
+    def _choose(self, candidates: list[ServedMachine], description: str) -> list[ServedMachine]:
+        """Return the groups of the candidate that gets calls which name no state machine, or raise NoSuchMachine."""
         if not self.changes:
-            return self.machines[0]
+            return [self.machines[0]]
         if not candidates:
             raise NoSuchMachine(
                 f"the cluster has no state machine {description}; it has: {self._listing}. `raftlog machine "
@@ -120,16 +144,24 @@ class MachineDirectory(msgspec.Struct, frozen=True):
         if len(candidates) > 1:
             routable = [machine for machine in routable if machine.has_default_name]
         if len(routable) == 1:
-            return routable[0]
-        names = ", ".join(machine.name for machine in candidates)
+            return self.groups_named(routable[0].machine_name) if routable[0].shards else routable
+        names = ", ".join(machine.machine_name for machine in candidates)
         raise NoSuchMachine(
             f"it is unclear which state machine {description} is meant: name one of {names}, as in "
-            f"client.machine({candidates[0].name!r}) or --machine {candidates[0].name}"
+            f"client.machine({candidates[0].machine_name!r}) or --machine {candidates[0].machine_name}"
         )
 
     @property
     def _listing(self) -> str:
         return ", ".join(dict.fromkeys(map(str, self.machines)))
+
+
+def _unsharded(groups: list[ServedMachine]) -> ServedMachine:
+    if (first := groups[0]).shards:
+        raise ShardedMachine(
+            f"{first.machine_name} is sharded: name one of its shards, {first.name} to {groups[-1].name}"
+        )
+    return first
 
 
 def event_name(kind: type) -> str:

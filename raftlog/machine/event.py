@@ -56,6 +56,9 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=Tr
     A position that a client returns also has its `history`, and is written `17.0.2@8c1f0a52e9b7d634-0`. Save it as
     text or with pickle. The history is not a field, so comparisons, msgspec's encodings and `replace` ignore it.
 
+    A position in all shards of a state machine has one position for each shard in `shards`, and its fields are their
+    sums. It is written `17.0.2,9.0.0@8c1f0a52e9b7d634-1x2`. Compare such positions with `has_reached`.
+
     Example:
         position = Position.parse("17.0.2")
         assert Position(17) < position < Position(18)
@@ -74,15 +77,36 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=Tr
         history: str = vars(self).get("history", "")
         return history
 
+    @property
+    def shards(self) -> "tuple[Position, ...]":
+        """The position in each shard's stream. Empty for a position in a single stream."""
+        shards: tuple[Position, ...] = vars(self).get("shards", ())
+        return shards
+
+    @classmethod
+    def of_shards(cls, shards: "Sequence[Position]") -> Self:
+        """Combine the positions in all shards of a state machine, each with its history, in the order of the shards."""
+        position = cls(*map(sum, zip(*map(msgspec.structs.astuple, shards), strict=True)))
+        vars(position).update(shards=tuple(shards), history=f"{shards[0].history}x{len(shards)}")
+        return position
+
+    def has_reached(self, other: "Position") -> bool:
+        """Return whether this position is at or after `other`, in every shard."""
+        return all(
+            own >= theirs for own, theirs in zip(self.shards or [self], other.shards or [other], strict=True)
+        )
+
     def in_history(self, history: str) -> Self:
         """Return an equal position with this `history`."""
+        if history == self.history:
+            return self
         position = type(self)(self.index, self.ordinal, self.n)
         if history:
             vars(position)["history"] = history
         return position
 
     def __str__(self) -> str:
-        place = f"{self.index}.{self.ordinal}.{self.n}"
+        place = ",".join(f"{part.index}.{part.ordinal}.{part.n}" for part in self.shards or [self])
         return f"{place}@{self.history}" if self.history else place
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -102,6 +126,13 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=Tr
             ValueError: the text is not a position.
         """
         place, at_sign, history = text.partition("@")
+        if (sharded := _SHARDED_HISTORY.fullmatch(history)) and place.count(",") + 1 == int(
+            sharded["shards"]
+        ):
+            groups = enumerate(place.split(","), int(sharded["group"]))
+            return cls.of_shards(
+                [cls.parse(f"{part}@{sharded['cluster']}-{group}") for group, part in groups]
+            )
         parts = place.split(".")
         if not 1 <= len(parts) <= 3 or not all(part.isascii() and part.isdigit() for part in parts):
             raise ValueError(f"{text!r} is no position: write an entry's index, such as 17, or 17.0.2")
@@ -121,6 +152,7 @@ def history_of(cluster: ClusterId, group: GroupId) -> str:
 
 
 _HISTORY = re.compile(r"[0-9a-f]{16}-(0|[1-9][0-9]*)")
+_SHARDED_HISTORY = re.compile(r"(?P<cluster>[0-9a-f]{16})-(?P<group>[0-9]+)x(?P<shards>[0-9]+)")
 
 BEGINNING = Position(1)
 """The position before the first possible event."""

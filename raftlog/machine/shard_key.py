@@ -39,6 +39,15 @@ def shard_of_key(key: ShardKey, shards: int) -> int:
     return xxh64_intdigest(data) % shards
 
 
+def has_shard_tag(prefix: str) -> bool:
+    """Return whether a prefix contains a whole `{tag}`, so that all keys with the prefix are in one shard.
+
+    Example:
+        assert has_shard_tag("cart/{ada}/") and not has_shard_tag("cart/{ad")
+    """
+    return prefix.partition("{")[2].find("}") > 0
+
+
 def _key_bytes(key: object) -> bytes:
     """Return a key as text, so that methods which take the same key as different types agree on its shard."""
     match key:

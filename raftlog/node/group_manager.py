@@ -159,7 +159,7 @@ class GroupManager:
             machine = replica.applier.class_versions.name
         classes = (machine,) if machine_class is None else class_names(machine_class, machine)
         events = () if machine_class is None else tuple(map(event_name, machine_class.emits))
-        is_default = name == default_name(classes[0])
+        is_default = without_shard(name) == default_name(classes[0])
         return ServedMachine(
             group=group, name=name, classes=classes, events=events, has_default_name=is_default
         )

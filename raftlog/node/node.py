@@ -27,7 +27,8 @@ from raftlog.core.status import Status
 from raftlog.core.versions import LEVEL
 from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.state_machine import GROUPS, StateMachine
+from raftlog.machine.sharding import why_wrong_shard
+from raftlog.machine.state_machine import GROUPS, MACHINE, StateMachine
 from raftlog.node.applying.apply_queue import APPLY_SLICE
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS, Watchdog
@@ -62,7 +63,7 @@ from raftlog.storage.directory.new_addresses import NewAddresses
 from raftlog.storage.directory.skipped_commands import Skipped, by_group
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.client.frames import MISROUTED, NodeFrame, Routing
+from raftlog.transport.client.frames import MISROUTED, POSITION_ONLY, NodeFrame, Routing
 from raftlog.transport.peer.bulk import Bulk, NoBulk
 from raftlog.transport.peer.codec import encode_frame, lane_of
 from raftlog.transport.peer.connection_log import OnEvent
@@ -249,6 +250,10 @@ class Node:
         # Open the groups that the caller gave state machines for, then those in the cluster's group list.
         self._replicas = Replicas()
         self._followers: dict[GroupId, MembershipFollower] = {}
+        self._shards: dict[GroupId, tuple[int, int]] = {}
+        """For each replica of a shard: its number, and the number of all shards."""
+        self.reflected_before_move: dict[GroupId, Index] = {}
+        """The highest index that a deleted replica's results reflect. Such results may still wait to be sent."""
         for group in wal.groups():
             if group in machines:
                 self.open_group(group, machines[group])
@@ -361,6 +366,8 @@ class Node:
         self.ended_logs.note_opened(
             group, "" if listed is None else listed.name, self.wal.recovered(group).last
         )
+        if listed is not None and listed.shards:
+            self._shards[group] = listed.shard, listed.shards
         if listed is not None and listed.placement is not None:
             self._followers[group] = PlacementFollower(
                 replica, self._replicas[META_GROUP], self.machines.refresh_list
@@ -373,9 +380,12 @@ class Node:
     async def close_group(self, group: GroupId) -> None:
         """Stop a replica. If its whole group was removed, keep the tail of its log for archivers."""
         self._followers.pop(group, None)
+        self._shards.pop(group, None)
         replica = self._replicas.pop(group)
         if not self.machines.listed.was_removed(group):
-            await replica.end("its replica has moved to another node")
+            reflected = replica.reflected_at(replica.apply_queue.position)
+            self.reflected_before_move[group] = max(reflected, self.reflected_before_move.get(group, 0))
+            await replica.end("its replica has moved to another node", self.settings.heartbeat)
             return
         ended_at = max(self.clock.wall(), self._replicas[META_GROUP].applier.log_time)
         await replica.end()
@@ -464,14 +474,28 @@ class Node:
                     if command.machine == GROUPS
                 },
             }
+        if group in self._shards:
+            checked = (self._wrong_shard(group, command.machine, command.body) for command in commands)
+            error_replies = {
+                **{position: wrong for position, wrong in enumerate(checked) if wrong},
+                **error_replies,
+            }
         if error_replies:
             self.counts.commands.add(tuple(error_replies.values()))
         return error_replies
 
     def check(self, group: GroupId, command: Command) -> Result | None:
         """Return the error reply for a command that can never succeed, or None. Too slow to call for every command."""
+        if group in self._shards and (wrong := self._wrong_shard(group, command.machine, command.body)):
+            return wrong
         replica = self._replicas.get(group)
         return None if replica is None else replica.applier.checks.explain_rejection(command)
+
+    def _wrong_shard(self, group: GroupId, machine: int, body: bytes) -> Result | None:
+        """Return the error reply for a call that must not run in this shard, or None."""
+        newest = self._replicas[group].applier.class_versions.newest
+        reason = why_wrong_shard(newest, body, *self._shards[group]) if machine == MACHINE else None
+        return None if reason is None else refusal(Kind.FAILED, reason)
 
     def submit(self, group: GroupId, commands: Sequence[Command], done: Done) -> None:
         """Propose or forward commands as one batch, and call `done` once, with one result per command."""
@@ -502,9 +526,11 @@ class Node:
         if (replica := self._replicas.get(group)) is None:
             return self.no_group_reply(group)
         if machine == GROUPS:
-            return self._directory_reply()
+            return Result(Kind.OK) if body == POSITION_ONLY else self._directory_reply()
         if machine == REPLICA_VIEW:
             return self._view_reply(replica, body)
+        if group in self._shards and (wrong := self._wrong_shard(group, machine, body)):
+            return wrong
         ask_again = partial(self._query_again, group, is_wanted)
         if replica.apply_queue.running and not replica.apply_queue.overruns(self.clock.monotonic()):
             return replica.query_later(partial(ask_again, machine, body))
@@ -537,6 +563,8 @@ class Node:
         replica = self._replicas.get(group)
         if replica is None or replica.quarantine or replica.query_refusal() or GROUPS in map(_first, calls):
             return None
+        if group in self._shards and any(self._wrong_shard(group, *call) for call in calls):
+            return None
         answers = replica.apply_queue.queries.ask_many(
             calls, partial(self._query_again, group, is_wanted), is_wanted
         )
@@ -558,8 +586,33 @@ class Node:
         listed = self.machines.listed
         if listed.was_removed(group):
             return refusal(Kind.FAILED, f"the state machine of group {group} was removed from the cluster")
+        if (redirect := self.redirect(group)) is not None:
+            return redirect
         may_appear = expected or listed.find(group) is not None
         return refusal(Kind.FAILED, str(NoSuchGroup(group)), retry_after=self.settings.heartbeat * may_appear)
+
+    def redirect(self, group: GroupId) -> Result | None:
+        """Return a reply that names another node of a placed group, or None if clients may use this node.
+
+        Clients must not wait for a replica that is missing, still catching up, or already removed from its group.
+        """
+        if (replica := self._replicas.get(group)) is not None:
+            state = replica.raft.state
+            if state.is_voter and replica.applied >= state.floor.index:
+                return None
+        if (placement := self.machines.listed.placement_of(group)) is None:
+            return None
+        cluster = self._replicas[META_GROUP].membership
+        others = [
+            member
+            for holder in placement.holders
+            if holder.node != self._id and (member := cluster.member(holder.node))
+        ]
+        # Choose at random: any one node may be dead, or may have an older list and send the client back.
+        address = others[self.clock.entropy() % len(others)].client_address if others else None
+        name = self.machines.listed.name_of(group)
+        reason = f"this node has no current replica of {name}; ask {address or 'again'}"
+        return refusal(Kind.FAILED, reason, leader=address, retry_after=self.settings.heartbeat)
 
     def routing_rejection(self, group: GroupId, routing: int) -> Result | None:
         """Return an error reply if the client chose the group from outdated knowledge, or else None."""

@@ -209,10 +209,12 @@ class Replica:
             self.context.start_background(self.apply_queue.events.run())
         self.context.schedule_full_run()
 
-    async def end(self, reason: str = "its state machine was removed from the cluster") -> None:
+    async def end(
+        self, reason: str = "its state machine was removed from the cluster", retry_after: Micros = 0
+    ) -> None:
         """Shut down a removed replica: answer all callers, and wait until the replica no longer uses any file."""
         self._has_ended = True
-        self.close(reason)
+        self.close(reason, retry_after)
         self.context.writer.discard(self.group)
         await self.snapshot_schedule.end()
         await self.context.cancel_tasks()
@@ -422,14 +424,14 @@ class Replica:
             self.raft.hard_state_done(ready.hard_state, self.context.clock.monotonic())
         self.context.schedule_run()
 
-    def close(self, reason: str = "this node is shutting down") -> None:
+    def close(self, reason: str = "this node is shutting down", retry_after: Micros = 0) -> None:
         """Answer all waiting callers with an error."""
         self._wake_watchers(None)
         self.apply_queue.close()
-        self.proposals.close(reason)
+        self.proposals.close(reason, retry_after)
         self.transfer.close()
         self.quarantine.close()
-        self._reads.abandon(self._errors.rejected(f"{reason}; ask another"))
+        self._reads.abandon(self._errors.rejected(f"{reason}; ask another", retry_after))
 
     # -- performing effects
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Protocol
 
-from raftlog.client.address_picker import AddressPicker
+from raftlog.client.address_picker import AddressPicker, ReplicaPicker
 from raftlog.client.options import ClientLimits
 from raftlog.transport.client.link import Dialer, Link, LinkBroken, LinkDenied, LinkFull
 from raftlog.transport.struct_codec import BadFrame
@@ -89,12 +89,16 @@ class Connection:
         self._received_at = 0.0
         self._ping_due = False
         self._finishing = False
+        self._in_use = asyncio.Event() if isinstance(addresses, ReplicaPicker) else None
+        """Wakes the watchdog of a placed group. With many shards, polling idle links would keep a client busy."""
         self._link_timeout: asyncio.Timeout | None = None
 
     # Methods that the engine calls.
 
     def expect_answer(self) -> None:
         """Restart the silence timer, because a call was sent on an idle link."""
+        if self._in_use is not None:
+            self._in_use.set()
         self._received_at = self._loop.time()
 
     def record_success(self) -> None:
@@ -109,7 +113,9 @@ class Connection:
 
     def reachable(self, address: str) -> bool:
         """Return whether `address` is worth moving to, which is false for a while after dialing it failed."""
-        return self._avoid_until.get(address, 0.0) <= self._loop.time()
+        return self._avoid_until.get(address, 0.0) <= self._loop.time() and not self._addresses.avoids(
+            address
+        )
 
     def set_members(self, members: Sequence[str]) -> None:
         """Adopt the member addresses that the current node reported."""
@@ -167,6 +173,8 @@ class Connection:
             except (LinkBroken, TimeoutError) as error:
                 self._addresses.record_failure(full=isinstance(error, LinkFull))
                 self._avoid_until[address] = self._loop.time() + self._limits.avoid
+                if isinstance(error, TimeoutError):
+                    self._addresses.record_silence(address)
                 self._record_failure(address, error)
                 if isinstance(error, LinkDenied) and self._addresses.all_failed:
                     self._user.on_denied(str(error))
@@ -218,6 +226,11 @@ class Connection:
         if not self.draining:
             self._addresses.record_failure()
 
+    def leave_silent_node(self, reason: str) -> None:
+        """Drop the link to a node that does not respond, and warn the client's other engines."""
+        self._addresses.record_silence(self.address)
+        self.drop_link(reason)
+
     def drop_link(self, reason: str) -> None:
         """Drop the link immediately, even in the middle of a send."""
         self._end(reason)
@@ -236,10 +249,13 @@ class Connection:
         """
         limits = self._limits
         while True:
+            if self._in_use is not None and not self._user.has_calls_in_flight:
+                self._in_use.clear()
+                await self._in_use.wait()
             await asyncio.sleep(limits.ping_after / 2)
             silent = self._loop.time() - self._received_at if self._user.has_calls_in_flight else 0.0
             if silent >= limits.silence_timeout:
-                self.drop_link(f"the node was silent for {silent:.1f} s")
+                self.leave_silent_node(f"the node was silent for {silent:.1f} s")
                 return
             if silent >= limits.ping_after:
                 self._ping_due = True

@@ -80,6 +80,7 @@ class Engine:
         random: Random,
         options: EngineOptions,
         on_directory: Callable[[bytes], object] = lambda encoded: None,
+        picker: AddressPicker | None = None,
     ) -> None:
         """Create the engine.
 
@@ -90,6 +91,7 @@ class Engine:
         self._forks_at_open = fork_count()
         self._random = random
         self._follows_hints = options.follow
+        self.limits = options.limits
         self._call_bytes = options.limits.call_bytes
         self._in_session = options.session or self.ordered
 
@@ -98,7 +100,8 @@ class Engine:
         self._in_flight = CallsInFlight()
         self._retry_queue = RetryQueue(self._loop, self._requeue)
         self._deadlines: TimerWheel[PendingCall | CallBatch] = TimerWheel(self._loop, self._expire)
-        self._connection = Connection(self, AddressPicker(addresses, random), dialer, options.limits)
+        self._picker = picker or AddressPicker(addresses, random)
+        self._connection = Connection(self, self._picker, dialer, options.limits)
         self._wake = self._connection.wake
         self._sessions = SessionKeeper(
             self._loop,
@@ -328,8 +331,8 @@ class Engine:
         return final
 
     def disconnect(self, reason: str) -> None:
-        """Drop the link, and connect to another node."""
-        self._connection.drop_link(reason)
+        """Drop the link to a silent node, and connect to another node."""
+        self._connection.leave_silent_node(reason)
 
     # Outcomes.
 
@@ -601,6 +604,8 @@ class Engine:
         """Move to the leader that a rejection names. Return False if the engine stays with the current node."""
         self._connection.record_refusal()
         if reason.leader is None or reason.leader == self._connection.address or not self._follows_hints:
+            return False
+        if self._picker.avoids(reason.leader):
             return False
         self._connection.move_to(reason.leader)
         return True

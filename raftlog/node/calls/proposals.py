@@ -351,11 +351,11 @@ class ProposalQueue:
             self._abandon_proposals(LOST)
         self._forwards.expire_overdue(now, self._raft.leader)
 
-    def close(self, reason: str) -> None:
+    def close(self, reason: str, retry_after: Micros = 0) -> None:
         """Answer all waiting callers with an error."""
         while self._queue:
             for batch in self._queue.pop_batches(self._limits.queue):
-                batch.reject(self._errors.rejected(f"{reason}; the command was not proposed"))
+                batch.reject(self._errors.rejected(f"{reason}; the command was not proposed", retry_after))
         self._abandon_proposals(f"{reason} before the command was committed")
         self._forwards.abandon()
 

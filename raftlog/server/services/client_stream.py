@@ -80,6 +80,8 @@ class ClientStream:
         self._pings: dict[GroupId, None] = {}
         self._members: dict[GroupId, tuple[str, ...]] = {}
         """The member addresses last sent to the client, by group."""
+        self._cluster: object = None
+        """The cluster's membership when a placed group's members were last sent."""
         self._client_done = False
         """Whether the client has finished sending. Pending results are still delivered."""
         self._link_ended = False
@@ -236,7 +238,9 @@ class ClientStream:
     def _status_frame(self, group: GroupId) -> NodeFrame:
         """Build a response header for a group. Member addresses are left out if the client has them."""
         node = self._node
-        if not node.serves(group):  # send the members, since another node may serve it
+        if group and node.machines.listed.placement_of(group):
+            status = self._placed_status_frame(group)
+        elif not node.serves(group):  # send the members, since another node may serve it
             members = node.status_frame(META_GROUP).members
             status = NodeFrame(group=group, cluster_id=node.cluster_id, members=members)
         elif (status := node.status_frame(group)).members == self._members.get(group):
@@ -247,6 +251,24 @@ class ClientStream:
             self._checks.misrouted.remove(group)
             return msgspec.structs.replace(status, machines=msgspec.msgpack.encode(node.machines.directory))
         return status
+
+    def _placed_status_frame(self, group: GroupId) -> NodeFrame:
+        """Build the header for a placed group. All nodes follow its members, because any node can redirect a client."""
+        node = self._node
+        status = (
+            node.status_frame(group)
+            if node.serves(group)
+            else NodeFrame(group=group, cluster_id=node.cluster_id)
+        )
+        if (cluster := node.replica(META_GROUP).membership) is not self._cluster:
+            self._cluster = cluster
+            self._members.clear()
+        is_known, self._members[group] = status.members == self._members.get(group), status.members
+        return msgspec.structs.replace(
+            status,
+            members=() if is_known else tuple(dict.fromkeys((*status.members, *node.members(META_GROUP)))),
+            reflected=max(status.reflected, node.reflected_before_move.get(group, 0)),
+        )
 
     async def _send(self) -> None:
         """Send the queued results, up to the first one that belongs to another group or log position."""
@@ -324,11 +346,17 @@ class CallChecks:
             return refused
         if not self._node.serves(frame.group):
             return self._node.no_group_reply(frame.group, expected=bool(frame.routing))
+        if (redirect := self.redirect(frame.group)) is not None:
+            return redirect
         if calls > self._limits.frame_calls:
             return refusal(
                 Kind.FAILED, f"{calls} calls in one frame are over the limit of {self._limits.frame_calls}"
             )
         return None
+
+    def redirect(self, group: GroupId) -> Result | None:
+        """Return a redirect if this node has no current replica of a placed group."""
+        return self._node.redirect(group) if group and self._node.machines.listed.cluster else None
 
     def routing_refusal(self, group: GroupId, routing: int) -> Result | None:
         """Return an error result unless the node accepts the client's routing; record stale routing."""
@@ -447,6 +475,10 @@ class StreamQueries:
         if received.routing and (refused := self._checks.routing_refusal(received.group, received.routing)):
             # The list of state machines changed while the queries waited for the read index.
             self._answer(received, first, [refused] * len(queries))
+            return
+        if (redirect := self._checks.redirect(received.group)) is not None:
+            # The replica that confirmed the read may have been replaced by an empty replica.
+            self._answer(received, first, [redirect] * len(queries))
             return
         deliver = partial(
             self._deliver_results, received, first, queries, self._node.position(received.group)

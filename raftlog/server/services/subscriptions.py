@@ -9,17 +9,18 @@ from collections.abc import Sequence
 import msgspec
 
 from raftlog.core.ids import META_GROUP
-from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.directory import NoSuchMachine, ShardedMachine
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.result import Refusal
 from raftlog.node import Node
-from raftlog.node.applying.event_stream import EventFilter, EventsGone
+from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventStream
 from raftlog.server.access import Permit
 from raftlog.server.services.routing import name_of
 from raftlog.storage import DiskError
 from raftlog.storage.events import EventPortion
 from raftlog.transport.client.frames import (
     PROTOCOL_VERSION,
+    SHARDED,
     EventsFrame,
     SubscribeFrame,
     decode_kinds,
@@ -79,6 +80,8 @@ class EventService:
                 else:
                     request = self._with_group(request)
                     refused = self._refusal(request)
+            except ShardedMachine:
+                refused = EventsFrame(refusal=SHARDED)
             except NoSuchMachine as error:
                 refused = EventsFrame(refusal=str(error), elsewhere=not self._node.knows_all_machines)
             await _Subscriber(self._node, request, link, refused, permit).serve()
@@ -122,7 +125,7 @@ class EventService:
                 refusal=f"this node belongs to cluster {node.cluster_id:016x}, not to {request.cluster_id:016x}:"
                 " check the client's addresses"
             )
-        if not node.serves(request.group):
+        if not node.serves(request.group) or node.redirect(request.group):
             rejection = msgspec.msgpack.decode(
                 node.no_group_reply(request.group, expected=not node.serving).body, type=Refusal
             )
@@ -202,7 +205,7 @@ class _Subscriber:
         events = self._node.events(self._request.group)
         assert events is not None, "a machine that emits nothing has no subscribers"
         position = self._request.start
-        while (refusal := self._reason_to_leave()) is None:
+        while (refusal := self._reason_to_leave(events)) is None:
             try:
                 batch = await events.read(position)
             except DiskError as problem:
@@ -233,11 +236,13 @@ class _Subscriber:
             return None
         return self._permit.why_events_denied(self._machine_name, self._request.prefix)
 
-    def _reason_to_leave(self) -> str | None:
+    def _reason_to_leave(self, events: EventStream) -> str | None:
         """Return why the subscriber should switch to another node, or None."""
         node, group, now = self._node, self._request.group, self._loop.time()
         if node.is_fenced_or_gone(group):
             return "this node's copy of the state machine cannot be trusted, or was removed"
+        if node.events(group) is not events or node.redirect(group):
+            return "this node's replica has moved to another node"
         if node.is_group_serving(group):
             self._last_serving_at = now
         elif now - self._last_serving_at > ISOLATED_SECONDS:
@@ -257,7 +262,10 @@ class _Subscriber:
     async def _send(self, frame: EventsFrame) -> None:
         self._sent_at, self._sent_position = self._loop.time(), frame.next
         node, group = self._node, self._request.group
-        members = node.members(group) if node.serves(group) else ()
+        if node.machines.listed.placement_of(group):  # the group may move to any node
+            members = node.members(META_GROUP)
+        else:
+            members = node.members(group) if node.serves(group) else ()
         changed, self._members = members if members != self._members else (), members
         with_header = msgspec.structs.replace(frame, cluster_id=node.cluster_id, members=changed, group=group)
         await self._link.send(encode_events_frame(with_header))

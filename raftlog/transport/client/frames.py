@@ -28,6 +28,10 @@ MISROUTED = refusal(Kind.FAILED, "the client does not know the cluster's present
 
 Clients recognize this result by comparing it, so the text must never change.
 """
+POSITION_ONLY = b"\xc0"
+"""The body of a query for the directory whose sender needs only the response's position, and gets an empty result."""
+SHARDED = "the state machine is sharded: subscribe to each shard by its name, such as NAME.0"
+"""The refusal of a subscription to a whole sharded state machine. Clients compare the text, so it must never change."""
 
 
 class Routing(IntEnum):

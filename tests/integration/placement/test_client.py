@@ -1,0 +1,220 @@
+"""Clients route by key, ask all shards, merge events, and follow replicas that move."""
+
+import asyncio
+import gc
+
+import pytest
+
+from raftlog import (
+    NOW,
+    BadCommand,
+    CallFailed,
+    CallUnknown,
+    Context,
+    Event,
+    HistoryChanged,
+    Level,
+    Machine,
+    MachineError,
+    Ok,
+    Position,
+    SubscriptionRefused,
+    command,
+    query,
+    shard_of_key,
+)
+from tests.support.cluster import SMALL, client_of, cluster_test, leader_of
+from tests.support.placement import (
+    add_placed,
+    change_placement,
+    group_leader,
+    join,
+    wait_until_balanced,
+)
+from tests.support.polling import until
+
+USERS = [f"user{number}" for number in range(12)]
+IN_SHARD = {shard_of_key(user, 3): user for user in USERS}
+
+
+class Added(Event):
+    user: str
+    count: int
+
+
+class Empty(MachineError):
+    pass
+
+
+class Carts(Machine, emits=[Added]):
+    counts: dict[str, int]
+
+    def __init__(self) -> None:
+        self.counts = {}
+
+    @command(shard_by="user")
+    def add(self, context: Context, user: str) -> int:
+        self.counts[user] = self.counts.get(user, 0) + 1
+        context.emit(Added(user, self.counts[user]), user)
+        return self.counts[user]
+
+    @command(shard_by="user")
+    def add_later(self, context: Context, user: str, receiver: str) -> None:
+        context.call_after(1000, self.add, receiver)
+
+    @command(errors=[Empty])
+    def clear(self) -> None:
+        if not self.counts:
+            raise Empty
+        self.counts.clear()
+
+    @query(shard_by="user")
+    def size(self, user: str) -> int:
+        return self.counts.get(user, 0)
+
+    @query
+    def users(self) -> list[str]:
+        return sorted(self.counts)
+
+    @query(merge=lambda call, totals: sum(totals))
+    def total(self) -> int:
+        return sum(self.counts.values())
+
+
+@cluster_test(nodes=4)
+async def test_calls_go_to_the_shard_of_their_key(world):
+    await add_placed(world, "carts", Carts, shards=3, replicas=2)
+    async with client_of(world, "c", world.hosts[:1]) as client:
+        *added, bad = await client.call_many(Carts.add, [*zip(USERS), (1.5,)])
+        assert added == [Ok(1)] * 12
+        assert isinstance(bad, BadCommand)
+        for user in USERS:
+            assert await client.machine("carts").call(Carts.add, user=user) == 2
+            for _ in range(2):
+                assert await client.options(idempotency_key=user).call(Carts.add, user) == 3
+            assert await client.at(Level.OWN_WRITES).call(Carts.size, user) == 3
+        expected = [sorted(user for user in USERS if shard_of_key(user, 3) == shard) for shard in range(3)]
+        assert await client.call_all_shards(Carts.users) == expected
+        assert [await shard.call(Carts.users) for shard in await client.shards(Carts)] == expected
+        assert await client.call(Carts.total) == 36
+
+        await client.machine("carts.1").call(Carts.clear)
+        with pytest.raises(CallUnknown, match="only 2 of 3 shards"):
+            await client.call_all_shards(Carts.clear)
+        with pytest.raises(Empty):
+            await client.call_all_shards(Carts.clear)
+
+        await leader_of(world).node.machines.remove("carts")
+        await add_placed(world, "carts", Carts, shards=2)
+        assert await client.call_all_shards(Carts.total) == [0, 0]
+
+
+@cluster_test()
+async def test_calls_that_belong_to_no_shard_or_to_another_are_rejected(world):
+    await add_placed(world, "carts", Carts, shards=3)
+    async with client_of(world, "c") as client:
+        with pytest.raises(CallFailed, match="no shard key: use call_all_shards"):
+            await client.call(Carts.users)
+        with pytest.raises(CallFailed, match="has the shards 0 to 2"):
+            await client.machine("carts.3").call(Carts.users)
+        with pytest.raises(CallFailed, match="index belongs to one shard"):
+            await client.at(Level.at_least(1)).call(Carts.total)
+        with pytest.raises(LookupError, match="its own log"):
+            Level.at_least(client.machine("carts").reflected)
+        for method in (Carts.add, Carts.size):
+            wrong, right = await client.machine("carts.1").call_many(method, [(IN_SHARD[0],), (IN_SHARD[1],)])
+            assert "in shard 0, not in shard 1" in str(wrong)
+            assert right == Ok(1)
+        assert await client.call(Carts.total) == 1
+
+
+@cluster_test(nodes=4)
+async def test_a_pipeline_stops_at_a_command_for_another_shard(world):
+    await add_placed(world, "carts", Carts, shards=3, replicas=1)
+    async with client_of(world, "c") as client:
+        for own in (IN_SHARD[1], IN_SHARD[2]):  # the first pipeline starts without the directory
+            async with client.pipeline() as pipeline:
+                outcomes = await pipeline.call_many(Carts.add, [(own,), (own,), (IN_SHARD[0],), (own,)])
+            assert outcomes[:2] == [Ok(1), Ok(2)]
+            assert all(isinstance(outcome, CallFailed) for outcome in outcomes[2:])
+        assert await client.call_all_shards(Carts.total) == [0, 2, 2]
+
+
+@cluster_test(nodes=4)
+async def test_merged_events_resume_from_any_position(world):
+    await add_placed(world, "carts", Carts, shards=3, replicas=1)
+    async with client_of(world, "c", world.hosts[:1]) as client:
+        await client.call(Carts.add, "early")
+        assert await anext(client.subscribe(Added)) == Added("early", 1)
+        gc.collect()
+        async with client.subscribe(Added, start=NOW) as events:
+            position = events.position
+        await client.call_many(Carts.add, [*zip(USERS)])
+        seen = []
+        for _ in USERS:
+            async with client.subscribe(Added, start=Position.parse(str(position))) as events:
+                seen.append((await anext(events)).user)
+                assert events.position.has_reached(position)
+                position = events.position
+        assert sorted(seen) == sorted(USERS)
+        _, end = await client.call_with_position(Carts.total)
+        assert [event async for event in client.subscribe(Added, start=end, until=asyncio.sleep(3))] == []
+
+        for start in (end.shards[0], Position(5)):
+            with pytest.raises(SubscriptionRefused, match="shard"):
+                await anext(client.subscribe(Added, start=start))
+        with pytest.raises(HistoryChanged):
+            await anext(client.machine("carts.0").subscribe(Added, start=end))
+
+
+async def count_up(calls, user, stop, reader=None):
+    """Add to a cart until `stop` is set, with every call applied once and within 3 s. Return the count."""
+    count = 0
+    while not stop.is_set():
+        count += 1
+        assert await calls.options(deadline=3).call(Carts.add, user) == count
+        level = Level.OWN_WRITES if count % 2 and reader is None else Level.LINEARIZABLE
+        assert await (reader or calls).options(deadline=3, level=level).call(Carts.size, user) == count
+        await asyncio.sleep(0.1)
+    return count
+
+
+async def move_everything(world, replicas):
+    await add_placed(world, "carts", Carts, shards=3, replicas=replicas)
+    stop, seen = asyncio.Event(), dict.fromkeys([*IN_SHARD.values(), "piped"], 0)
+
+    async def follow(events):
+        async for event in events:
+            seen[event.user] += 1
+            assert event.count == seen[event.user]
+
+    async with (
+        client_of(world, "c", world.hosts[:1]) as client,
+        client_of(world, "idle", world.hosts[:3]) as idle,
+        client.machine("carts").pipeline() as pipeline,
+        asyncio.TaskGroup() as tasks,
+        client.subscribe(Added) as events,
+    ):
+        await idle.call(Carts.total)
+        tasks.create_task(follow(events))
+        writers = [tasks.create_task(count_up(client, user, stop)) for user in IN_SHARD.values()]
+        writers.append(tasks.create_task(count_up(pipeline, "piped", stop, client)))
+        for host in world.hosts[3:]:
+            await join(world, host)
+        await change_placement(world, drain=(1, 2, 3))
+        await wait_until_balanced(world)
+        await world.hosts[0].crash()
+        if replicas > 1:
+            await (await until(lambda: group_leader(world, 1))).crash()
+        await asyncio.sleep(4)
+        stop.set()
+        counts = await asyncio.gather(*writers)
+        assert await idle.options(deadline=3).call(Carts.total) == sum(counts)
+        await until(lambda: list(seen.values()) == counts, interval=0.2)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("replicas", [1, 3])
+@cluster_test(non_members=3, retention=SMALL)
+async def test_calls_and_events_follow_all_replicas_to_new_nodes(world, replicas):
+    await move_everything(world, replicas)
