@@ -11,7 +11,18 @@ from typing import Annotated, Any, ClassVar, Literal, NoReturn, TypeAlias
 import msgspec
 from sortedcontainers import SortedList
 
-from raftlog import Context, Event, LogClock, Machine, MachineError, Method, NotShardable, command, query
+from raftlog import (
+    Context,
+    Event,
+    LogClock,
+    Machine,
+    MachineError,
+    Method,
+    NotShardable,
+    command,
+    has_shard_tag,
+    query,
+)
 from statemachines.kv_index import LiveItems, cut_keys, cut_prefix, end_of_prefix
 
 MAX_KEY = 1024
@@ -143,7 +154,7 @@ class Listing(msgspec.Struct, frozen=True, array_like=True):
     after: str | None
     """The `after` argument that fetches the next page, or None on the last page."""
     version: int
-    """The store's version when the page was read; 0 for a page that was merged from several shards."""
+    """The store's version when the page was read, as from `store_version`."""
 
 
 class LeaseInfo(msgspec.Struct, frozen=True, array_like=True):
@@ -302,7 +313,10 @@ class BulkDeleted(Event, gc=False):
 
     prefix: str
     whole: bool
-    """True if every key with the prefix was removed. False if only those of a lease or session were."""
+    """True if every key with the prefix was removed. False if only those of a lease or session were.
+
+    In a sharded store, the event concerns only the keys of its own shard.
+    """
     version: int
     """The store's version after this change."""
 
@@ -319,13 +333,8 @@ class _Lease(msgspec.Struct):
 # The rules of a sharded store. Each `call` has a method's arguments as attributes.
 
 
-def has_tag(prefix: str) -> bool:
-    """Return whether a prefix contains a whole `{tag}`, so that all keys with the prefix are in one shard."""
-    return prefix.partition("{")[2].find("}") > 0
-
-
 def _tagged_prefix(call: Any) -> list[str]:
-    return [call.prefix] if has_tag(call.prefix) else []
+    return [call.prefix] if has_shard_tag(call.prefix) else []
 
 
 def _shard_keys(*parts: Condition | Operation) -> Iterator[str]:
@@ -334,7 +343,7 @@ def _shard_keys(*parts: Condition | Operation) -> Iterator[str]:
             _reject_lease(part)
         if not isinstance(part, DeletePrefix | Scan):
             yield part.key
-        elif has_tag(part.prefix):
+        elif has_shard_tag(part.prefix):
             yield part.prefix
         else:
             raise NotShardable(
@@ -363,7 +372,12 @@ def _merge_listings(call: Any, pages: Sequence[Listing]) -> Listing:
     sizes |= {key: len(entry.value or b"") for key, entry in entries.items()}
     names, after = _first_names(sizes, pages, call.limit, reverse=call.reverse)
     folders = tuple(name for name in names if name not in entries)
-    return Listing(tuple(entries[name] for name in names if name in entries), folders, after, 0)
+    return Listing(
+        tuple(entries[name] for name in names if name in entries),
+        folders,
+        after,
+        sum(page.version for page in pages),
+    )
 
 
 def _first_names(
@@ -707,9 +721,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """Return the number of keys that start with `prefix`."""
         return _count(self._keys, prefix)
 
-    @query(shard_by=_tagged_prefix)
+    @query(shard_by=_tagged_prefix, merge=lambda call, versions: sum(versions))
     def store_version(self, prefix: str = "") -> int:
-        """Return the version of the whole store. `prefix` matters only to access control."""
+        """Return the version of the whole store. `prefix` matters only to access control and sharding.
+
+        Each shard counts its own versions. The result is the sum over the shards that may have keys with the prefix.
+        """
         return self._version
 
     @query(shard_by=_reject_lease)

@@ -22,7 +22,7 @@ from typing import Any, Self
 
 from raftlog import BlockingClient, CallError, Client, Compacted, Level, Position
 from statemachines.kv import BulkDeleted, Changed, KeyValue
-from statemachines.kv_watch import load_prefix
+from statemachines.kv_watch import load_prefix, store_wide
 
 _CONFIRM_SECONDS = 1.0
 """The interval between the linearizable reads that bound a copy's staleness."""
@@ -105,7 +105,7 @@ class _Copy(Mapping[str, bytes]):
 
     @property
     def version(self) -> int:
-        """A version of the store up to which the copy includes every change."""
+        """A version of the store up to which the copy includes every change, as from `KeyValue.store_version`."""
         return self._version
 
     @property
@@ -144,7 +144,9 @@ class _Copy(Mapping[str, bytes]):
         try:
             async with asyncio.timeout(seconds):
                 self._confirm_now.set()
-                while self._version < version:
+                # A version does not name its shard, so a copy of several shards waits for all completed writes.
+                began = self._clock()
+                while self._fresh_at <= began if self._position.shards else self._version < version:
                     if self._task is None or self._task.done():
                         raise RuntimeError("the copy or its client is closed")
                     await self._progress.wait()
@@ -190,8 +192,9 @@ class _Copy(Mapping[str, bytes]):
         try:
             while not confirming.done():
                 batch = await changes.batch()
-                if any(isinstance(event, BulkDeleted) and not event.whole for event in batch.events):
-                    return  # the event does not say which keys the lease had
+                events = store_wide(batch.events, batch.position)
+                if any(isinstance(event, BulkDeleted) and not event.whole for event in events):
+                    return  # the event does not say which keys the lease or the shard had
                 self._apply(batch.events)
                 self._advance(batch.position, batch.events[-1].version if batch.events else 0)
         finally:
@@ -240,9 +243,10 @@ class _Copy(Mapping[str, bytes]):
 
     def _advance(self, position: Position, version: int) -> None:
         """Record that the contents have reached a position and a version."""
-        self._position, self._version = position, max(self._version, version)
+        # A key's version is that of one shard, whereas `_version` is the sum over all shards.
+        self._position, self._version = position, max(self._version, 0 if position.shards else version)
         pending = self._confirmations
-        while pending and (pending[0][0] <= position or pending[0][1] <= self._version):
+        while pending and (position.has_reached(pending[0][0]) or pending[0][1] <= self._version):
             _, confirmed, self._fresh_at = pending.popleft()
             self._version = max(self._version, confirmed)
         self._notify()

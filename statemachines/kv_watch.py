@@ -37,11 +37,18 @@ class InitialScan:
         """The `after` argument that fetches the next page."""
         self._ends: list[str] = []
         self._positions: list[Position] = []
+        self._shard_of: dict[str, int] = {}
+        """The number of each shard by its history, if the pages are merged from several shards."""
+        self._latest: Position | None = None
 
     def add(self, page: Page, position: Position) -> list[Changed]:
         """Record the next page, which reflects all events before `position`, and return its items as changes."""
         self.start = self.start or position
         self._positions.append(position)
+        self._shard_of = self._shard_of or {part.history: shard for shard, part in enumerate(position.shards)}
+        latest = self._latest or position
+        parts = [max(pair) for pair in zip(latest.shards, position.shards, strict=False)]
+        self._latest = Position.of_shards(parts) if parts else max(latest, position)
         self.after, self.whole = page.after, page.after is None
         if page.after is not None:
             self._ends.append(page.after)
@@ -49,11 +56,14 @@ class InitialScan:
 
     def shows(self, key: str, at: Position) -> bool:
         """Return whether the initial scan already includes the change to `key` at position `at`."""
-        return bool(self._positions) and at < self._positions[bisect_left(self._ends, key)]
+        if not self._positions:
+            return False
+        read_at = self._positions[bisect_left(self._ends, key)]
+        return at < (read_at.shards[self._shard_of[at.history]] if read_at.shards else read_at)
 
     def passed(self, position: Position) -> bool:
         """Return whether all changes from `position` on are newer than the initial scan."""
-        return not self._positions or position >= max(self._positions)
+        return self._latest is None or position.has_reached(self._latest)
 
 
 class Watch:
@@ -61,7 +71,8 @@ class Watch:
 
     By default the current values come first, as if they had just been written. With `start`, only changes from that
     position on are yielded; `NOW` means from the first iteration on. A value of None means that the key was
-    removed. Iteration raises the same errors as `Subscription`.
+    removed. Iteration raises the same errors as `Subscription`. In a sharded store, the changes of different shards
+    have no order.
 
     Example:
         async for change in Watch(client, "user/"):
@@ -121,7 +132,8 @@ class Watch:
         """Yield the changes of one command at a time, such as a transaction. Use this instead of iterating the watch.
 
         Without `start`, the first batch has the current values, all of one instant; that batch may be empty. A large
-        deletion appears at once as `BulkDeleted`, and key by key in later batches.
+        deletion appears at once as `BulkDeleted`, and key by key in later batches. In a sharded store, each shard
+        has its own instant, and a `BulkDeleted` is `whole` only if the prefix has a `{tag}`.
 
         Example:
             async for changes in Watch(client, "user/").batches():
@@ -143,9 +155,13 @@ class Watch:
                 except StopAsyncIteration:
                     return
                 # A frame may end in the middle of an entry, but never in the middle of a command.
-                placed = zip(batch.places, batch.events, strict=True)
+                placed = zip(batch.places, store_wide(batch.events, batch.position), strict=True)
                 for (index, ordinal), group in groupby(placed, lambda pair: (pair[0].index, pair[0].ordinal)):
-                    self._after_batch = Position(index, ordinal + 1).in_history(batch.position.history)
+                    after = Position(index, ordinal + 1).in_history(batch.places[0].history)
+                    parts = [
+                        after if part.history == after.history else part for part in batch.position.shards
+                    ]
+                    self._after_batch = Position.of_shards(parts) if parts else after
                     yield tuple(event for _, event in group)
                 self._after_batch = batch.position
 
@@ -163,7 +179,7 @@ async def load_prefix(
     """Return the keys under a prefix as of one instant during this call, and a subscription from that instant on.
 
     The pages are read at different instants. Replaying the changes from the first page's position to the last page's
-    brings them all to the same instant. The caller must close the subscription.
+    brings them all to the same instant, or to one instant per shard. The caller must close the subscription.
 
     Raises:
         CallError, Compacted, SubscriptionRefused: as for calls and subscriptions.
@@ -192,6 +208,18 @@ async def load_prefix(
         await changes.close()
 
 
+def store_wide(
+    events: tuple[Changed | BulkDeleted, ...], position: Position
+) -> tuple[Changed | BulkDeleted, ...]:
+    """Return a batch's events as they concern the whole store: one of several shards never deletes a whole prefix."""
+    if not position.shards:
+        return events
+    return tuple(
+        BulkDeleted(event.prefix, False, event.version) if isinstance(event, BulkDeleted) else event
+        for event in events
+    )
+
+
 def _subscribe(client: Client, prefix: str, start: Position | Now) -> Subscription[Changed | BulkDeleted]:
     kinds: tuple[type[Changed | BulkDeleted], ...] = Changed, BulkDeleted
     return client.subscribe(*kinds, start=start, prefix=prefix)
@@ -200,9 +228,9 @@ def _subscribe(client: Client, prefix: str, start: Position | Now) -> Subscripti
 async def _replay(
     changes: Subscription[Changed | BulkDeleted], items: dict[str, Item], end: Position
 ) -> bool:
-    """Apply changes to `items` until `end` is passed. Return False if a large lease ended, whose keys are unknown."""
-    while changes.position < end:
-        for event in (await changes.batch()).events:
+    """Apply changes to `items` until `end` is passed. Return False after a bulk deletion of unknown keys."""
+    while not changes.position.has_reached(end):
+        for event in store_wide((await changes.batch()).events, end):
             if isinstance(event, BulkDeleted):
                 if not event.whole:
                     return False

@@ -92,8 +92,8 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=Tr
 
     def has_reached(self, other: "Position") -> bool:
         """Return whether this position is at or after `other`, in every shard."""
-        return all(
-            own >= theirs for own, theirs in zip(self.shards or [self], other.shards or [other], strict=True)
+        return self >= other and all(
+            own >= theirs for own, theirs in zip(self.shards, other.shards, strict=False)
         )
 
     def in_history(self, history: str) -> Self:

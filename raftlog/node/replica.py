@@ -180,7 +180,7 @@ class Replica:
             counts=self._counts,
         )
         self._expiry = SessionExpiry(self.raft, self.proposals.submit)
-        self._timers = TimerSchedule(context, self.raft, self.apply_queue, self.proposals)
+        self._timers = TimerSchedule(context, self.raft, self.apply_queue, self.proposals, on_event)
         self._reads = ReadQueue(context.boot, limits.reads, timeout=settings.election_timeout)
         self._deferral = ApplyDeferral(context, group, self.apply_queue, self._reads)
         self._blocked_handler = BlockedMachineHandler(

@@ -140,7 +140,9 @@ def get(raftlog: Invocation, key: str, level: Level) -> None:
 @kv.command(context_settings=_UNKNOWN_FLAGS_AS_TEXT)
 @click.argument("key", type=KEY, required=False, metavar="KEY")
 @click.option(
-    "--prefix", is_flag=True, help="Atomically remove all keys that start with KEY, if there are any."
+    "--prefix",
+    is_flag=True,
+    help="Atomically remove all keys that start with KEY, if there are any; with shards, shard by shard.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation if the prefix is empty.")
 @click.pass_obj
@@ -157,7 +159,7 @@ def delete(raftlog: Invocation, key: str | None, prefix: bool = False, yes: bool
                     f"The prefix is empty. Delete all {client.call(KeyValue.count):,} keys of the store?"
                 )
                 click.confirm(question, abort=True, err=True)
-            deleted = client.call(KeyValue.delete_prefix, key)
+            deleted = sum(client.call_all_shards(KeyValue.delete_prefix, key))
         raftlog.answer({"prefix": key, "deleted": deleted}, f"deleted {deleted:,} key{'s' * (deleted != 1)}")
         return
     with raftlog.connect(KeyValue) as client:

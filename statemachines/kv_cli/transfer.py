@@ -5,6 +5,7 @@ Both keep the keys in a temporary file, so their memory does not grow with the s
 
 import asyncio
 import heapq
+import os
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
@@ -13,7 +14,19 @@ from typing import BinaryIO, Generic, TypeVar, cast
 
 import msgspec
 
-from raftlog import BlockingCalls, Client, Compacted, Event, Portable, Position, Subscription, encode_call
+from raftlog import (
+    BlockingClient,
+    Client,
+    Compacted,
+    Event,
+    Ok,
+    Portable,
+    Position,
+    Subscription,
+    encode_call,
+    has_shard_tag,
+    shard_of_key,
+)
 from statemachines.kv import MAX_KEY, BulkDeleted, Changed, Entry, KeyValue, Put
 from statemachines.kv_cli.export_file import BadFile, Record
 
@@ -38,25 +51,51 @@ class _LeaseEnded(Exception):
 
 
 class _Spool(Generic[T]):
-    """A sequence of batches in a temporary file."""
+    """A sequence of batches in a temporary file, which other spools may share."""
 
     def __init__(self, file: BinaryIO, kind: type[T]) -> None:
-        file.seek(0)
-        file.truncate()
         self._file = file
         self._decode = msgspec.msgpack.Decoder(list[kind]).decode  # type: ignore[valid-type]
-        self._sizes: list[int] = []
+        self._extents: list[tuple[int, int]] = []
 
     def append(self, batch: Sequence[T]) -> None:
         if batch:
-            self._sizes.append(self._file.write(msgspec.msgpack.encode(batch)))
+            self._extents.append(
+                (self._file.seek(0, os.SEEK_END), self._file.write(msgspec.msgpack.encode(batch)))
+            )
 
     def batches(self) -> Iterator[list[T]]:
-        self._file.seek(0)
-        return (self._decode(self._file.read(size)) for size in self._sizes)
+        for offset, size in self._extents:
+            self._file.seek(offset)
+            yield self._decode(self._file.read(size))
 
     def __iter__(self) -> Iterator[T]:
         return (item for batch in self.batches() for item in batch)
+
+
+class StoreExport:
+    """An `Export` of each shard of a store, or of a store without shards. Each shard is read at its own instant."""
+
+    def __init__(self, prefix: str, scratch: BinaryIO) -> None:
+        self._prefix = prefix
+        self._scratch = scratch
+        self._parts: list[Export] = []
+        self.position = Position(0)
+        self.unknown_ttls = 0
+
+    async def read(self, client: Client, report: Callable[[int], None]) -> None:
+        """Read one shard after the other. Raises like `Export.read`."""
+        shards = [client] if has_shard_tag(self._prefix) else await client.shards(KeyValue)
+        for shard in shards:
+            self._parts.append(part := Export(self._prefix, self._scratch))
+            await part.read(shard, lambda _: report(sum(each.keys for each in self._parts)))
+            self.unknown_ttls += part.unknown_ttls
+        positions = [part.position for part in self._parts]
+        self.position = positions[0] if shards[0] is client else Position.of_shards(positions)
+
+    def records(self) -> Iterator[Record]:
+        """Yield the keys in order."""
+        return iter(heapq.merge(*(part.records() for part in self._parts), key=attrgetter("key")))
 
 
 class Export:
@@ -71,13 +110,17 @@ class Export:
     def __init__(self, prefix: str, scratch: BinaryIO) -> None:
         self._prefix = prefix
         self._scratch = scratch
+        self._start = scratch.seek(0, os.SEEK_END)
         self._reset()
 
     def _reset(self) -> None:
         self.position = Position(0)
         """The position that the export shows, once `read` has returned."""
+        self.keys = 0
+        """The number of keys that were scanned so far."""
         self.unknown_ttls = 0
         """The number of keys that were written during the scan, and removed before their TTL could be read."""
+        self._scratch.truncate(self._start)
         self._pages = _Spool(self._scratch, Entry)
         self._pending: deque[tuple[Position, Event]] = deque()
         self._changed: dict[str, Entry] = {}
@@ -126,10 +169,11 @@ class Export:
             KeyValue.list_keys, self._prefix, limit=BATCH_KEYS
         )
         self._pages.append(page.entries)
+        self.keys = len(page.entries)
         if page.after is None:
             return
         after = cast("str | None", page.after)
-        first_version, keys = page.version, len(page.entries)
+        first_version = page.version
         async with client.subscribe(
             Changed, BulkDeleted, start=self.position, prefix=self._prefix
         ) as changes:
@@ -149,7 +193,8 @@ class Export:
                     self._pages.append(page.entries)
                     self._apply_pending()
                     after = page.after
-                    report(keys := keys + len(page.entries))
+                    self.keys += len(page.entries)
+                    report(self.keys)
                 scanned.set()
                 if after is not None or page.version != first_version:
                     await self._catch_up(receiver, changes, client.deadline)
@@ -241,13 +286,19 @@ class Import:
         if not is_sorted:
             self._check_duplicates()
 
-    def write(self, client: BlockingCalls, report: Callable[[int], None] = lambda keys: None) -> None:
+    def write(self, client: BlockingClient, report: Callable[[int], None] = lambda keys: None) -> None:
         """Write one batch after the other, so that other clients wait for one batch at most."""
+        shards = len(client.shards(KeyValue))
         for batch in self._puts.batches():
             if len(batch) > 1:
-                client.call(
-                    KeyValue.put_many, [Put(record.key, record.value, record.ttl) for record in batch]
-                )
+                puts: dict[int, list[Put]] = {}
+                for record in batch:
+                    puts.setdefault(shard_of_key(record.key, shards), []).append(
+                        Put(record.key, record.value, record.ttl)
+                    )
+                for outcome in client.call_many(KeyValue.put_many, [(part,) for part in puts.values()]):
+                    if not isinstance(outcome, Ok):
+                        raise outcome
             elif (record := batch[0]).ttl is None:  # the largest values fit only into these shorter commands
                 client.call(KeyValue.put, record.key, record.value)
             else:

@@ -18,7 +18,7 @@ from raftlog import Client, Invocation, Seconds, printable, sync_file
 from statemachines.cli_arguments import KEY, TextCommand, milliseconds
 from statemachines.kv import MAX_TTL, KeyValue
 from statemachines.kv_cli.export_file import BadFile, FileReader, Record, consul_lines, own_lines
-from statemachines.kv_cli.transfer import INVALID, WARNINGS, Export, ExportFailed, Import
+from statemachines.kv_cli.transfer import INVALID, WARNINGS, ExportFailed, Import, StoreExport
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -44,13 +44,13 @@ if TYPE_CHECKING:
 def export(raftlog: Invocation, prefix: str, output: str, format_: str) -> None:
     """Print the keys that start with PREFIX as JSON Lines, as they were at one instant, with their remaining TTLs.
 
-    Other clients may write meanwhile. The keys pass through a file in TMPDIR.
+    Other clients may write meanwhile. Each shard has its own instant. The keys pass through a file in TMPDIR.
     """
     if raftlog.json and output == "-":
         raise click.UsageError("--json prints a summary, so name a file for the keys with --output")
     counts = Counter[str]()
     with TemporaryFile() as scratch, _output(raftlog, output) as file, _progress() as bar:
-        state = Export(prefix, scratch)
+        state = StoreExport(prefix, scratch)
         with raftlog.connect(KeyValue) as client:
             total = client.call(KeyValue.count, prefix)
             task = bar.add_task("reading", total=total)

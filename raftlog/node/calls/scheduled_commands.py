@@ -13,11 +13,14 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.sessions import Sessions
+from raftlog.machine.sharding import why_wrong_shard
 from raftlog.machine.state_machine import SESSIONS
-from raftlog.machine.timer_table import TICK, command_to_fire
+from raftlog.machine.timer_table import TICK, Timer, command_to_fire
+from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.calls.proposals import ProposalQueue
 from raftlog.node.context import GroupContext
+from raftlog.transport.peer.connection_log import OnEvent
 
 MAX_TIMERS_PER_ENTRY: Final = 256
 """The max number of timers proposed together, so that clients' commands can run between two such batches."""
@@ -41,8 +44,14 @@ class TimerSchedule:
     """
 
     def __init__(
-        self, context: GroupContext, raft: Raft, apply_queue: ApplyQueue, proposals: ProposalQueue
+        self,
+        context: GroupContext,
+        raft: Raft,
+        apply_queue: ApplyQueue,
+        proposals: ProposalQueue,
+        on_event: OnEvent,
     ) -> None:
+        self._on_event = on_event
         self._context = context
         self._raft = raft
         self._apply_queue = apply_queue
@@ -82,10 +91,23 @@ class TimerSchedule:
             self.deadline = now + max(wait, _MIN_WAIT)  # if log time runs slower, the wait repeats
             self._context.schedule_full_run_at(self.deadline, now)
             return False
-        self._propose(
-            [command_to_fire(timer) for timer in timers.due_by(log_time, MAX_TIMERS_PER_ENTRY)] or [TICK]
-        )
+        due = timers.due_by(log_time, MAX_TIMERS_PER_ENTRY)
+        self._report_foreign_keys(due)
+        self._propose([command_to_fire(timer) for timer in due] or [TICK])
         return True
+
+    def _report_foreign_keys(self, timers: Sequence[Timer]) -> None:
+        """Log an error if a timer's key is in another shard. Commands do not know their shard, so none can check."""
+        if (listed := self._context.wal.listed.find(self._raft.state.group)) is None or not listed.shards:
+            return
+        for timer in timers:
+            if why_wrong_shard(self._applier.class_versions.newest, timer.call, listed.shard, listed.shards):
+                self._on_event(
+                    f"a timer runs {method_name_in(timer.call)} in {listed.name} with a key of another shard, so calls "
+                    "with that key will not see its changes: set timers only for the command's own keys",
+                    {"level": "error"},
+                )
+                return
 
     @property
     def _state_is_current(self) -> bool:

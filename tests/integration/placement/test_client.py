@@ -10,6 +10,7 @@ from raftlog import (
     BadCommand,
     CallFailed,
     CallUnknown,
+    Compacted,
     Context,
     Event,
     HistoryChanged,
@@ -23,7 +24,9 @@ from raftlog import (
     query,
     shard_of_key,
 )
-from tests.support.cluster import SMALL, client_of, cluster_test, leader_of
+from raftlog.machine.groups import MachineNotChanged
+from statemachines.queue import Queue
+from tests.support.cluster import SMALL, client_of, cluster_test, leader_of, wait_for_log_line
 from tests.support.placement import (
     add_placed,
     change_placement,
@@ -205,7 +208,11 @@ async def move_everything(world, replicas):
         await wait_until_balanced(world)
         await world.hosts[0].crash()
         if replicas > 1:
-            await (await until(lambda: group_leader(world, 1))).crash()
+            dead = await until(lambda: group_leader(world, 1))
+            world.network.isolate(
+                dead.name, ["c", "idle", *(host.name for host in world.hosts if host is not dead)]
+            )
+            await dead.crash()  # without a reset, as when a host loses power
         await asyncio.sleep(4)
         stop.set()
         counts = await asyncio.gather(*writers)
@@ -218,3 +225,46 @@ async def move_everything(world, replicas):
 @cluster_test(non_members=3, retention=SMALL)
 async def test_calls_and_events_follow_all_replicas_to_new_nodes(world, replicas):
     await move_everything(world, replicas)
+
+
+@cluster_test(nodes=3, retention=SMALL)
+async def test_a_subscriber_learns_that_events_stayed_behind_in_a_move(world):
+    await add_placed(world, "carts", Carts, shards=3, replicas=1)
+    async with client_of(world, "c") as client:
+        for _ in range(100):
+            await client.call(Carts.add, IN_SHARD[0])
+        await change_placement(world, drain=(group_leader(world, 1).id,))
+        await wait_until_balanced(world)
+        with pytest.raises(Compacted) as gone:
+            await anext(client.subscribe(Added))
+        await client.call(Carts.add, IN_SHARD[0])
+        assert (await anext(client.subscribe(Added, start=gone.value.first))).count > 1
+
+
+@cluster_test()
+async def test_a_timer_with_a_key_of_another_shard_is_reported(world):
+    await add_placed(world, "carts", Carts, shards=3)
+    async with client_of(world, "c") as client:
+        await client.call(Carts.add_later, IN_SHARD[0], IN_SHARD[0])
+        await until(lambda: client.call(Carts.size, IN_SHARD[0]))
+        assert not any("another shard" in line for line in world.log)
+        await client.call(Carts.add_later, IN_SHARD[0], IN_SHARD[1])
+        await wait_for_log_line(world, "a timer runs add in carts.0 with a key of another shard")
+
+
+@cluster_test()
+async def test_nodes_reject_a_class_without_keys_and_an_upgrade_that_moves_keys(world):
+    class Upgraded(Carts):
+        name = "Carts"
+
+        @command(shard_by="receiver")
+        def add_later(self, user: str, receiver: str) -> None: ...
+
+    with pytest.raises(MachineNotChanged, match="Queue cannot be sharded"):
+        await add_placed(world, "jobs", Queue, shards=2)
+    await add_placed(world, "carts", Carts, shards=2)
+    await (host := world.hosts[0]).stop()
+    world.load_machine = lambda listed: Upgraded
+    await host.start()
+    assert host.node.groups() == (0,)
+    assert "was sharded by argument 1 and is now sharded by argument 2" in str(host.node.impairments)

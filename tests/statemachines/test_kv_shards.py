@@ -1,0 +1,120 @@
+"""A sharded store lists, watches and exports like a single store, and rejects what needs several shards at once."""
+
+import asyncio
+import io
+from itertools import product
+from random import Random
+
+import pytest
+
+from raftlog import CallFailed, Context, decode_result, encode_call, shard_of_key
+from raftlog.machine.sharding import merge_results
+from statemachines import kv, kv_watch
+from statemachines.kv import DeletePrefix, IfVersion, KeyValue, Put, Scan
+from statemachines.kv_cli.transfer import StoreExport
+from statemachines.kv_copy import LiveCopy
+from statemachines.kv_watch import Watch
+from tests.support.cluster import client_of, cluster_test
+from tests.support.placement import add_placed
+from tests.support.polling import until
+
+KEYS = [f"k/{number:02}" for number in range(20)]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_merged_pages_equal_those_of_a_single_store(seed, monkeypatch):
+    monkeypatch.setattr(kv, "PAGE_BYTES", 40)
+    random, single, shards = Random(seed), KeyValue(), [KeyValue() for _ in range(3)]
+    for _ in range(60):
+        key, value = "".join(random.choices("ab/é", k=random.randrange(5))), bytes(random.randrange(30))
+        for store in (single, shards[shard_of_key(key, 3)]):
+            store.put(Context(), key, value)
+
+    def contents(page):
+        if isinstance(page, kv.Page):
+            return [(item.key, item.value) for item in page.items], page.after
+        return [(entry.key, entry.value) for entry in page.entries], page.folders, page.after
+
+    listings = [
+        {"separator": separator, "reverse": reverse}
+        for separator, reverse in product(("", "/"), (False, True))
+    ]
+    for prefix, limit, options in product(("", "a"), (1, 3, 100), [{}, *listings]):
+        method, after = KeyValue.list_keys if options else KeyValue.scan, None
+        while True:
+            body = encode_call(method, prefix, after=after, limit=limit, **options)
+            merged = decode_result(
+                method, merge_results(method.call, body, [shard.query(body) for shard in shards])
+            )
+            assert contents(merged) == contents(decode_result(method, single.query(body)))
+            if (after := merged.after) is None:
+                break
+
+
+@cluster_test()
+async def test_a_transaction_needs_one_shard_and_keys_expire_in_every_shard(world):
+    await add_placed(world, "kv", KeyValue, shards=3)
+    async with client_of(world, "c") as client:
+        for reason, *call in [
+            ("different shards", KeyValue.txn, [IfVersion(key, "==", 0) for key in KEYS]),
+            ("different shards", KeyValue.txn, [], [Put("a", b"")], [DeletePrefix("a")]),
+            ("different shards", KeyValue.get_many, KEYS),
+            ("no shard key", KeyValue.delete_prefix, "k/"),
+            ("no leases", KeyValue.grant_lease, 1000),
+            ("no leases", KeyValue.put_many, [Put("a", b"", lease=1)]),
+        ]:
+            with pytest.raises(CallFailed, match=reason):
+                await client.call(*call)
+        await client.call(KeyValue.txn, [], [*(Put("{a}" + key, b"") for key in KEYS), Scan("{a}")])
+        assert await client.call(KeyValue.delete_prefix, "{a}") == 20
+        async with client_of(world, "owner") as owner:
+            await owner.call_many(KeyValue.put_many, [([Put(key, b"", session=True)],) for key in KEYS[:10]])
+            await owner.call_many(KeyValue.put_with_ttl, [(key, b"", 1000) for key in KEYS[10:]])
+            assert await client.call(KeyValue.count) == 20
+        await asyncio.sleep(2)
+        assert await client.call(KeyValue.count) == 0
+
+
+@pytest.mark.parametrize("tag", ["", "{a}"])
+@cluster_test()
+async def test_watches_and_exports_have_each_change_once(world, monkeypatch, tag):
+    monkeypatch.setattr(kv_watch, "PAGE_KEYS", 5)
+    await add_placed(world, "kv", KeyValue, shards=3)
+    keys = [tag + key for key in KEYS]
+    async with client_of(world, "c") as client:
+        await client.call_many(KeyValue.increment, [*zip(keys)])
+        watch, seen, rounds = Watch(client, tag), {}, 1
+        while seen != dict.fromkeys(keys, 9):
+            change = await anext(watch)
+            assert change.key not in seen or int(change.value) == seen[change.key] + 1
+            seen[change.key] = int(change.value)
+            if (rounds := rounds + 1) <= 9:
+                await client.call_many(KeyValue.increment, [*zip(keys)])
+        await watch.close()
+
+        export = StoreExport(tag, io.BytesIO())
+        await export.read(client, lambda keys: None)
+        assert [(record.key, record.value) for record in export.records()] == [(key, b"9") for key in keys]
+        await client.call_many(KeyValue.delete, [*zip(keys)])
+        position = export.position
+        while seen:
+            batches = (watch := Watch(client, tag, start=position)).batches()
+            [change] = await anext(batches)
+            del seen[change.key]
+            position = watch.position
+            await batches.aclose()
+
+
+@cluster_test()
+async def test_a_live_copy_keeps_the_other_shards_keys_after_a_bulk_deletion(world, monkeypatch):
+    monkeypatch.setattr(KeyValue, "_reclaimed_per_command", 2)
+    await add_placed(world, "kv", KeyValue, shards=3)
+    async with client_of(world, "c") as client, LiveCopy(client, "k/", clock=world.loop.time) as copy:
+        await client.call_many(KeyValue.put, [(key, b"old") for key in KEYS])
+        for key in KEYS[:3]:
+            await copy.wait_for(await client.call(KeyValue.put, key, b"new"))
+            assert copy[key] == b"new"
+        await client.machine("kv.0").call(KeyValue.delete_prefix, "k/")
+        await until(lambda: len(copy) < 20, interval=0.1)
+        assert sorted(copy) == [key for key in KEYS if shard_of_key(key, 3)]
+        assert copy.staleness < 3
