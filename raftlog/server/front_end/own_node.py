@@ -328,12 +328,9 @@ class OwnNode:
         node = self._node()
         if node is None or group != 0 or not node.serves(self._group):
             return None
-        if self._group == META_GROUP or (placement := node.machines.listed.placement_of(self._group)) is None:
-            return node
-        # A replica that is arriving may be empty, and a replica that is leaving gets no more entries.
-        raft = node.replica(self._group).raft
-        is_usable = raft.leads or (self.id in placement.nodes and raft.state.is_voter)
-        return node if is_usable and not self._always_forwards else None
+        if is_placed(node, self._group) and (self._always_forwards or node.redirect(self._group)):
+            return None
+        return node
 
     def _forwarding(self, group: int) -> Node | None:
         """Return the node if it must forward the state machine's calls; otherwise None."""

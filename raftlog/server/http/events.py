@@ -148,7 +148,7 @@ def _format(
         b"event: %b\nid: %b\ndata: %b\n\n"
         % (
             type(event).__name__.encode(),
-            format_position(_after(position)).encode(),
+            format_position(_after(position, batch.position)).encode(),
             msgspec.json.encode(data(event)),
         )
         for event, position in zip(batch.events, batch.places, strict=True)
@@ -160,8 +160,11 @@ def _form(event: Event) -> object:
     return class_form(type(event)).write(event)
 
 
-def _after(position: Position) -> Position:
-    return Position(position.index, position.ordinal, position.n + 1).in_history(position.history)
+def _after(position: Position, batch_end: Position) -> Position:
+    """Return the position after an event. A batch has events of one shard, so the others are as at the batch's end."""
+    after = Position(position.index, position.ordinal, position.n + 1).in_history(position.history)
+    shards = [after if shard.history == after.history else shard for shard in batch_end.shards]
+    return Position.of_shards(shards) if shards else after
 
 
 def _without_history(position: Position) -> str:

@@ -1,0 +1,168 @@
+"""Unary calls and links reach placed state machines through any node, in virtual time."""
+
+import asyncio
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from raftlog import Compacted, OwnNode, Position, shard_of_key
+from raftlog.pb import client_pb2 as pb
+from raftlog.server.services import CallRefused, Service
+from raftlog.server.services.gateway import Gateway
+from raftlog.testing.client_link import SimDialer
+from statemachines.counter import Counter
+from statemachines.kv import KeyValue
+from statemachines.sql import Sql, Statement
+from statemachines.topics import Topics
+from statemachines.topics.isolation import committed_batches
+from statemachines.topics.link_state import EventsLink, FillLink, TableLink
+from statemachines.topics.links.messages import decode_batch
+from statemachines.topics.links.runner import LinkRunner
+from statemachines.topics.messages import Part
+from tests.integration.placement.test_moves import SMALL
+from tests.support.cluster import client_of, cluster_test
+from tests.support.placement import add_placed, change_placement, group_leader, hosts_of, wait_until_balanced
+from tests.support.polling import until
+
+
+def gateway_of(world, host):
+    return Gateway(host.node, SimDialer(world.network, host.name))
+
+
+def unary_at(world, host):
+    service = Service(host.node, gateway=gateway_of(world, host))
+
+    async def call(machine, method, *words, key="", level=""):
+        call = pb.JsonCall(method=method, words=[word.encode() for word in words], idempotency_key=key)
+        request = pb.CallRequest(machine=machine, json=call, level=level)
+        return pb.CallReply.FromString(await service.call(request.SerializeToString()))
+
+    return call
+
+
+def own_node_at(world, host, group):
+    context = SimpleNamespace(
+        directory=SimpleNamespace(node=host.id),
+        gateway=gateway_of(world, host),
+        front_end_warnings={},
+        front_end_gauges={},
+        log=lambda text, **fields: world.note(host.name, text, fields),
+    )
+    return OwnNode(context, lambda: host.node, None, group)
+
+
+async def outsider(world, group):
+    await until(lambda: all(host.node.machines.class_of(group) for host in world.hosts))
+    return next(host for host in world.hosts if host not in hosts_of(world, group))
+
+
+async def drain(world, *hosts):
+    """Move all replicas off these hosts, and allow the other hosts again."""
+    others = tuple(host.id for host in world.hosts if host not in hosts)
+    await change_placement(world, drain=tuple(host.id for host in hosts), undrain=others)
+    await wait_until_balanced(world)
+
+
+@cluster_test(nodes=5)
+async def test_outcomes_stay_honest_when_holders_die(world):
+    [group] = await add_placed(world, "visits", Counter)
+    call = unary_at(world, await outsider(world, group))
+    first = await call("visits", "add", "1", key="a")
+    assert (await call("visits", "read", level=f"at-least:{first.index}")).result_json == "1"
+    assert first.index == group_leader(world, group).node.applied(group)
+
+    await group_leader(world, group).crash()
+    assert (await call("visits", "add", "1", key="b")).outcome == pb.OUTCOME_UNKNOWN
+    assert [(await call("visits", "add", "1", key=key)).result_json for key in "bab"] == ["2", "1", "2"]
+
+    for host in hosts_of(world, group):
+        await host.crash()
+    for reply in await call("visits", "read"), await call("visits", "add", "1"):
+        assert (reply.outcome, reply.may_retry) == (pb.OUTCOME_FAILED, True)
+        assert "no node serves visits" in reply.reason
+
+
+@cluster_test()
+async def test_calls_go_to_the_shard_of_their_key(world):
+    groups = await add_placed(world, "store", KeyValue, shards=3, replicas=1)
+    call = unary_at(world, await outsider(world, groups[0]))
+    for key in "abcdef":
+        assert (await call("store", "put", key, "v")).outcome == pb.OUTCOME_OK
+    shards = [shard_of_key(key, 3) for key in "abcdef"]
+    for shard in range(3):
+        assert int((await call(f"store.{shard}", "count")).result_json) == shards.count(shard)
+    assert (await call("", "count")).result_json == "6"
+    with pytest.raises(CallRefused, match="the key is in shard"):
+        await call(f"store.{(shards[0] + 1) % 3}", "put", "a", "v")
+    with pytest.raises(CallRefused, match="no shard key"):
+        await call("store", "delete_prefix", "a")
+    with pytest.raises(CallRefused, match="one shard's log"):
+        await call("store", "count", level="at-least:3")
+    await group_leader(world, groups[0]).crash()
+    assert (await call("store", "count")).outcome == pb.OUTCOME_FAILED
+
+
+@cluster_test(retention=SMALL)
+async def test_a_front_end_keeps_its_order_and_finds_events_that_only_an_old_replica_has(world):
+    [group] = await add_placed(world, "store", KeyValue, replicas=1)
+    old, node = group_leader(world, group), own_node_at(world, await outsider(world, group), group)
+    versions = await asyncio.gather(*[node.call(0, KeyValue.put, f"k{n}", b"v") for n in range(100)])
+    assert versions == sorted(versions)
+    await change_placement(world, machine="store", replicas=3)
+    await wait_until_balanced(world)
+    await group_leader(world, group).node.transfer(group, node.id)
+    store = node.machines()["store"]
+    await store.catch_up(0)
+    with pytest.raises(Compacted):
+        await node.events(0, Position(1))
+    assert (await store.events(0, Position(1)))[0][0].key == "k0"
+    await old.crash()
+    with pytest.raises(Compacted):
+        await store.events(0, Position(1))
+
+
+async def keys_in(client, topic):
+    [read] = await client.call(Topics.read, [Part(topic, 0, 0, 1 << 20)], 1 << 20)
+    return [
+        record.message.key.decode()
+        for data, batch, _ in committed_batches(read)
+        for record in decode_batch(0, data, batch)
+    ]
+
+
+@pytest.mark.medium
+@cluster_test(nodes=4)
+async def test_links_deliver_once_while_both_ends_move_away_and_back(world):
+    [topics] = await add_placed(world, "topics", Topics, replicas=1)
+    await add_placed(world, "sql", Sql, replicas=1)
+    await add_placed(world, "store", KeyValue, shards=1, replicas=1)
+    for host in world.hosts:
+        host.node.start_background(LinkRunner(own_node_at(world, host, topics)).run())
+    async with client_of(world, "app", deadline=30) as client:
+        await client.call(Sql.execute, [Statement("create table t (id integer primary key)")])
+        for link in (
+            TableLink(name="out", topic="t", machine="sql", table="t"),
+            FillLink(name="in", topic="t", machine="sql", table="copy", refused="refused", create=True),
+            EventsLink(name="shard", topic="events", machine="store.0"),
+            EventsLink(name="whole", topic="none", machine="store"),
+        ):
+            await client.call(Topics.add_link, link, 1)
+        written = 0
+        for hosts in world.hosts[:2], world.hosts[2:], world.hosts[:2]:
+            moving = asyncio.create_task(drain(world, *hosts))
+            while not moving.done():
+                await client.call(Sql.execute, [Statement("insert into t values (?)", [written])])
+                await client.call(KeyValue.put, str(written), b"")
+                written += 1
+                await asyncio.sleep(0.3)
+            await moving
+            assert not set(hosts_of(world, topics)) & set(hosts)
+        await asyncio.sleep(5)
+        assert await keys_in(client, "events") == list(map(str, range(written)))
+        assert [json.loads(key)["id"] for key in await keys_in(client, "t")] == list(range(written))
+        assert (await client.call(Sql.select, [Statement("select count(*) from copy")]))[0].rows == [
+            [written]
+        ]
+        [whole] = await client.call(Topics.links, "none")
+        assert "create a connector for each shard, such as store.0" in whole.status.error
