@@ -1,0 +1,178 @@
+"""`python -m bench.large_cluster`: the idle traffic, the directory and a repair in a large simulated cluster.
+
+The nodes are whole `Node`s on a simulated network and simulated disks. Computing takes no virtual time and the shards
+are empty, so the times show the steps of the protocol, not the speed of a host.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
+from random import Random
+
+import click
+import msgspec
+
+from bench.command import command, json_option, print_result, table
+from raftlog.core.ids import META_GROUP, Boot, ClusterId, NodeId
+from raftlog.core.membership import Member, Membership
+from raftlog.core.placement import PlacementChange
+from raftlog.core.versions import LEVEL, Versions
+from raftlog.machine.naming import SHORT_NAMES
+from raftlog.node.node import Node
+from raftlog.storage import DirectoryIdentity, Wal
+from raftlog.testing.clock import SimClock
+from raftlog.testing.disk import SimDisk
+from raftlog.testing.loop import SimLoop, run
+from raftlog.testing.network import SimNetwork
+from raftlog.testing.offload import InlineOffload
+from raftlog.testing.transport import SimBulk, SimTransport
+from raftlog.transport.limits import Lane
+from raftlog.transport.peer.handshake import WireIdentity
+from statemachines.counter import Counter as CounterMachine
+from statemachines.kv import KeyValue
+
+_CLUSTER = ClusterId(1)
+_VOTERS = 5
+_SEGMENT_BYTES = 2 << 20
+_IDLE_SECONDS = 2
+"""One cycle of coalesced and full heartbeats."""
+_REPAIR_AFTER = 4_000_000
+
+
+class CountingTransport(SimTransport):
+    frames = 0
+    sent_bytes = 0
+
+    def send(self, peer: NodeId, lane: Lane, frame: bytes) -> bool:
+        self.frames += 1
+        self.sent_bytes += len(frame)
+        return super().send(peer, lane, frame)
+
+
+async def _create_node(
+    network: SimNetwork, member: Member, membership: Membership
+) -> tuple[Node, CountingTransport]:
+    clock, disk = SimClock(network.loop, Random(member.id)), SimDisk(Random(member.id))
+    identity = await Wal.bootstrap(
+        disk,
+        identity=DirectoryIdentity(member.id, None),
+        cluster_id=_CLUSTER,
+        groups={META_GROUP: membership},
+        segment_size=_SEGMENT_BYTES,
+        entropy=clock.entropy,
+    )
+    boot = Boot(clock.entropy())
+    transport = CountingTransport(network, WireIdentity(member.id, _CLUSTER, boot), member.peer_address)
+    node = Node(
+        identity=identity,
+        boot=boot,
+        wal=await Wal.open(disk, identity=identity, segment_size=_SEGMENT_BYTES, entropy=clock.entropy),
+        transport=transport,
+        bulk=SimBulk(network, transport.admission, transport.address),
+        offload=InlineOffload(),
+        clock=clock,
+        machines={META_GROUP: CounterMachine},
+        load_machine=lambda listed: KeyValue,
+    )
+    return node, transport
+
+
+async def _seconds_until(what: str, holds: Callable[[], object]) -> float:
+    """Wait for a condition in virtual time. A simulation allows no thread, so a line replaces the progress bar."""
+    click.echo(f"waiting until {what}", err=True)
+    for tenths in range(6_000):
+        if holds():
+            return tenths / 10
+        await asyncio.sleep(0.1)
+    raise click.ClickException(f"timed out waiting until {what}")
+
+
+def _led_groups(nodes: Sequence[Node]) -> int:
+    return len({group for node in nodes for group in node.groups() if node.replica(group).raft.leads})
+
+
+async def _simulate(loop: SimLoop, count: int, shards: int) -> dict[str, float]:
+    random = Random(1)
+    network = SimNetwork(random, loop)
+    ids = sorted(NodeId(random.getrandbits(64)) for _ in range(count))
+    members = tuple(
+        Member(id, f"n{number}", f"node-{number}:7001", f"node-{number}:7001")
+        for number, id in enumerate(ids, 1)
+    )
+    membership = Membership(
+        voters=tuple(ids[:_VOTERS]), learners=tuple(ids[_VOTERS:]), members=members, versions=Versions(LEVEL)
+    )
+    nodes, transports = zip(
+        *[await _create_node(network, member, membership) for member in members], strict=True
+    )
+    figures: dict[str, float] = {}
+    async with AsyncExitStack() as stack:
+        for node in nodes[:-1]:
+            await stack.enter_async_context(node)
+        async with nodes[-1]:
+            await _seconds_until("the nodes serve", lambda: all(node.serving for node in nodes))
+            await asyncio.sleep(1)
+            placer, machines = nodes[0].placer, nodes[0].machines
+            await placer.add("kv", SHORT_NAMES["kv"], KeyValue, shards=shards)
+            figures["seconds until all new shards have a leader"] = await _seconds_until(
+                "all shards have a leader", lambda: _led_groups(nodes) > shards
+            )
+            await placer.change(PlacementChange(repair_after=_REPAIR_AFTER))
+            await asyncio.sleep(1)
+            figures |= await _idle_traffic(transports)
+            figures["bytes of the group list"] = len(msgspec.msgpack.encode(machines.listed))
+            figures["bytes of a client's directory"] = len(msgspec.msgpack.encode(machines.directory))
+        return figures | await _repair(nodes[:-1], ids[-1], shards)
+
+
+async def _idle_traffic(transports: Sequence[CountingTransport]) -> dict[str, float]:
+    for transport in transports:
+        transport.frames = transport.sent_bytes = 0
+    await asyncio.sleep(_IDLE_SECONDS)
+    frames = [transport.frames / _IDLE_SECONDS for transport in transports]
+    return {
+        "idle frames per second, mean node": sum(frames) / len(frames),
+        "idle frames per second, busiest node": max(frames),
+        "idle bytes per second, busiest node": max(transport.sent_bytes for transport in transports)
+        / _IDLE_SECONDS,
+    }
+
+
+async def _repair(survivors: Sequence[Node], lost: NodeId, shards: int) -> dict[str, float]:
+    machines = survivors[0].machines
+    before = machines.listed
+
+    def replicas() -> Counter[NodeId]:
+        return Counter(node for placement in machines.listed.placements.values() for node in placement.nodes)
+
+    figures: dict[str, float] = {"replicas of the lost node": replicas()[lost]}
+    figures["seconds until its shards have leaders again"] = await _seconds_until(
+        "the lost node's shards have a leader", lambda: _led_groups(survivors) > shards
+    )
+    await _seconds_until("the repair begins", lambda: machines.listed is not before)
+    figures["seconds from the start of the repair to its end"] = await _seconds_until(
+        "the repair ends", lambda: not replicas()[lost]
+    )
+    figures["changes of the group list during the repair"] = machines.listed.changes - before.changes
+    figures["fewest replicas on a node afterwards"] = min(replicas().values())
+    figures["most replicas on a node afterwards"] = max(replicas().values())
+    return figures
+
+
+@command()
+@click.option("--nodes", "count", type=click.IntRange(_VOTERS + 1), default=100, show_default=True)
+@click.option("--shards", type=click.IntRange(1), default=1000, show_default=True)
+@json_option
+def main(count: int, shards: int, wants_json: bool) -> None:
+    """Simulate a cluster that adds a sharded key-value store with three replicas, idles, and loses a node."""
+    loop = SimLoop()
+    figures = run(_simulate(loop, count, shards), loop=loop)
+    shown = table(f"{count} simulated nodes, {shards:,} shards", ["figure"], ["value"])
+    for name, value in figures.items():
+        shown.add_row(name, f"{round(value, 1):,}")
+    print_result(figures, [shown], wants_json=wants_json)
+
+
+if __name__ == "__main__":
+    main()
