@@ -9,7 +9,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from bench import against, failover, groups, growth, large, reads
+from bench import against, failover, groups, growth, large, large_cluster, reads, shards
 from bench.__main__ import main
 from bench.systems import SYSTEMS
 from bench.workload import READS, STANDARD
@@ -55,6 +55,19 @@ def test_every_process_is_profiled(tmp_path: Path) -> None:
     names = [f"yardstick-{process}" for process in ("client", "primary", "replica-1", "replica-2")]
     assert sorted(path.stem for path in tmp_path.iterdir()) == names
     assert all(name in done.stdout for name in names)
+
+
+@pytest.mark.slow
+def test_shards_are_measured(tmp_path: Path) -> None:
+    (share,) = run_for_json(tmp_path, shards.main, "--nodes 3 --shards 2 --rounds 1 --seconds 0.5")
+    assert list(share["micros"]) == ["single", "batched"]
+    assert share["disk_bytes"] > 0
+
+
+@pytest.mark.slow
+def test_a_simulated_cluster_is_repaired() -> None:
+    done = CliRunner().invoke(large_cluster.main, ["--nodes=6", "--shards=10", "--json"])
+    assert json.loads(done.stdout)["replicas of the lost node"] == 5
 
 
 def test_an_unknown_system_is_refused_by_name() -> None:
