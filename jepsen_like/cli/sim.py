@@ -43,7 +43,7 @@ from jepsen_like.sim.campaign.verdict import evaluate
 from jepsen_like.sim.campaign.worker import Finished
 from jepsen_like.sim.campaign.worker_pool import NoWorker
 from jepsen_like.sim.plan import MachineName, Tier
-from jepsen_like.sim.swarm import seeds_with
+from jepsen_like.sim.swarm import FIRST_PLACEMENT_SEED, has_placement, seeds_with
 from jepsen_like.sim.tiers import NoSuchSimulator, gates, simulator
 from jepsen_like.util.console import print_json, stderr_console, stdout_console
 from jepsen_like.util.exit_codes import Exit
@@ -58,6 +58,9 @@ from raftlog.core.ids import Micros
     "--machine",
     type=click.Choice(get_args(MachineName)),
     help="Only seeds whose nodes run this state machine (node tier); the coverage gates do not apply.",
+)
+@click.option(
+    "--placement", is_flag=True, help="Only seeds that place state machines and move replicas (node tier)."
 )
 @span_option
 @workers_option
@@ -77,6 +80,7 @@ def sim(
     seeds: int,
     tier: Tier,
     machine: MachineName | None,
+    placement: bool,
     span: Micros,
     workers: int,
     as_json: bool,
@@ -100,6 +104,11 @@ def sim(
         if machine is None
         else list(itertools.islice(seeds_with(machine, first_seed), seeds))
     )
+    if placement:
+        if tier != "node" or machine is not None:
+            raise click.UsageError("--placement needs --tier node, and cannot be combined with --machine")
+        first = first_seed + (FIRST_PLACEMENT_SEED if first_seed < FIRST_PLACEMENT_SEED else 0)
+        selected_seeds = list(itertools.islice(filter(has_placement, itertools.count(first)), seeds))
     reject_reserved_seed(selected_seeds[-1], allow_reserved)
     if resume and ledger is None:
         raise click.UsageError("--resume needs the --ledger FILE to continue")

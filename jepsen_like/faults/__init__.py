@@ -328,12 +328,51 @@ class AddGroup(Fault, frozen=True, kw_only=True):
 
     name: str
     machine: MachineName = "key-value"
+    replicas: int = 0
+    """The number of nodes that store the group, or 0 for all nodes."""
+    shards: int = 0
+    """The number of shards of a placed key-value store, or 0 for a single group."""
 
 
 class RemoveGroup(Fault, frozen=True, kw_only=True):
     """An operator removes a Raft group while clients use it, and retries until the group is gone."""
 
     name: str
+
+
+# -- placement
+
+
+class Drain(Fault, frozen=True, kw_only=True):
+    """An operator drains a node for `span`: the named node, or else the next node that has a placed replica."""
+
+    node: str
+    span: Micros
+
+
+class PauseMoves(Fault, frozen=True, kw_only=True):
+    """An operator pauses placement, and resumes it after `span`."""
+
+    span: Micros
+
+
+class SetReplicas(Fault, frozen=True, kw_only=True):
+    """An operator changes the number of replicas of a placed state machine."""
+
+    name: str
+    replicas: int
+
+
+ScenarioName: TypeAlias = Literal[
+    "stale-peer", "slow-deletion", "deposed-leader", "rolling-restart", "outage", "old-directory"
+]
+
+
+class MoveScenario(Fault, frozen=True, kw_only=True):
+    """A script of drains and faults (`jepsen_like.sim.node.placement.scenarios`), which is cut off after `span`."""
+
+    how: ScenarioName
+    span: Micros
 
 
 # -- the state machine's own code
@@ -480,6 +519,10 @@ AnyFault: TypeAlias = (
     | CorrectClocks
     | ArchiveFault
     | ChangeTable
+    | Drain
+    | PauseMoves
+    | SetReplicas
+    | MoveScenario
 )
 
 

@@ -35,10 +35,12 @@ def have_majorities(sets: VoterSets, nodes: Collection[NodeId]) -> bool:
     return all(2 * sum(voter in nodes for voter in half) > len(half) for half in sets)
 
 
-def rank(membership: Membership, node: NodeId | None, slot: int | None = None) -> tuple[int, bool]:
+def rank(
+    membership: Membership, node: NodeId | None, slot: int | None = None, chosen: NodeId | None = None
+) -> tuple[int, bool]:
     """Return a node's rank as a leader: its priority, and whether the node is preferred for `slot`.
 
-    Slots are assigned round-robin to the voters with the highest priority.
+    Slots are assigned round-robin to the voters with the highest priority, unless the placer has `chosen` one of them.
     """
     priorities = {member.id: member.priority for member in membership.members}
     voters = sorted(
@@ -49,7 +51,7 @@ def rank(membership: Membership, node: NodeId | None, slot: int | None = None) -
     top_voters = [voter.id for voter in voters if voter.priority == top_priority]
     priority = 0 if node is None else priorities.get(node, 0)
     is_preferred = slot is not None and top_voters[slot % len(top_voters)] == node
-    return priority, is_preferred
+    return priority, node == chosen if chosen in top_voters else is_preferred
 
 
 def raises_priority(

@@ -13,10 +13,10 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from jepsen_like.faults import name
+from jepsen_like.faults import MoveScenario, ScenarioName, name
 from jepsen_like.sim.campaign.worker_pool import ENDLESS
 from jepsen_like.sim.plan import MachineName, Plan, Tier
-from jepsen_like.sim.swarm import FIRST_ARCHIVE_SEED, FIRST_GROUPS_SEED
+from jepsen_like.sim.swarm import FIRST_ARCHIVE_SEED, FIRST_GROUPS_SEED, FIRST_PLACEMENT_SEED
 from jepsen_like.sim.swarm.optional_features import FIRST_LATER_SEED
 
 Kind: TypeAlias = Literal["safety", "durability", "liveness", "harness", "checker"]
@@ -54,10 +54,16 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     archive: bool = False
     links: bool = False
     """Whether the plan must have links. With `links` or `archive`, seeds start at `FIRST_ARCHIVE_SEED`."""
+    placement: bool = False
+    """Whether the plan must have placed state machines. Seeds then start at `FIRST_PLACEMENT_SEED`."""
+    scenario: ScenarioName | None = None
+    """The `MoveScenario` that a plan with placement must have."""
 
     @property
     def first_seed(self) -> int:
         """The first seed whose plan can have the features that the bug needs."""
+        if self.placement:
+            return FIRST_PLACEMENT_SEED
         if self.archive or self.links:
             return FIRST_ARCHIVE_SEED
         if self.groups:
@@ -73,6 +79,9 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             and (not self.learners or plan.learners > 0)
             and (not self.archive or plan.archive is not None)
             and (not self.links or plan.links is not None)
+            and (not self.placement or plan.placement is not None)
+            and self.scenario
+            in (None, *(fault.how for fault in plan.faults if isinstance(fault, MoveScenario)))
             and (not self.swaps or plan.workload.swaps > 0)
             and self.machine in (None, plan.machine)
             and (self.window is None or plan.settings.max_recent <= self.window)

@@ -28,7 +28,7 @@ def short_fault_text(fault: AnyFault) -> str:
             return f"power loss: {_join_names(fault.nodes)}"
         case faults.Kill() | faults.Stop() | faults.Pause() | faults.Hang() | faults.Ring():
             return f"{type(fault).__name__.lower()} {_join_names(fault.nodes)}"
-        case faults.Wipe() | faults.Campaign() | faults.Upgrade():
+        case faults.Wipe() | faults.Campaign() | faults.Upgrade() | faults.Drain():
             return f"{type(fault).__name__.lower()} {fault.node}"
         case faults.Partition():
             return f"partition {' | '.join(map(_join_names, fault.sides))}"
@@ -66,7 +66,15 @@ def short_fault_text(fault: AnyFault) -> str:
         case faults.NewCluster():
             return f"a new cluster is made from a {fault.source}"
         case faults.AddGroup():
-            return f"add the group {fault.name}: {fault.machine}"
+            shards = f", {fault.shards} shards" if fault.shards else ""
+            replicas = f", {fault.replicas} replicas" if fault.replicas else ""
+            return f"add the group {fault.name}: {fault.machine}{shards}{replicas}"
+        case faults.PauseMoves():
+            return "pause placement"
+        case faults.SetReplicas():
+            return f"give {fault.name} {fault.replicas} replicas"
+        case faults.MoveScenario():
+            return f"scenario {fault.how}"
         case faults.RemoveGroup():
             return f"remove the group {fault.name}"
         case faults.ChangeClass():

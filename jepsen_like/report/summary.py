@@ -164,6 +164,19 @@ def _figures(campaign: Campaign, report: CampaignReport, elapsed: float) -> Rend
             f"{tally.restarts:,}, {tally.quiet_share:.1%}",
         ),
     ]
+    moved, returned, active, idle = (
+        tally.coverage.get(f"event/{name}", 0)
+        for name in ("replica-moved", "replica-returned", "run-with-moves", "run-without-moves")
+    )
+    if active or idle:
+        rows.append(
+            (
+                "replicas moved",
+                f"{moved:,}; {returned:,} to a former node",
+                "runs without a move",
+                f"{idle} of {active + idle} with placement",
+            )
+        )
     for row in rows:
         table.add_row(*row)
     return Padding(table, (1, 0, 1, 0))

@@ -11,7 +11,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from jepsen_like.faults import AnyFault, Drift, ends
+from jepsen_like.faults import AnyFault, Drift, MoveScenario, ends
 from jepsen_like.faults import MachineName as MachineName
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
@@ -111,6 +111,18 @@ class Linking(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the copy is created beforehand with the source's unique constraints, rather than by the link."""
 
 
+class Placing(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings of a cluster whose faults add placed state machines (node tier)."""
+
+    zones: tuple[str, ...] = ()
+    """The zone of each node, from n1 on. By default each host is a zone."""
+    repair_after: Micros = 5_000_000
+    low_on_space: tuple[str, ...] = ()
+    """Nodes whose disks work, but have no room for another replica."""
+    old_frames: bool = True
+    """Whether frames to and from a deleted replica arrive again when its node has a new replica of the group."""
+
+
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """All inputs of one simulated run: the cluster, its environment, the workload and the faults.
 
@@ -154,6 +166,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     workload: Workload = Workload()
     archive: Archiving | None = None
     links: Linking | None = None
+    placement: Placing | None = None
     faults: tuple[AnyFault, ...] = ()
     format: int = FORMAT
 
@@ -173,7 +186,13 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def leases_hold(self) -> bool:
         """Whether all clock drift stays within the bound that leases assume. Otherwise lease reads may be stale."""
+        if any(isinstance(fault, MoveScenario) and fault.how == "deposed-leader" for fault in self.faults):
+            return False
         return all(abs(fault.ppm) <= MAX_LEASE_DRIFT_PPM for fault in self.faults if isinstance(fault, Drift))
+
+    def zone_of(self, node: int) -> str:
+        """Return the zone of the node with this number, or an empty string for the default."""
+        return "" if self.placement is None else "".join(self.placement.zones[node - 1 : node])
 
     def fault_free_time(self, faults: Iterable[AnyFault]) -> Micros:
         """Return the time within `span` during which none of `faults` is active, or 0 on an unreliable network."""

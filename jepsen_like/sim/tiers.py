@@ -9,7 +9,7 @@ from typing import Protocol, cast
 
 from jepsen_like.sim.plan import Plan, Tier
 from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED
-from jepsen_like.sim.swarm.optional_features import FIRST_GROUPS_SEED, FIRST_LATER_SEED
+from jepsen_like.sim.swarm.optional_features import FIRST_GROUPS_SEED, FIRST_LATER_SEED, FIRST_PLACEMENT_SEED
 from jepsen_like.sim.trace import Watch
 from jepsen_like.sim.verdict import Run
 
@@ -31,7 +31,10 @@ GROUPS_GATES = "jepsen_like.sim.campaign.coverage_gates:GROUPS_GATES"
 """The import path of the coverage gates for seeds with several Raft groups."""
 ARCHIVE_GATES = "jepsen_like.sim.campaign.coverage_gates:ARCHIVE_GATES"
 """The import path of the coverage gates for seeds with archives and links."""
+PLACEMENT_GATES = "jepsen_like.sim.campaign.coverage_gates:PLACEMENT_GATES"
+"""The import path of the coverage gates for seeds with placed state machines."""
 _GATES_FROM = (
+    (FIRST_PLACEMENT_SEED, PLACEMENT_GATES),
     (FIRST_ARCHIVE_SEED, ARCHIVE_GATES),
     (FIRST_GROUPS_SEED, GROUPS_GATES),
     (FIRST_LATER_SEED, LATER_GATES),

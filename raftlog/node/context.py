@@ -77,7 +77,10 @@ class GroupContext:
         self._tasks: Tasks = {}
         self.clock = node.clock
         self.wal = node.wal
-        self.boot = node.boot
+        # Each replica numbers its requests from 1, and a placed group may return to a running node. With the same
+        # ids, leaders would drop forwards as duplicates, and a late response could answer the wrong request.
+        listed = node.wal.listed
+        self.boot = node.boot if listed.placement_of(group) is None else Boot(node.boot ^ listed.changes)
         self.level = node.level
         self.bulk = node.bulk
         self.offload = node.offload

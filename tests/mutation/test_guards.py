@@ -12,8 +12,15 @@ from tests.support import ROOT
 TABLE = read_table(find_table(None))
 CHECKERS = read_table(ROOT / "tests/jepsen_like/check/mutants.toml")
 ARCHIVES = read_table(ROOT / "tests/mutation/archive_mutants.toml")
-GUARDED = [mutant for mutant in TABLE.mutants + CHECKERS.mutants if mutant.scripts or mutant.tests]
-UNGUARDED = [mutant for mutant in TABLE.mutants + ARCHIVES.mutants if mutant not in GUARDED]
+PLACEMENT = read_table(ROOT / "tests/mutation/placement_mutants.toml")
+GUARDED = [
+    mutant
+    for mutant in TABLE.mutants + CHECKERS.mutants + PLACEMENT.mutants
+    if mutant.scripts or mutant.tests
+]
+UNGUARDED = [
+    mutant for mutant in TABLE.mutants + ARCHIVES.mutants + PLACEMENT.mutants if mutant not in GUARDED
+]
 
 
 @pytest.mark.medium

@@ -35,6 +35,10 @@ SimulatedOnly: TypeAlias = (
     | faults.CorrectClocks
     | faults.ArchiveFault
     | faults.ChangeTable
+    | faults.Drain
+    | faults.PauseMoves
+    | faults.SetReplicas
+    | faults.MoveScenario
 )
 """The faults that only the simulator can inject, because they need access to a node's memory."""
 DESTRUCTIVE = (faults.Damage, faults.Wipe)
@@ -250,6 +254,10 @@ def _targets(fault: AnyFault, leader: str, nodes: Sequence[str]) -> Sequence[str
             | faults.ArchiveOnce()
             | faults.CloneCluster()
             | faults.ChangeTable()
+            | faults.Drain()
+            | faults.PauseMoves()
+            | faults.SetReplicas()
+            | faults.MoveScenario()
         ):
             named = tuple(nodes)
         case _:

@@ -66,6 +66,10 @@ def affected_layer(fault: AnyFault) -> str:
             | faults.ArchiveOnce()
             | faults.CloneCluster()
             | faults.ChangeTable()
+            | faults.Drain()
+            | faults.PauseMoves()
+            | faults.SetReplicas()
+            | faults.MoveScenario()
         ):
             return "process"
         case (

@@ -7,7 +7,7 @@ A gate is the name of a trace counter, such as `fault/crash`, `role/leader/accep
 from collections.abc import Iterator, Mapping
 from typing import get_args
 
-from jepsen_like.faults import TableChange
+from jepsen_like.faults import ScenarioName, TableChange
 from jepsen_like.sim.plan import Tier
 from raftlog.util.failpoints import ALL
 
@@ -120,3 +120,19 @@ ARCHIVE_GATES: Mapping[Tier, tuple[str, ...]] = {
     "node": (*_ARCHIVES.split(), *(f"effect/table-{change}" for change in get_args(TableChange))),
 }
 """The gates for seeds from `FIRST_ARCHIVE_SEED` on, whose load is too light to meet the gates of lower seeds."""
+_PLACEMENT = """
+    event/run-with-moves event/replica-moved event/replica-deleted event/replica-returned event/move-for-drain
+    event/move-for-balance event/move-for-repair event/move-for-removal event/move-for-replicas
+    event/move-for-cancellation event/routed-by-key event/group-snapshot-fetched event/group-ended event/joined
+    event/last-release-left effect/old-frame effect/no-space effect/lost-writes effect/damage-impairs-groups
+    effect/backup-of-groups-taken effect/new-cluster-of-groups effect/moment-restored fault/pause-moves fault/readdress
+"""
+PLACEMENT_GATES: Mapping[Tier, tuple[str, ...]] = {
+    "core": GATES["core"],
+    "node": (
+        *_PLACEMENT.split(),
+        *(f"fault/{name}" for name in FAULTS["node"].split()),
+        *(f"effect/scenario-{name}" for name in get_args(ScenarioName)),
+    ),
+}
+"""The gates for seeds from `FIRST_PLACEMENT_SEED` on. The seeds with placement must meet them by themselves."""

@@ -144,7 +144,8 @@ class Checker:
         if write.hard_state is not None:
             durable = max(disk.durable.last.index, disk.durable.snapshot_index)
             safety.commit_hint_is_durable(node, write.hard_state.commit, durable)
-        if write.impaired and not self._durability.has_lost(node):
+        # A late heartbeat for a deleted replica looks like a rollback to the node's next replica.
+        if write.impaired and not self._durability.has_lost(node) and node not in self._durability.deleted:
             raise violation("W19", node, "reports a rollback of its disk that did not happen")
         image = disk.written
         if write.base is not None:
@@ -233,6 +234,14 @@ class Checker:
         """
         self._durability.damaged(node, before)
         self._hard[node] = older.hard_state
+
+    def replica_deleted(self, node: NodeId) -> None:
+        """Record that a node has deleted its replica, and check that a quorum still has the committed entries (I7)."""
+        self._running.pop(node, None)
+        self._hard.pop(node, None)
+        # A removed replica may have voted in a later term, but only for a candidate that cannot win.
+        self._votes.forget_after(node, self._leaders.newest_term)
+        self._durability.replica_deleted(node)
 
     def healed(self, node: NodeId) -> None:
         """Check a node that had lost entries and now reports that it has all committed entries again."""

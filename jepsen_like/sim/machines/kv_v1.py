@@ -76,7 +76,7 @@ class Store(KeyValue):
         self.tally += 1
         return Tally(self.tally)
 
-    @command
+    @command(shard_by="key")
     def stumble(self, context: Context, key: str, value: bytes, way: Way) -> None:
         """Write a value, then fail in the given way."""
         self._set(context, key, value)

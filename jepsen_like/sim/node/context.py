@@ -11,18 +11,22 @@ from pathlib import Path
 from random import Random
 from typing import Protocol, cast
 
+from msgspec.structs import replace
+
 from jepsen_like.faults import Failpoint, MachineName, quorums
 from jepsen_like.faults.disk_fault_budget import DiskFaultBudget
 from jepsen_like.sim.machines.registry import CLASSES
 from jepsen_like.sim.node.fault_effects import FaultEffects
 from jepsen_like.sim.node.group import SimGroup
+from jepsen_like.sim.node.placement.decisions import PlacerDecisions
+from jepsen_like.sim.node.placement.replicas import OldFrame
 from jepsen_like.sim.node.trace import Trace
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.trace import Watch
 from jepsen_like.sim.verdict import Violation
 from raftlog.admin.backup.online import BackupSource
 from raftlog.core.entry import CommandId, Entry
-from raftlog.core.group_list import NO_GROUPS, GroupList
+from raftlog.core.group_list import NO_GROUPS, GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.versions import FIRST_RELEASE, LEVEL, Versions
@@ -68,6 +72,11 @@ class NodeTierContext:
         self.listed = NO_GROUPS
         """The latest list of groups that a node has applied."""
         self._lists: dict[int, GroupList] = {}
+        self.decisions = PlacerDecisions(plan, self.trace.count)
+        self.unreplicated: set[str] = set()
+        """The state machines for which the operator has asked for too few replicas to survive the loss of a disk."""
+        self.deliver: Callable[[OldFrame], None]
+        """Passes a frame to its receiver again, unless a fault is in the way."""
         # The environment, and what faults have done to it.
         self.effects = FaultEffects(self.trace.count)
         self.network = SimNetwork(self.random_for("network"), loop, plan.weather)
@@ -141,19 +150,39 @@ class NodeTierContext:
                 classes = CLASSES[cast(MachineName, listed_group.spec)]
                 self.groups[listed_group.id] = SimGroup(classes, listed_group, leases=self.plan.leases_hold)
                 self.trace.count("event/group-born")
-            elif self.groups[listed_group.id].listed != listed_group:
+            elif _unplaced(self.groups[listed_group.id].listed) != _unplaced(listed_group):
                 raise Violation(
                     "G1", f"{node} lists {listed_group}, which was {self.groups[listed_group.id].listed}"
                 )
         if listed.changes > self.listed.changes:
             if listed.next_id < self.listed.next_id:
                 raise Violation("G1", f"{node} would use the id {listed.next_id} again")
-            self.listed = listed
+            before, self.listed = self.listed, listed
+            if listed.cluster is not None:
+                self._placements_changed(before, listed)
             self.trace.count(f"event/groups-{len(listed.groups) + 1}")
         for group in self.groups.values():
             if group.ended_at is None and self.listed.was_removed(group.id):
                 group.ended_at = self.loop.micros
                 self.trace.count("event/group-ended")
+
+    def _placements_changed(self, before: GroupList, after: GroupList) -> None:
+        for id, placement in after.placements.items():
+            replicas = self.groups[id].replicas
+            assert replicas is not None, f"group {id} was created without a placement"
+            if {*placement.nodes} - {*replicas.placement.nodes}:
+                self.trace.count("event/replica-moved")
+            with self.groups[id].naming_violations():
+                replicas.placement_changed(placement)
+        self.decisions.list_changed(before, after, self.checker.log.removed_nodes)
+
+    def claim_replicas(self, machine_name: str, replicas: int) -> bool:
+        """Return whether the operator may ask for this many replicas. The placer cannot know of destroyed disks."""
+        if replicas >= 3:
+            return True
+        if not self.disk_budget.destroyed:
+            self.unreplicated.add(machine_name)
+        return not self.disk_budget.destroyed
 
     # -- the cluster's members
 
@@ -180,9 +209,13 @@ class NodeTierContext:
         return Member(node, name, peer_address(name, moves), client_address(name, moves), priority=priority)
 
     def possible_memberships(self) -> list[Membership]:
-        """Return the memberships that are in effect in any group, or that an entry on some disk may put into effect."""
+        """Return the memberships that are in effect in any group, or that an entry or a move may put into effect."""
         return [
             membership for group in self.live_groups for membership in group.checker.possible_memberships()
+        ] + [
+            Membership.of_voters([self.describe(node) for node in nodes])
+            for placement in self.listed.placements.values()
+            for nodes in (placement.nodes, placement.wanted)
         ]
 
     def voter_sets(self, memberships: Iterable[Membership]) -> list[frozenset[str]]:
@@ -238,6 +271,10 @@ class NodeTierContext:
         if self.problem is None:
             self.problem = problem
             self.trace.note("net", "violation", str(problem))
+
+
+def _unplaced(listed: ListedGroup | None) -> ListedGroup | None:
+    return listed and replace(listed, placement=None)
 
 
 def peer_address(name: str, moves: int = 0) -> str:

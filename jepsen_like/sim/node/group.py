@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 from jepsen_like.sim.invariants import Checker
+from jepsen_like.sim.node.placement.replicas import PlacedReplicas
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.entry import CommandId, Entry
 from raftlog.core.group_list import ListedGroup
@@ -42,6 +43,9 @@ class SimGroup:
         if listed is not None:
             self.first_versions = listed.membership.versions
             self.checker.log.set_initial_membership(MembershipAt(0, listed.membership))
+        placement = None if listed is None else listed.placement
+        self.replicas = None if placement is None else PlacedReplicas(self.checker.log, placement)
+        """The history of the group's replicas, or None if the group is on all nodes."""
         self.ended_at: Micros | None = None
         """When the first node applied the group's removal."""
         self.callers = 0

@@ -20,6 +20,7 @@ from raftlog.node.replica import NoSuchGroup
 from raftlog.server.admin_service import Administration, OperatorService
 from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.server.services import CallRefused, Code
+from raftlog.server.status import machine_message
 from raftlog.transport.peer.bulk import ManifestWanted, PieceWanted
 
 T = TypeVar("T")
@@ -124,7 +125,7 @@ class OperatorCalls:
             groups=[_group_status(node, group) for group in node.groups()],
         )
         for machine in node.machines.directory.machines:
-            reply.machines.add(group=machine.group, name=machine.name)
+            reply.machines.append(machine_message(machine, node.machines.listed))
         if host.archives is not None:
             for archive in host.archives.statuses():
                 reply.archives.add(**msgspec.to_builtins(archive))
@@ -135,6 +136,7 @@ def _group_status(node: Node, id: GroupId) -> GroupStatus:
     status = node.status(id)
     group = GroupStatus(group=id, role=status.role, applied=status.applied, snapshot=status.snapshot)
     group.membership_index = status.membership_index
+    group.outsider = not status.is_member
     for member in status.membership.members:
         group.members.add(id=member.id, name=member.name, client_address=member.client_address)
     return group

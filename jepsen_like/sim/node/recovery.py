@@ -18,9 +18,11 @@ from jepsen_like.sim.node.disks.images import examine_platter, snapshots_on
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.hosts.host import Host, describe_hosts
 from jepsen_like.sim.node.operator import REACTION_TIME
+from jepsen_like.sim.node.placement.convergence import placement_problems
+from jepsen_like.sim.node.placement.decisions import wanted_layout
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
-from raftlog.core.ids import META_GROUP, GroupId, Micros
+from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
 from raftlog.core.leadership.transfer import FIT_TIMEOUTS
 from raftlog.core.membership import Membership
 from raftlog.core.settings import MAX_VOTE_SPAN
@@ -68,8 +70,13 @@ async def recover(world: World, workload: ClientWorkload) -> None:
         await check_placement(world, members, _long_timeout(world))
         await check_ended_groups(world, members, _long_timeout(world))
     # Without clients the cluster must go quiet, and must survive a restart from snapshots alone.
+    layout = wanted_layout(world.listed)
     await _check_idle(world, members)
     await _restart_all(world, members)
+    if layout != wanted_layout(world.listed):
+        raise Violation(
+            "G12", f"replicas move from {layout} to {wanted_layout(world.listed)} without a fault"
+        )
 
 
 # -- repairing hosts
@@ -109,6 +116,8 @@ def _repair(world: World, random: Random) -> list[Host]:
         # Nodes that have lost entries do not count, because they do not vote until they regain the entries.
         whole = [host.id for host in healed if not host.integrity.damaged]
         enough = smallest_quorum(voter_sets(world.possible_memberships()), whole, random)
+        if world.plan.placement is not None:
+            enough = _enough_for_repairs(world, healed, enough)
         healed = [host for host in healed if host.id in enough]
     for host in world.hosts:
         if host not in healed and not host.lost_reason:
@@ -123,6 +132,15 @@ def _repair(world: World, random: Random) -> list[Host]:
             host.kill()
         host.start()
     return healed
+
+
+def _enough_for_repairs(world: World, hosts: Sequence[Host], quorum: Sequence[NodeId]) -> list[NodeId]:
+    """Return all hosts except one outside the quorum, or all hosts if a group may come to depend on that host."""
+    ids = [host.id for host in hosts]
+    if world.unreplicated or world.disk_budget.destroyed or len(world.first.membership.ids) < 3:
+        return ids
+    spare = next((node for node in ids if node not in quorum), None)
+    return [node for node in ids if node != spare]
 
 
 def _upgrade(hosts: Sequence[Host], needed: int) -> None:
@@ -177,6 +195,8 @@ async def _wait_for_groups(world: World, members: Sequence[Host]) -> list[GroupI
     """Wait until the group list is stable and each group has the cluster's members and a leader. Return the ids."""
     if any(isinstance(fault, AddGroup) for fault in world.plan.faults):
         await _check_states_replaced(world, members, META_GROUP)
+        if world.plan.placement is not None:
+            await _check_moves_end(world, members, world.plan.placement.repair_after)
         await check_groups_follow(world, members, GROWTH_FACTOR * _long_timeout(world))
         for group in _live_group_ids(world):
             await _check_leader(world, members, group)
@@ -306,9 +326,10 @@ async def _check_calls(world: World, workload: ClientWorkload, hosts: Sequence[H
     async def use(caller: Caller) -> None:
         await workload.try_node(caller, PROBE_CALLS)
         called.append(caller.name)
-        if len(called) == len(hosts):
+        if len(called) == len(works):
             limit.reschedule(world.loop.time() + GROWTH_FACTOR * timeout)
-        await workload.audit(caller)
+        if caller.name != "redirected-probe":  # its subscriptions may end up at an abandoned host
+            await workload.audit(caller)
         passed.append(caller.name)
 
     works = {
@@ -317,6 +338,11 @@ async def _check_calls(world: World, workload: ClientWorkload, hosts: Sequence[H
         )
         for host in hosts
     }
+    if world.listed.placements:  # a client must also find the groups that its only known node lacks
+        address = min(hosts, key=lambda host: len(host.integrity.groups)).client_address
+        works["redirected-probe"] = run_client_process(
+            world, "redirected-probe", [address], use, deadline=timeout
+        )
     try:
         async with asyncio.timeout(timeout) as limit:
             await run_on_hosts(world, works)
@@ -442,6 +468,23 @@ async def check_groups_follow(world: World, members: Sequence[Host], timeout: Mi
             world.trace.count("event/group-members-followed")
 
 
+async def _check_moves_end(world: World, members: Sequence[Host], repair_after: Micros) -> None:
+    """Check that the placed groups become whole and balanced, and that the placer then changes nothing (G12)."""
+    timeout = repair_after + GROWTH_FACTOR * _long_timeout(world)
+    changes, since = world.listed.changes, world.loop.micros
+
+    def problems() -> Iterator[str]:
+        nonlocal changes, since
+        if changes != world.listed.changes:
+            changes, since = world.listed.changes, world.loop.micros
+        yield from placement_problems(world, members)
+        yield from _convergence_problems(world, members)
+        if world.loop.micros < since + 3 * world.plan.settings.election_timeout:
+            yield f"the placements keep changing: {world.listed.placements}"
+
+    await _expect(world, "G12", timeout, problems)
+
+
 async def check_placement(world: World, members: Sequence[Host], timeout: Micros) -> None:
     """Check that each group is led by its preferred voter, if that voter is healthy (G4)."""
     timeout += FIT_TIMEOUTS * world.plan.settings.election_timeout
@@ -463,20 +506,20 @@ async def _expect(world: World, oracle: str, timeout: Micros, problems: Callable
 
 def _convergence_problems(world: World, members: Sequence[Host]) -> Iterator[str]:
     """Yield each reason why the members' groups or the groups' memberships have not converged yet."""
-    live = tuple(group.id for group in world.live_groups)
     leader = world.leader()
     if leader is None or leader.node is None:
         yield f"the cluster has no leader: {describe_hosts(members, META_GROUP)}"
     elif leader.node.applier.applied.index < leader.node.core.status().last:
         yield f"the list of groups may still change: {describe_hosts(members, META_GROUP)}"
     for host in members:
+        live = tuple(group.id for group in world.live_groups if world.listed.is_on(group.id, host.id))
         if host.node is None or host.node.groups() != live:
             runs = "nothing" if host.node is None else f"{host.node.groups()} {host.node.impairments}"
             yield f"{host.name} runs {runs}; listed are {live}"
         elif host.node.group_requests:
             yield f"{host.name} has not answered a request that may change the list of groups"
     for group in world.live_groups[1:]:
-        if not _has_converged(group.membership, world.first.membership, members):
+        if group.replicas is None and not _has_converged(group.membership, world.first.membership, members):
             yield (
                 f"group {group.id} has {members_text(group.membership)}, the cluster"
                 f" {members_text(world.first.membership)}: {describe_hosts(world.hosts, group.id)}"
@@ -511,13 +554,19 @@ def _misplaced_leaders(world: World, members: Sequence[Host]) -> Iterator[str]:
 
 def _is_preferred(world: World, group: SimGroup, host: Host) -> bool:
     """Return whether the host is a group's preferred leader. No host is, until the group has the cluster's voters."""
+    if (placement := world.listed.placement_of(group.id)) is not None:
+        return not placement.is_moving and rank(group.membership, host.id, 0, placement.leader)[1]
     is_settled = group.membership.voters == world.first.membership.voters
     return is_settled and rank(group.membership, host.id, world.slot(group.id))[1]
 
 
 def _leftovers(world: World, host: Host) -> Iterator[str]:
     """Yield a description of each file, folder or segment that the host should have deleted."""
-    platter, has_ended = host.drive.disk.platter, world.listed.was_removed
+
+    def has_ended(group: GroupId) -> bool:
+        return not world.listed.is_on(group, host.id)
+
+    platter = host.drive.disk.platter
     snapshots = snapshots_on(platter)
     for stored in snapshots:
         if has_ended(stored.manifest.group):

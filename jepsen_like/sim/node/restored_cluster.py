@@ -31,7 +31,7 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.server.services import EventService, Service
 from raftlog.storage import DirectoryIdentity, LocalDisk, Wal
-from raftlog.storage.directory.restored import load_restored
+from raftlog.storage.directory.restored import Share, load_restored
 from raftlog.testing.client_link import SimLinkServer
 from raftlog.testing.determinism_guard import outside
 from raftlog.testing.disk import SimDisk
@@ -71,7 +71,9 @@ async def check_new_cluster(world: World, workload: ClientWorkload, fault: NewCl
     async with AsyncExitStack() as stack:
         network = SimNetwork(world.random_for("new network"), world.loop)
         disks = [SimDisk(world.random_for(f"disk of {name}")) for name in NAMES]
-        identities = await restore(file, contents, disks, clock=hosts[0].clock)
+        is_divided = world.random_for("shares").random() < 0.5
+        shares = [Share(number + 1, len(disks)) for number in range(len(disks)) if is_divided]
+        identities = await restore(file, contents, disks, clock=hosts[0].clock, shares=shares)
         members = [
             Member(identity.node, name, peer_address(name), client_address(name))
             for identity, name in zip(identities, NAMES, strict=True)
@@ -90,24 +92,39 @@ async def _back_up(world: World, hosts: Sequence[Host], file: Path) -> None:
 
 
 async def _salvage(world: World, hosts: Sequence[Host], file: Path) -> None:
-    """Kill all nodes, and salvage a backup from one node's directory. After recovery all have the same entries."""
-    whole = [host for host in hosts if all(host.id in group.membership.ids for group in world.live_groups)]
-    survivor = world.random_for("survivor").choice(whole)
+    """Kill all nodes, and salvage a backup from one replica of each group. After recovery all are equal."""
+    unplaced = [group for group in world.live_groups if group.replicas is None]
+    whole = [host for host in hosts if all(host.id in group.membership.ids for group in unplaced)]
+    random = world.random_for("survivor")
+    survivors = [random.choice(whole)]
+    survivors += [random.choice(world.members(hosts, group)) for group in world.listed.placements]
     for host in world.hosts:
         host.kill()
-    folder = file.with_name("survivor")
-    folder.mkdir()
-    for name, content in survivor.drive.disk.platter.names.items():
-        (folder / name).write_bytes(content.cache)
+    folders = {file.with_name(f"survivor-{host.name}"): host for host in survivors}
+    for folder, host in folders.items():
+        folder.mkdir()
+        for name, content in host.drive.disk.platter.names.items():
+            (folder / name).write_bytes(content.cache)
 
     async def work() -> None:
-        disk = LocalDisk(folder, read_only=True)
+        disks = {folder: LocalDisk(folder, read_only=True) for folder in folders}
         try:
-            offline = await read_offline_node(disk)
+            (folder, offline), *others = [
+                (path, await read_offline_node(disk)) for path, disk in disks.items()
+            ]
             first, load = world.machines.latest, partial(_latest_class, world)
-            await salvage(folder, offline, file, machine=first, load_machine=load, clock=survivor.clock)
+            await salvage(
+                folder,
+                offline,
+                file,
+                machine=first,
+                load_machine=load,
+                clock=survivors[0].clock,
+                others=dict(others),
+            )
         finally:
-            await disk.close()
+            for disk in disks.values():
+                await disk.close()
 
     _run_in_real_time(work())
 
@@ -201,7 +218,7 @@ async def _audit(world: World, workload: ClientWorkload, network: SimNetwork) ->
             [client_address(name)],
             use,
             deadline=_TIMEOUT,
-            follow=False,
+            follow=bool(world.listed.placements),
             network=network,
         )
         for name in NAMES

@@ -180,6 +180,10 @@ class Simulation:
         self._check_disks()
         world.states.compare_with_log()
         self._count_sessions()
+        if plan.placement is not None:
+            world.trace.count(
+                f"event/run-{'with' if world.trace.counts['event/replica-moved'] else 'without'}-moves"
+            )
         if self._new_cluster is not None and self._own_workload:
             await check_new_cluster(world, self.workload, self._new_cluster)
         self.workload.check_run(world)

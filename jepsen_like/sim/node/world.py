@@ -18,6 +18,7 @@ from jepsen_like.sim.node.hosts.directory import initialise
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.operator import SimOperator
 from jepsen_like.sim.node.operator_calls import OperatorCalls
+from jepsen_like.sim.node.placement.replicas import OldFrame
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.trace import Watch
 from jepsen_like.sim.verdict import Violation
@@ -34,6 +35,7 @@ from raftlog.transport.client.frames import (
     decode_queries,
     decode_runs,
 )
+from raftlog.transport.peer.codec import encode_frame, lane_of
 
 _commands = msgspec.msgpack.Decoder(list[Command])
 _call = msgspec.msgpack.Decoder(list[Any])
@@ -74,6 +76,7 @@ class World(NodeTierContext):
         self._choices = self.random_for("groups of faults")
         self._traffic = ClientTraffic(self)
         self.network.observer = self
+        self.deliver = self._deliver
 
     async def start(self) -> None:
         """Initialise the disks of the founding members, and start all nodes."""
@@ -140,6 +143,14 @@ class World(NodeTierContext):
     def statuses(self, hosts: Sequence[Host], group: GroupId = META_GROUP) -> list[Status]:
         """Return the Raft status of each given host that runs the group."""
         return [core.status() for host in hosts if (core := host.core_of(group)) is not None]
+
+    def _deliver(self, old: OldFrame) -> None:
+        sender, receiver, frame = old
+        host = self.hosts[receiver - 1]
+        if host.node is not None and not (host.hang_faults or host.abandoned):
+            self.effects.count("old-frame")
+            self.trace.note(host.name, "note", f"receives an old {type(frame).__name__} of n{sender}")
+            host.new_context().run(host.node.peers.receive, sender, lane_of(frame), encode_frame(frame))
 
     # -- the network's observer
 

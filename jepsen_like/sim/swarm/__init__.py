@@ -7,11 +7,17 @@ ISSTA 2012).
 - `settings`: timeouts, limits, network, snapshots and workload.
 - `single_faults`, `failpoints`, `random_choices`: individual faults.
 - `sequences`, `scenarios`: series of related faults.
-- `optional_features`, `archives`: features that only higher seed ranges have.
+- `optional_features`, `archives`, `placement`: features that only higher seed ranges have.
 """
 
 from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED
-from jepsen_like.sim.swarm.optional_features import FIRST_GROUPS_SEED, FIRST_LATER_SEED, seeds_with
+from jepsen_like.sim.swarm.optional_features import (
+    FIRST_GROUPS_SEED,
+    FIRST_LATER_SEED,
+    FIRST_PLACEMENT_SEED,
+    has_placement,
+    seeds_with,
+)
 from jepsen_like.sim.swarm.plans import SPAN, draw
 from jepsen_like.sim.swarm.single_faults import FAULT_KINDS, LATER_KINDS, base_kind, draw_fault
 
@@ -20,10 +26,12 @@ __all__ = [
     "FIRST_ARCHIVE_SEED",
     "FIRST_GROUPS_SEED",
     "FIRST_LATER_SEED",
+    "FIRST_PLACEMENT_SEED",
     "LATER_KINDS",
     "SPAN",
     "base_kind",
     "draw",
     "draw_fault",
+    "has_placement",
     "seeds_with",
 ]

@@ -16,14 +16,20 @@ FIRST_LATER_SEED = 10_000_000
 _SOURCES: tuple[Literal["backup", "survivor"], ...] = ("backup", "survivor")
 _MACHINES: tuple[MachineName, ...] = ("key-value", "key-value", "key-value", "sql", "topics")
 FIRST_GROUPS_SEED = 20_000_000
+FIRST_PLACEMENT_SEED = 40_000_000
 MAX_GROUPS = 5
 """The maximum number of simultaneous groups, including group 0."""
 _GROUP_MACHINES: tuple[MachineName, ...] = (*("key-value",) * 6, "sql", "topics")
 
 
+def has_placement(seed: int) -> bool:
+    """Return whether the node-tier plan of a seed has placed state machines."""
+    return seed >= FIRST_PLACEMENT_SEED and seed % 2 == 0
+
+
 def machine(seed: int) -> MachineName:
     """Return the name of the state machine that a node-tier seed uses."""
-    if seed < FIRST_LATER_SEED:
+    if seed < FIRST_LATER_SEED or has_placement(seed):
         return "key-value"
     return Random(f"{seed}/node/machine name").choice(_MACHINES)
 

@@ -13,12 +13,14 @@ from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED, with_archive_or_l
 from jepsen_like.sim.swarm.failpoints import crashes_during_init
 from jepsen_like.sim.swarm.optional_features import (
     group_changes,
+    has_placement,
     machine,
     open_transactions,
     operator_actions,
     slot,
     sql_bursts,
 )
+from jepsen_like.sim.swarm.placement import with_placement
 from jepsen_like.sim.swarm.random_choices import SECOND, TIME_BEFORE_FAULTS
 from jepsen_like.sim.swarm.scenarios import scenarios
 from jepsen_like.sim.swarm.sequences import changes, leases, machine_faults, upgrades
@@ -49,6 +51,8 @@ def draw(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan:
         print(plan.voters, plan.faults)
     """
     plan = generate_cluster_plan(seed, tier, span=span)
+    if tier == "node" and has_placement(seed):
+        return with_placement(plan)
     return with_archive_or_links(plan) if tier == "node" and seed >= FIRST_ARCHIVE_SEED else plan
 
 

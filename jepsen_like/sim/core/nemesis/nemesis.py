@@ -130,6 +130,10 @@ class Nemesis:
                 | faults.ArchiveOnce()
                 | faults.CloneCluster()
                 | faults.ChangeTable()
+                | faults.Drain()
+                | faults.PauseMoves()
+                | faults.SetReplicas()
+                | faults.MoveScenario()
             ):
                 raise Skipped("it needs whole nodes: run it on the node tier")
 

@@ -8,7 +8,8 @@ The codes in parentheses name invariants in `jepsen_like.sim.invariants.catalog`
 """
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
 
 from jepsen_like.sim.disk_image import Snapshot
 from jepsen_like.sim.invariants import safety
@@ -46,6 +47,10 @@ class CommittedLog:
         """The number of distinct entries ever written, committed or not."""
         return len(self._entries)
 
+    def written_entries(self) -> Iterator[Entry]:
+        """Yield every entry ever written, committed or not, the newest first."""
+        return (entry for entry, _ in reversed(self._entries.values()))
+
     def knows(self, entry: Entry) -> bool:
         """Return whether any node has written an entry with this term and index."""
         return (entry.term, entry.index) in self._entries
@@ -82,6 +87,13 @@ class CommittedLog:
         newest = self.membership_at(len(self.positions))
         assert newest is not None, "no node has started"
         return newest
+
+    @property
+    def removed_nodes(self) -> set[NodeId]:
+        """The nodes that a committed membership has removed. They may have been added again."""
+        self.membership_at(len(self.positions))
+        members = [set(at.membership.ids) for at in self._memberships]
+        return {node for before, after in pairwise(members) for node in before - after}
 
     def membership_at(self, index: Index) -> MembershipAt | None:
         """Return the membership in force at a committed index, or None if no node has started."""

@@ -33,6 +33,8 @@ class Durability:
         self.disks: dict[NodeId, Disk] = {}
         self.quorum_of: Membership | None = None
         """The membership whose quorum committed the newest entry."""
+        self.deleted: dict[NodeId, list[DiskImage]] = {}
+        """The replicas that each node has deleted. They count for no quorum."""
         self._log = log
         self._before_damage: dict[NodeId, DiskImage] = {}
         self._committed_before_damage: dict[NodeId, Index] = {}
@@ -43,6 +45,19 @@ class Durability:
             return True
         before = self._before_damage.get(node)
         return before is not None and before.holds(position)
+
+    def has_acknowledged(self, node: NodeId, position: EntryId) -> bool:
+        """Return whether a node's replica, or a replica that the node has deleted, may have acknowledged an entry."""
+        return self.holds(node, position) or any(
+            image.holds(position) for image in self.deleted.get(node, ())
+        )
+
+    def replica_deleted(self, node: NodeId) -> None:
+        if (disk := self.disks.pop(node, None)) is not None:
+            self.deleted.setdefault(node, []).append(disk.durable)
+        self._before_damage.pop(node, None)
+        self._committed_before_damage.pop(node, None)
+        self.check_newest(node)
 
     def committed(self, node: NodeId, membership: Membership) -> None:
         """Check that the entry that a node has just committed is durable on a quorum of `membership`."""

@@ -230,4 +230,4 @@ class Incarnation:
         log = self.state.log
         if self.replicas.disks[peer].durable.hard_state.term <= self.term and match > log.base.last.index:
             entry = EntryId(log.term_at(match) or 0, match)
-            safety.match_is_durable(self.node, peer, entry, held=self.replicas.holds(peer, entry))
+            safety.match_is_durable(self.node, peer, entry, held=self.replicas.has_acknowledged(peer, entry))

@@ -70,6 +70,12 @@ class Votes:
         """Register the state of a newly started process."""
         self._states[node] = state
 
+    def forget_after(self, node: NodeId, term: Term) -> None:
+        """Forget a node's votes in the terms after `term`."""
+        for voter, voted_in in list(self._durable_votes):
+            if voter == node and voted_in > term:
+                del self._durable_votes[voter, voted_in]
+
     def check_vote(self, node: NodeId, term: Term, candidate: NodeId, hard: HardState) -> None:
         """Check a vote, held in memory or sent in a message, against the node's earlier votes.
 

@@ -54,8 +54,12 @@ class Caller:
         deadline: float,
         level: Level = Level.LINEARIZABLE,
         group: SimGroup | None = None,
+        by_key: Client | None = None,
     ) -> None:
-        """Wrap a real client. `group` is the group that `client` calls, by default group 0."""
+        """Wrap a real client. `group` is the group that `client` calls, by default group 0.
+
+        If the group is a shard, calls with a key go through `by_key`, which must find the shard by itself.
+        """
         self.group = group or world.first
         self.world = world
         self.deadline = deadline
@@ -63,17 +67,21 @@ class Caller:
         self.client = client
         self.level = level
         self.random = random
+        self._by_key = by_key
 
     def at(self, level: Level) -> "Caller":
         """Return a caller that shares this client and runs queries at the given consistency level."""
-        return Caller(self.world, self.name, self.client, self.random, self.deadline, level, self.group)
+        return Caller(
+            self.world, self.name, self.client, self.random, self.deadline, level, self.group, self._by_key
+        )
 
     def for_group(self, group: SimGroup, *, by_name: bool) -> "Caller":
         """Return a caller for a group other than group 0, routing by the group's name or by each method's class."""
         assert group.listed is not None, "group 0 needs no routing; use the original caller"
         client = self.client.machine(group.listed.name) if by_name else self.client
         random = self.world.random_for(f"caller {self.name} of {group.id}")
-        return Caller(self.world, self.name, client, random, self.deadline, self.level, group)
+        by_key = self.client.machine(group.listed.machine_name) if group.listed.shards else None
+        return Caller(self.world, self.name, client, random, self.deadline, self.level, group, by_key)
 
     def is_over(self, until: float) -> bool:
         """Return whether to stop calling: the loop time has reached `until`, or the group was removed a while ago."""
@@ -97,9 +105,13 @@ class Caller:
         world, flight = self.world, self.world.trace.serial()
         name = method.name if self.group.listed is None else f"{self.group.listed.name}.{method.name}"
         self._trace("invoke", f"{name}{_arguments(args)}", flight)
+        client = self.client
+        if self._by_key is not None and isinstance(method.shard_by, str):
+            client = self._by_key
+            world.trace.count("event/routed-by-key")
         try:
             async with asyncio.timeout(self.deadline + OUTCOME_GRACE):
-                value = await self.client.at(self.level).call(method, *args, **kwargs)
+                value = await client.at(self.level).call(method, *args, **kwargs)
         except TimeoutError:
             waited = self.deadline + OUTCOME_GRACE
             raise Violation("client", f"{self.name}: {name} has no outcome after {waited} s") from None

@@ -1,6 +1,9 @@
 """The default workload: clients read, write and compare-and-set keys in the key-value store."""
 
+import itertools
 from random import Random
+
+from xxhash import xxh64_intdigest
 
 from jepsen_like.check import History, Verdict, check_linearizable
 from jepsen_like.check import KeyValue as KeyValueModel
@@ -58,7 +61,7 @@ class Registers:
 
     async def _call_any(self, caller: Caller) -> None:
         work, random = self._workload, caller.random
-        key = f"k{random.randrange(work.keys)}"
+        key = _key(caller.group, random.randrange(work.keys))
         try:
             if caller.group.poison:
                 caller.group.poison -= 1
@@ -175,6 +178,10 @@ class Registers:
         self._last_values[caller.name, key] = result.value if result is not None else None
 
     def _check_write(self, caller: Caller, key: str, value: bytes, version: int) -> None:
+        if (listed := caller.group.listed) is not None and listed.shards:
+            log = caller.group.checker.log
+            if not any(value in entry.payload for entry in log.written_entries()):
+                raise Violation("G13", f"{key} belongs to {listed.name}, and was written elsewhere")
         self._acknowledged[value] = version
         known = self._versions.setdefault(version, value)
         if known != value:
@@ -206,7 +213,9 @@ class Registers:
 
     async def try_node(self, caller: Caller, calls: int) -> None:
         for at in range(calls):
-            await (self._read if at % 3 == 2 else self._write)(caller, f"k{at % self._workload.keys}")
+            await (self._read if at % 3 == 2 else self._write)(
+                caller, _key(caller.group, at % self._workload.keys)
+            )
 
     async def audit(self, caller: Caller) -> None:
         """Check that each key holds its newest acknowledged version or a later version, then read all events."""
@@ -240,6 +249,14 @@ class Registers:
         for value in self._acknowledged:
             if value not in payloads:
                 raise Violation("client", f"{_text(value)} was acknowledged and is not in the log")
+
+
+def _key(group: SimGroup, number: int) -> str:
+    """Return a key of a group. The hash for shards follows the manual, and does not share the client's code."""
+    if (listed := group.listed) is None or not listed.shards:
+        return f"k{number}"
+    keys = (f"k{number}-{suffix}" for suffix in itertools.count())
+    return next(key for key in keys if xxh64_intdigest(key.encode()) % listed.shards == listed.shard)
 
 
 def _text(value: bytes | None) -> str | None:

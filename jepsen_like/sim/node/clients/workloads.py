@@ -27,6 +27,8 @@ _WORKLOADS: Mapping[MachineName, Callable[[Workload, Random | None], GroupWorklo
 }
 _EXTRA_GROUP_RATE = 0.4
 """The call rate for each additional group, relative to the rate for group 0."""
+_PLACED_RATE = 3.0
+"""The call rate for all shards of a placed state machine together, relative to the rate for group 0."""
 _GROUP_POLL_SECONDS = 0.1
 """Seconds between checks for new groups. Clients usually call a new group before all nodes have it."""
 
@@ -91,7 +93,9 @@ class Workloads:
     def _workload(self, group: SimGroup) -> GroupWorkload:
         if group.id not in self._groups:
             work = self._plan.workload
-            slower = msgspec.structs.replace(work, rate=work.rate * _EXTRA_GROUP_RATE)
+            assert group.listed is not None, "group 0 has a workload from the start"
+            share = _EXTRA_GROUP_RATE if group.replicas is None else _PLACED_RATE / (group.listed.shards or 1)
+            slower = msgspec.structs.replace(work, rate=work.rate * share)
             self._groups[group.id] = _WORKLOADS[_machine(group)](slower, self._levels)
         return self._groups[group.id]
 
@@ -100,6 +104,7 @@ class Workloads:
         if group.listed is None:
             return caller
         is_alone = self._added[_machine(group)] == 1 and _machine(group) != self._plan.machine
+        is_alone = is_alone and not group.listed.shards
         caller.world.trace.count(f"event/routed-by-{'class' if is_alone else 'name'}")
         return caller.for_group(group, by_name=not is_alone)
 

@@ -184,7 +184,7 @@ class DiskIntegrity:
         Raises:
             Violation: this host had already removed the group (G2).
         """
-        if self._listed.was_removed(group):
+        if not self._listed.is_on(group, self._id):
             raise Violation("G2", f"{self._name} reopens a group that it had removed")
         if group not in self.groups:
             self.groups[group] = ExpectedDisk(self._empty_image(group))
@@ -196,7 +196,7 @@ class DiskIntegrity:
         return DiskImage(empty_log(listed.membership).base, HardState())
 
     def list_durable(self, listed: GroupList) -> None:
-        """Record that a group list is durable, and stop expecting data of removed groups.
+        """Record that a group list is durable, and stop expecting data of removed groups and moved replicas.
 
         Raises:
             Violation: a newer list was durable on this disk before (G2).
@@ -205,11 +205,21 @@ class DiskIntegrity:
             raise Violation("G2", f"{self._name} had the list {self._listed}, and comes back with {listed}")
         if listed.changes > self._listed.changes:
             self._context.list_applied(self._name, listed)
-            self._listed = listed
-            self.groups = {
-                group: expected for group, expected in self.groups.items() if not listed.was_removed(group)
-            }
+            before, self._listed = self._listed, listed
+            for group in list(self.groups):
+                if listed.stored_since(group, self._id) != before.stored_since(group, self._id):
+                    self._replica_deleted(group)
             self._check_repaired()
+
+    def _replica_deleted(self, id: GroupId) -> None:
+        del self.groups[id]
+        self._impaired.discard(id)
+        group = self._context.groups[id]
+        if group.replicas is not None and not self._listed.was_removed(id):
+            self._context.trace.count("event/replica-deleted")
+            with group.naming_violations():
+                group.replicas.deleted(self._id)
+                group.checker.replica_deleted(self._id)
 
     def disk_event(self, event: DiskEvent) -> None:
         """Pass a disk event to the snapshot watch, and check whether the event removed a damaged file."""
@@ -244,7 +254,7 @@ class DiskIntegrity:
     def _compare(self, content: DiskContent, *, damaged: bool = False) -> dict[GroupId, DiskImage]:
         """Check each group's recovered image and return the images. A missing group counts as newly created."""
         self.list_durable(content.listed)
-        if back := [group for group in content.images if self._listed.was_removed(group)]:
+        if back := [group for group in content.images if not self._listed.is_on(group, self._id)]:
             raise Violation("G2", f"{self._name} recovers the groups {back}, which have ended")
         images = {group: self._empty_image(group) for group in self.groups if group not in content.images}
         images |= content.images

@@ -61,6 +61,11 @@ class Hardware:
         self.local_errors: list[Exception] = []
         """Exceptions that upcoming commands raise on this host only."""
 
+    def free_bytes(self) -> int:
+        """Return the free disk space that the node reports to the placer."""
+        placing = self.context.plan.placement
+        return 0 if self.drive.full or (placing and self.name in placing.low_on_space) else 1 << 40
+
     @property
     def peer_address(self) -> str:
         """The host's current address for other nodes."""

@@ -13,6 +13,7 @@ from jepsen_like.sim.invariants.rules.leases import counted_round
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.integrity import DiskIntegrity, ExpectedDisk
 from jepsen_like.sim.node.group import SimGroup
+from jepsen_like.sim.node.placement.replicas import OldFrame
 from jepsen_like.sim.notation import KIND_NAMES
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.digests import UNKNOWN_ORIGIN
@@ -68,6 +69,8 @@ class ObservedNode(Node):
             failpoints=self.failpoints,
         )
         self._heartbeats.receive = partial(self._receive_heartbeats, self._heartbeats.receive)  # type: ignore[method-assign]
+        self.placer.receive = self.peers._on_report = partial(self._receive_report, self.placer.receive)  # type: ignore[method-assign]
+        context.decisions.process_started(self._id)
 
     @property
     def core(self) -> Raft:
@@ -116,6 +119,8 @@ class ObservedNode(Node):
         return answer
 
     def open_group(self, group: GroupId, machine: Callable[[], StateMachine]) -> None:
+        if self.wal.listed.cluster is not None and not self._silent:
+            self._report_lists(self.wal.listed)
         super().open_group(group, machine)
         observer = self._observers[group] = GroupObserver(
             self._context, self._context.groups[group], self._id, self.core_of(group), self._integrity
@@ -137,7 +142,22 @@ class ObservedNode(Node):
             else:
                 self._context.trace.sending(KIND_NAMES[type(frame)], frame)
                 self._observers[frame.group].sent(frame)
+            self._observers[frame.group].check_placed_frame(frame, to)
+        elif not self._silent and isinstance(frame, ReportRequest):
+            self._context.decisions.polled(self._id, to, self._context.loop.micros)
         return super().send(frame, to)
+
+    def _receive_report(
+        self,
+        receive: Callable[[NodeId, ReportRequest | NodeReport], None],
+        peer: NodeId,
+        frame: ReportRequest | NodeReport,
+    ) -> None:
+        if not self._silent:
+            self._report_lists(self.machines.listed)
+            if isinstance(frame, NodeReport):
+                self._context.decisions.reported(self._id, peer, frame)
+        receive(peer, frame)
 
     def _receive_heartbeats(
         self, receive: Callable[[NodeId, Pulses], None], peer: NodeId, pulses: Pulses
@@ -176,9 +196,12 @@ class ObservedNode(Node):
             return
         for group in self._replicas:
             self._observers[group].observe()
-        applied, durable = self._known_lists
-        if self.machines.listed is not applied or self.wal.listed is not durable:
-            self._known_lists = applied, durable = self.machines.listed, self.wal.listed
+        self._report_lists(self.machines.listed)
+
+    def _report_lists(self, applied: GroupList) -> None:
+        durable = self.wal.listed
+        if applied is not self._known_lists[0] or durable is not self._known_lists[1]:
+            self._known_lists = applied, durable
             try:
                 self._context.list_applied(self._name, applied)
                 self._integrity.list_durable(durable)
@@ -214,6 +237,20 @@ class GroupObserver:
         self._expected = self._integrity.opened(self._group.id)
         self._checker.started(self._id, self._core, self._expected)
         self._integrity.group_started(self._group.id)
+        if (replicas := self._group.replicas) is not None:
+            replicas.stored.add(self._id)
+            if (old_frames := replicas.old_frames.pop(self._id, None)) is not None:
+                self._context.trace.count("event/replica-returned")
+                self._repeat(old_frames)
+
+    def _repeat(self, old_frames: Sequence[OldFrame]) -> None:
+        """Deliver frames of this node's deleted replica again, at once or while the new replica catches up."""
+        context, plan = self._context, self._context.plan
+        random = context.random_for(f"old frames at {context.loop.micros}")
+        for frame in old_frames if plan.placement and plan.placement.old_frames else ():
+            delay = random.randrange(random.choice((1_000, plan.settings.election_timeout)))
+            if random.random() < 0.5:
+                context.call_later(delay, partial(context.deliver, frame))
 
     def observe(self) -> None:
         """Check the replica's state after the scheduler has run."""
@@ -221,6 +258,8 @@ class GroupObserver:
 
     def _observe(self) -> None:
         self._checker.observe(self._id)
+        if self._group.replicas is not None:
+            self._group.replicas.check_membership(self._context.checker.log)
         state = self._core.state
         level = state.membership.versions.level
         if level > LEVEL and not self._at_next_level:
@@ -238,6 +277,11 @@ class GroupObserver:
     def sent(self, message: Message) -> None:
         """Report a message that the replica sends."""
         self._check(self._check_sent, message)
+
+    def check_placed_frame(self, frame: Message | Forward | ForwardReply, to: NodeId) -> None:
+        """Check a frame that the replica sends, if its group is placed."""
+        if self._group.replicas is not None:
+            self._check(self._group.replicas.sent, self._id, to, frame)
 
     def _check_sent(self, message: Message) -> None:
         if isinstance(message, AppendRequest) and message.entries:

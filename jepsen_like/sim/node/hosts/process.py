@@ -258,6 +258,8 @@ class Process:
             on_joined=lambda: self._on_joined(identity),
             failpoints=self.failpoints,
             level=_LEVELS[host.release],
+            zone=context.plan.zone_of(host.id),
+            free_bytes=host.free_bytes,
         )
 
     def _load_machine(self, listed: ListedGroup) -> Callable[[], StateMachine]:

@@ -285,6 +285,9 @@ class HostFaults:
         if host.integrity.expected is None:
             raise Skipped(f"{host.name} waits to be a member, and has nothing to lose")
         world = self._world
+        # The placer may put a group on any nodes, at any time.
+        if world.plan.placement is not None and (world.unreplicated or world.disk_budget.destroyed):
+            raise Skipped(f"a placed group may need the disk of {host.name}")
         world.disk_budget.voter_sets = world.voter_sets(world.possible_memberships())
         if not world.disk_budget.claim(host.name):
             world.trace.note("net", "note", f"the atlas forbids to destroy {host.name}")

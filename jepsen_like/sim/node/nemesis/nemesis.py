@@ -18,6 +18,8 @@ from jepsen_like.sim.node.nemesis.active_faults import ActiveFaults
 from jepsen_like.sim.node.nemesis.hosts import HostFaults
 from jepsen_like.sim.node.nemesis.links import LinkFaults
 from jepsen_like.sim.node.nemesis.operator_actions import Backups, GroupChanges, OperatorRequests
+from jepsen_like.sim.node.placement.operator import PlacementOperator
+from jepsen_like.sim.node.placement.scenarios import Scenario
 from jepsen_like.sim.node.world import World
 
 
@@ -39,6 +41,7 @@ class Nemesis:
         self._operator = OperatorRequests(world)
         self._backups = Backups(world)
         self._groups = GroupChanges(world)
+        self._placement = PlacementOperator(world, self.active_faults)
         links, archive = world.plan.links, world.plan.archive
         self.linked_table = None if links is None else LinkedTable(world, links)
         self.archivers = None if archive is None else Archivers(world, archive, self.active_faults.add)
@@ -53,6 +56,8 @@ class Nemesis:
 
     def begin(self) -> None:
         """Schedule all faults that `before_start` did not inject."""
+        if self.world.plan.placement is not None:
+            self._placement.poll()
         for fault in self.world.plan.faults:
             if not _precedes_start(fault):
                 self.world.call_later(max(0, fault.at - self.world.loop.micros), partial(self.inject, fault))
@@ -63,6 +68,7 @@ class Nemesis:
         self.active_faults.undo_all()
         self._backups.cancel()
         self._groups.cancel()
+        self._placement.cancel()
         for host in self.world.hosts:
             host.drive.disk.clear_failures()
             host.local_errors.clear()
@@ -88,6 +94,10 @@ class Nemesis:
         self.world.trace.count(f"fault/{kind}")
         self.world.trace.note("net", "fault", f"{kind} {done}", flight=-self._serial)
 
+    def _inject_step(self, fault: AnyFault) -> int:
+        self.inject(fault)
+        return self._serial
+
     def _dispatch(self, fault: AnyFault, serial: int) -> str:
         """Dispatch a fault by type and return its description, or raise `Skipped` if it cannot be injected now."""
         match fault:
@@ -103,6 +113,11 @@ class Nemesis:
                 return self._backups.start(fault)
             case faults.AddGroup() | faults.RemoveGroup():
                 return self._groups.request(fault)
+            case faults.Drain() | faults.PauseMoves() | faults.SetReplicas():
+                return self._placement.inject(fault, serial)
+            case faults.MoveScenario():
+                scenario = Scenario(self.world, self._placement, self.active_faults, self._inject_step)
+                return scenario.start(fault, serial)
             case faults.ChangeClass():
                 return self._hosts.change_class(fault)
             case faults.FailAlone():

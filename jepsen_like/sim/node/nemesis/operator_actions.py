@@ -26,6 +26,7 @@ from raftlog.core.membership_change import ImpossibleChange, next_membership
 from raftlog.core.ready import ChangeRefused, TransferBegun
 from raftlog.machine.calls import CallFailed, CallUnknown
 from raftlog.machine.groups import MachineNotChanged
+from raftlog.server.admin_service import _why_still_needed
 
 _RETRY: Micros = 300_000
 
@@ -52,6 +53,8 @@ class OperatorRequests:
             raise Skipped(str(problem)) from problem
         if not world.disk_budget.has_intact_majorities(world.voter_sets([after])):
             raise Skipped("the new membership would lack a majority of intact disks")
+        if reason := _why_still_needed(leader, wanted):
+            raise Skipped(reason)
         expected = None if fault.blind else status.membership_index
         # A non-member is not forced in as a voter: committing that may take the very vote that it cannot give yet.
         force = fault.force and set(after.voters) <= set(status.membership.ids)
@@ -184,14 +187,24 @@ class GroupChanges:
         host, fault = world.leader(), waiting[0]
         if host is None or host.node is None or world.loop.is_paused(host.name):
             return
+        if (
+            isinstance(fault, AddGroup)
+            and fault.replicas
+            and not world.claim_replicas(fault.name, fault.replicas)
+        ):
+            return
         if isinstance(fault, RemoveGroup) or not any(map(self._is_still_in_use, self._named(fault.name))):
             host.run_in_background(partial(self._send_request, host, host.node, fault))
 
     def _is_listed(self, name: str) -> bool:
-        return any(group.name == name for group in self._world.listed.groups)
+        return any(group.machine_name == name for group in self._world.listed.groups)
 
     def _named(self, name: str) -> list[SimGroup]:
-        return [group for group in self._world.groups.values() if group.listed and group.listed.name == name]
+        return [
+            group
+            for group in self._world.groups.values()
+            if group.listed and group.listed.machine_name == name
+        ]
 
     def _is_still_in_use(self, ended: SimGroup) -> bool:
         """Return whether a removed group still has callers or replicas.
@@ -208,7 +221,8 @@ class GroupChanges:
             if isinstance(fault, AddGroup):
                 classes = CLASSES[fault.machine]
                 is_reused = bool(self._named(fault.name))
-                group = await node.machines.add(
+                add = partial(node.placer.add, shards=fault.shards, replicas=fault.replicas)
+                group = await (add if fault.replicas else node.machines.add)(
                     fault.name, fault.machine, classes[min(host.class_index, len(classes) - 1)]
                 )
                 if is_reused:

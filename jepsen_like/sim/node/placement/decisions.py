@@ -1,0 +1,129 @@
+"""Checks that each move has a reason (G9), and that its target can receive the replica (G10, G11).
+
+The rules are stated independently of the planner, so that they do not share its bugs. The codes name invariants in
+`jepsen_like.sim.invariants.catalog`.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
+
+from jepsen_like.sim.plan import Plan
+from jepsen_like.sim.verdict import Violation
+from raftlog.core.group_list import GroupList
+from raftlog.core.ids import GroupId, Micros, NodeId
+from raftlog.core.placement import NodeReport, Placement
+
+Layout = Mapping[GroupId, Collection[NodeId]]
+"""The nodes of each placed group."""
+
+
+class PlacerDecisions:
+    """A record of the placers' polls, and the checks of their decisions.
+
+    A decision is a compare-and-swap on the group list. So the decision was made after the previous change of the
+    list, and is correct if the reports justified it at any time since then.
+    """
+
+    def __init__(self, plan: Plan, count: Callable[[str], None]) -> None:
+        self._plan = plan
+        self._count = count
+        self._timeout = plan.settings.election_timeout
+        self._unanswered: dict[tuple[NodeId, NodeId], tuple[Micros, Micros]] = {}
+        """The times of the first and the last unanswered poll, by placer and polled node."""
+        self._reports: dict[tuple[NodeId, NodeId], NodeReport] = {}
+        self._silence: Counter[NodeId] = Counter()
+        """Each node's longest silence since the list has changed."""
+        self._had_room: set[NodeId] = set()
+        """The nodes that were known to have free space since the list has changed."""
+
+    def polled(self, placer: NodeId, node: NodeId, now: Micros) -> None:
+        first, _ = self._unanswered.get((placer, node), (now, now))
+        self._unanswered[placer, node] = first, now
+        self._silence[node] = max(self._silence[node], now - first)
+
+    def reported(self, placer: NodeId, node: NodeId, report: NodeReport) -> None:
+        self._unanswered.pop((placer, node), None)
+        self._reports[placer, node] = report
+        if report.free_bytes:
+            self._had_room.add(node)
+
+    def process_started(self, placer: NodeId) -> None:
+        self._unanswered = {pair: times for pair, times in self._unanswered.items() if pair[0] != placer}
+        self._reports = {pair: report for pair, report in self._reports.items() if pair[0] != placer}
+
+    def list_changed(self, before: GroupList, after: GroupList, removed: Collection[NodeId]) -> None:
+        """Check the moves that a change of the list starts. `removed` has the nodes that have ever left the cluster."""
+        started = {
+            group: (old, new)
+            for group, new in after.placements.items()
+            if (old := before.placement_of(group)) is not None and old.wanted != new.wanted
+        }
+        # A node may apply several changes at once, and the lists between them are unknown.
+        if started and after.changes == before.changes + 1:
+            if before.policy.paused:
+                raise Violation("G9", f"the groups {sorted(started)} begin to move while placement is paused")
+            reasons = [self._reason(before, old, new, removed) for old, new in started.values()]
+            for reason in reasons:
+                self._count(f"event/move-for-{reason}")
+            if set(reasons) == {"balance"}:
+                self._check_improvement(before, after)
+            for group, (old, new) in started.items():
+                for target in sorted({*new.incoming} - {*old.incoming}):
+                    self._check_target(after, group, target, removed)
+        self._had_room = {node for (_, node), report in self._reports.items() if report.free_bytes}
+        self._silence.clear()
+        for (_, node), (first, last) in self._unanswered.items():
+            self._silence[node] = max(self._silence[node], last - first)
+
+    def _reason(self, listed: GroupList, old: Placement, new: Placement, removed: Collection[NodeId]) -> str:
+        sources = {*old.wanted} - {*new.wanted}
+        if sources.intersection(old.incoming):
+            return "cancellation"
+        if sources.intersection(removed):
+            return "removal"
+        if sources.intersection(listed.policy.draining):
+            return "drain"
+        if abs(len(new.wanted) - new.replicas) < abs(len(old.wanted) - old.replicas):
+            return "replicas"
+        return "repair" if any(self._may_be_dead(listed, node) for node in sources) else "balance"
+
+    def _may_be_dead(self, listed: GroupList, node: NodeId) -> bool:
+        """Return whether a node was silent for the repair delay, allowing for fast clocks and the polling interval."""
+        return self._silence[node] * 1.25 + 2 * self._timeout >= listed.policy.repair_after
+
+    def _check_improvement(self, before: GroupList, after: GroupList) -> None:
+        old, new = wanted_layout(before), wanted_layout(after)
+        # A new leader does not know the zone of a dead node.
+        if any(self._may_be_dead(before, node) for nodes in old.values() for node in nodes):
+            return
+        if imbalance(self._plan, after, new) >= imbalance(self._plan, before, old):
+            raise Violation(
+                "G9",
+                f"replicas move from {old} to {new}, which is no better, and no node was silent for the repair delay",
+            )
+
+    def _check_target(
+        self, listed: GroupList, group: GroupId, target: NodeId, removed: Collection[NodeId]
+    ) -> None:
+        if target not in self._had_room:
+            raise Violation("G11", f"group {group} moves to n{target}, which has reported no free space")
+        for other, placement in listed.placements.items():
+            down = sum(node in removed or self._silence[node] >= self._timeout for node in placement.nodes)
+            # A move without a quorum copies nothing.
+            if other != group and target in placement.incoming and 2 * down < len(placement.nodes):
+                raise Violation("G10", f"n{target} receives the groups {other} and {group} at once")
+
+
+def wanted_layout(listed: GroupList) -> dict[GroupId, Collection[NodeId]]:
+    return {group: placement.wanted for group, placement in listed.placements.items()}
+
+
+def imbalance(plan: Plan, listed: GroupList, layout: Layout) -> tuple[int, ...]:
+    """Return how unevenly the replicas are spread: over zones, within each state machine, and in total."""
+    replicas = [(group, node) for group in listed.groups for node in layout.get(group.id, ())]
+    counters = (
+        Counter((group.id, plan.zone_of(node) or node) for group, node in replicas).values(),
+        Counter((group.machine_name, node) for group, node in replicas).values(),
+        Counter(node for _, node in replicas).values(),
+    )
+    return tuple(sum(count**2 for count in counts) for counts in counters)
