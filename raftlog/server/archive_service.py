@@ -125,8 +125,9 @@ class ArchiveService:
         node = self._node_in_cluster(report.cluster, META_GROUP)
         listed = node.machines.listed
         if listed.cluster and not (report.knows_placement or report.ended):
+            # Only this code makes a running archiver exit. It would go on writing marks that lack the placed groups.
             raise CallRefused(
-                Code.FAILED_PRECONDITION,
+                Code.PERMISSION_DENIED,
                 "this archiver is of an earlier release, and cannot archive placed or sharded state machines: "
                 "upgrade the archiver",
             )
