@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog import Archive, ArchiveError, CallFailed, Past
+from raftlog import Archive, ArchiveError, CallFailed, Past, query
 from raftlog.admin.backup.reader import check_backup
 from raftlog.archive.moments import time_text
 from raftlog.archive.writing.retention import KeepRule
@@ -29,6 +29,13 @@ SHARDS = 3
 KEYS = [f"k{number:02}" for number in range(12)]
 HOME = shard_of_key("k00", SHARDS)
 FOREIGN = next(key for key in KEYS if shard_of_key(key, SHARDS) != HOME)
+
+
+class Carts(KeyValue):
+    @query
+    def is_empty(self) -> bool:
+        """A query with neither a shard key nor `merge`."""
+        return not self.count()
 
 
 async def put_all(world, groups, value):
@@ -56,7 +63,7 @@ def sample(tmp_path_factory):
     async def write(world):
         sample.before = now(world)
         await asyncio.sleep(1)
-        groups = await add_placed(world, "carts", KeyValue, shards=SHARDS, replicas=1)
+        groups = await add_placed(world, "carts", Carts, shards=SHARDS, replicas=1)
         sample.old = await put_all(world, groups, b"old")
         await put_all(world, groups, b"new")
         await run_once(world, sample.place)
@@ -86,7 +93,7 @@ def test_requests_that_would_give_a_partial_result_are_rejected(sample):
         with pytest.raises(ArchiveError, match=r"name one of carts\.0 to carts\.2"):
             _ = past.state
         with pytest.raises(CallFailed, match="no shard key"):
-            past.call(KeyValue.store_version)
+            past.call(Carts.is_empty)
     with (
         archive.at("latest", f"carts.{HOME}") as past,
         pytest.raises(CallFailed, match="the key is in shard"),
