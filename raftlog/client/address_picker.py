@@ -131,12 +131,11 @@ class ReplicaPicker(AddressPicker):
     Silent nodes come last, so that one dead host does not cost each of many shards a timeout.
     """
 
-    _nodes: KnownNodes
-
     def __init__(
         self, replicas: Sequence[str], configured: Sequence[str], random: Random, nodes: KnownNodes
     ) -> None:
         super().__init__(configured, random, nodes)
+        self._cluster = nodes
         self._members = (
             tuple(replicas) if nodes.members else ()
         )  # without members, the client is behind a proxy
@@ -152,16 +151,16 @@ class ReplicaPicker(AddressPicker):
 
     def set_members(self, members: Sequence[str], reached: str) -> None:
         if reached in members:
-            self._members = self._nodes.members = tuple(members)  # nodes list the replicas first
+            self._members = self._cluster.members = tuple(members)  # nodes list the replicas first
 
     def avoids(self, address: str) -> bool:
-        return self._has_choice and self._nodes.is_silent(address)
+        return self._has_choice and self._cluster.is_silent(address)
 
     def next(self) -> tuple[str, float]:
         if self._leader_hint is not None:
             self._current = self._leader_hint
             return super().next()
-        known = dict.fromkeys((*self._members, *self._nodes.members, *self._configured))
+        known = dict.fromkeys((*self._members, *self._cluster.members, *self._configured))
         candidates = [address for address in known if not self.avoids(address)] or list(known)
         if self._tried.issuperset(candidates):
             self._tried.clear()
