@@ -9,6 +9,7 @@ from typing import Any
 
 from raftlog.client import Client
 from raftlog.core.entry import Command
+from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.machine.directory import MachineDirectory, ServedMachine
 from raftlog.machine.errors import MachineError
@@ -121,7 +122,7 @@ class FakeNode:
         self.cluster_id = ClusterId(77)
         only = ServedMachine(group=META, name="register", classes=(Register.name,))
         self.machines = SimpleNamespace(
-            directory=MachineDirectory((only,)), awaited=[], class_of=lambda group: Register
+            directory=MachineDirectory((only,)), awaited=[], listed=NO_GROUPS, class_of=lambda group: Register
         )
         self.log = log
         self.name = name

@@ -3,11 +3,13 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from raftlog.core.entry import Command
+from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Refusal, Result, refusal
@@ -34,6 +36,7 @@ class Node:
     """A node that keeps every request until the test answers it."""
 
     cluster_id = ClusterId(77)
+    machines = SimpleNamespace(listed=NO_GROUPS)
 
     def __init__(self) -> None:
         self.submitted: list[tuple[Sequence[Command], Callable[[Sequence[Result]], None]]] = []

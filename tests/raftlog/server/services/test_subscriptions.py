@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.result import Kind, Result, refusal
@@ -36,6 +37,10 @@ class EmittingNode:
         self.doubts = False
         self.follows = True
         self.machines = self
+        self.listed = NO_GROUPS
+
+    def redirect(self, group: GroupId) -> None:
+        return None
 
     async def catch_up(self) -> bool:
         return True
