@@ -284,9 +284,10 @@ class _GroupCopy:
         return not has_snapshot and any(len(status.machines) > 1 for status in self._cluster.members.values())
 
     def _is_established(self, status: StatusReply, replica: GroupStatus) -> bool:
-        """Return False for a replica that a move is still filling or has left behind, which may be empty or stale."""
+        """Return False for a replica that is arriving, is leaving or was left behind, which may be empty or stale."""
         placed = self._cluster.placed(self._group)
-        return placed is None or (status.node_id in placed.nodes and not replica.outsider)
+        node = status.node_id
+        return placed is None or (node in placed.nodes and node in placed.wanted and not replica.outsider)
 
     def _failure(self) -> CannotBackUp:
         name = self._cluster.listed.name_of(self._group)

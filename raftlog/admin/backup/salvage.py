@@ -44,7 +44,7 @@ class Coverage(StrEnum):
     MINORITY = "minority"
     """A current replica has survived, which may lack the last entries."""
     OUTDATED = "outdated"
-    """Only a replica has survived that a move was still filling, or had left behind."""
+    """Only a replica has survived that was arriving, was leaving or had been left behind."""
     MISSING = "missing"
 
 
@@ -97,7 +97,8 @@ def coverage_of(survivors: Mapping[Path, OfflineNode], listed: GroupList) -> dic
             coverage[group] = Coverage.COMPLETE
         elif offline.last != NOTHING:
             has_voter = any(
-                node in placement.nodes and not replica.why_unusable for node, replica in replicas
+                node in placement.nodes and node in placement.wanted and not replica.why_unusable
+                for node, replica in replicas
             )
             coverage[group] = (
                 Coverage.MINORITY if has_voter and offline.last >= placement.floor else Coverage.OUTDATED

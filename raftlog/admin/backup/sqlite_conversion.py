@@ -20,7 +20,7 @@ from raftlog.admin.backup.writer import (
     write_state,
 )
 from raftlog.core.entry import EntryKind, create_entry
-from raftlog.core.group_list import NO_GROUPS
+from raftlog.core.group_list import NO_GROUPS, without_shard
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
@@ -64,7 +64,11 @@ def export_database(backup: Path, file: Path, machine: str = "") -> int:
                 kind = head.machines[-1][0]
                 names = names or machine_names(head.groups or NO_GROUPS, kind)
                 name = names.get(manifest.group)
-                if name and machine.lower() in ("", name) and (database := _database(stream)) is not None:
+                if (
+                    name
+                    and machine.lower() in ("", name, without_shard(name))
+                    and (database := _database(stream)) is not None
+                ):
                     databases.append(name)
                     if len(databases) == 1:
                         target.writelines(database)
@@ -97,7 +101,7 @@ def _why_not_exported(
     """Explain why a backup does not have exactly one database to export. `kind` is the last state machine's class."""
     if databases:
         return f"{backup} has several databases: name one of {', '.join(databases)} with --machine"
-    if machine and machine.lower() not in names:
+    if machine and machine.lower() not in (*names, *map(without_shard, names)):
         return f"{backup} has no state machine {machine!r}; it has: {', '.join(names)}"
     if len(names) == 1:
         return f"{backup} is a backup of the state machine {kind}, which keeps no SQLite database"

@@ -46,7 +46,7 @@ THIS IS FOR A CLUSTER THAT IS LOST: most of its nodes are gone for good. If a ma
 - Uncommitted entries may be in the backup: commands that got no response may have happened, and so may failed ones."""
 _LOSSES = {
     Coverage.MINORITY: "only a MINORITY of its replicas was read, so its last writes may be lost",
-    Coverage.OUTDATED: "OUTDATED, because its only replica here was not up to date when the group moved",
+    Coverage.OUTDATED: "may be far OUTDATED, because a move was adding or removing the only replicas here",
     Coverage.MISSING: "MISSING, because no directory has its state",
 }
 

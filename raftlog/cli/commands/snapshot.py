@@ -80,7 +80,7 @@ def command(invocation: Invocation, stall_timeout: float, machine: str | None) -
 
 async def _has_moved_away(operator: Operator, address: str, group: int) -> bool:
     status = await operator.status(address)
-    return any(machine.group == group and status.node_id not in machine.nodes for machine in status.machines)
+    return any(view.group == group and not (view.replicas or view.absent) for view in group_views([status]))
 
 
 def _row_label(row: _Row) -> object:
@@ -106,7 +106,9 @@ async def _take_snapshots(
             )
             continue
         # A replica that is still arriving may have no state yet.
-        if view.listed.replicas and not (view.replicas and status.node_id in view.listed.nodes):
+        if view.listed.replicas and not (
+            view.replicas and (view.newest.applied or status.node_id in view.listed.nodes)
+        ):
             continue
         task = bar.add_task(f"{status.name}, {_row_label(row)}", total=None)
 

@@ -71,6 +71,17 @@ async def test_commands_select_shards_and_shards_follow_new_addresses(tmp_path, 
             [other],
         )
         assert f"n1 has no voting replica of {other}" in await error_of("transfer", "n1", "--machine", other)
+        for key in "abcd":
+            await output_of("kv", "put", key, "", "--ttl", "1d", "--machine", "carts")
+        timers = [
+            row["machine"] for row in (await output_of("timers", "list", "--machine", "carts"))["first"]
+        ]
+        assert len(timers) == 4
+        assert (
+            (await output_of("timers", "resume", "--machine", timers[0]))["pending"]
+            == timers.count(timers[0])
+            < 4
+        )
         await output_of("backup", "--to", tmp_path / "backup")
 
     assert "name one, as in --machine carts.0" in await error_of(

@@ -108,7 +108,7 @@ def test_salvage_takes_the_best_source_of_each_group(tmp_path, words, coverage, 
 
 
 @pytest.mark.parametrize(
-    "words, loss", [("left", "MISSING"), ("left --with outdated --accept-loss wide", "OUTDATED")]
+    "words, loss", [("left", "MISSING"), ("left --with outdated --accept-loss wide", "may be far OUTDATED")]
 )
 def test_salvage_names_a_lost_group_and_writes_nothing(tmp_path, words, loss):
     assert f"single: {loss}" in salvage(words).out
