@@ -70,7 +70,9 @@ class GroupView:
         return 0 < voters < 2 * sum(status.term == highest_term for status in with_leader)
 
     def lag(self, status: GroupStatus) -> int:
-        """Return the number of committed entries that a replica has not applied."""
+        """Return the number of committed entries that a replica has not applied. An old replica has no lag."""
+        if self.listed.replicas and status.outsider and not status.leader:
+            return 0
         return max(self.committed - status.applied, 0)
 
     def name_of(self, node: int) -> str | None:
