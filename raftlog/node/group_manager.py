@@ -28,6 +28,7 @@ from raftlog.machine.result import Refusal, Result
 from raftlog.machine.sharding import why_keys_move
 from raftlog.machine.state_machine import GROUPS, StateMachine
 from raftlog.node.context import NodeContext, group_folder
+from raftlog.node.disk_health import DiskMonitor
 from raftlog.node.log_writer import FULL_RETRY
 from raftlog.node.replica import Replica
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
@@ -48,7 +49,9 @@ _RETRY_SECONDS = 5.0
 
 
 class GroupHost(NodeContext, Protocol):
-    """The part of `Node` that `GroupManager` uses."""
+    """The part of `Node` that `GroupManager` and `Placer` use."""
+
+    disk: DiskMonitor
 
     @property
     def cluster_id(self) -> ClusterId: ...

@@ -15,14 +15,23 @@ from jepsen_like.faults import (
     AddGroup,
     AnyFault,
     Crash,
+    DiskFull,
+    DiskStall,
     Drain,
+    Hang,
+    Kill,
     MachineName,
     MoveScenario,
+    OneWay,
     Partition,
+    Pause,
     PauseMoves,
     RemoveGroup,
+    Ring,
     ScenarioName,
     SetReplicas,
+    Squall,
+    Stop,
     Upgrade,
 )
 from jepsen_like.sim.plan import Placing, Plan
@@ -32,6 +41,7 @@ from raftlog.core.ids import Micros
 from raftlog.testing.network import NetworkConditions
 
 _MACHINES: tuple[MachineName, ...] = (*("key-value",) * 8, "sql", "topics")
+_OUTAGES = Crash | Kill | Stop | Pause | Hang | Partition | OneWay | Ring | Squall | DiskStall | DiskFull
 _REPLICAS = (1, 2, 3, 3)
 
 
@@ -40,7 +50,14 @@ def with_placement(plan: Plan) -> Plan:
     if plan.span < 2 * TIME_BEFORE_FAULTS:
         return plan
     random = Random(f"{plan.seed}/node/placement")
-    kept = tuple(fault for fault in plan.faults if not isinstance(fault, AddGroup | RemoveGroup))
+    # Nothing moves while group 0 has no leader, so most plans keep only some of their outages.
+    share = random.choice((0.2, 0.3, 0.5, 1.0))
+    kept = tuple(
+        fault
+        for fault in plan.faults
+        if not isinstance(fault, AddGroup | RemoveGroup)
+        and (not isinstance(fault, _OUTAGES) or random.random() < share)
+    )
     plan = _with_lighter_load(replace(plan, faults=kept))
     # Scenarios vary little, so each is run once in a hundred seeds.
     if (number := plan.seed % 100 // 2) < len(scenarios := get_args(ScenarioName)):

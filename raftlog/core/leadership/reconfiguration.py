@@ -104,6 +104,10 @@ class Reconfiguration:
         for node, (_, index) in tuple(self._departing.items()):
             progress = self._progress[node]
             knows_of_removal = progress.applied >= index and self._state.committed >= index
+            # A move waits for this step, and a node with a full disk may respond forever without applying anything.
+            # The group list tells the nodes of a placed group of their removal too.
+            if self._state.chosen_leader is not None and self._state.committed >= index:
+                knows_of_removal |= progress.unfit or progress.match_index < index
             if knows_of_removal or progress.mode is Mode.SNAPSHOT or not self._in_contact(node):
                 del self._departing[node], self._progress[node]
 
@@ -195,11 +199,21 @@ class Reconfiguration:
         if newest.membership.joint:
             return leave_joint(newest.membership)
         for node in self._waiting:
-            if self.caught_up(node) and self._alive(node):
+            if self.caught_up(node) and self._alive(node) and self._can_take_over(node):
                 wanted = self.begin(_promotion(self._members[node]), None, force=False)
                 if isinstance(wanted, Membership):
                     return wanted
         return self._raise_versions(newest.membership)
+
+    def _can_take_over(self, node: NodeId) -> bool:
+        """Return whether a placed group's new replica has a working state, and not just the log. True in other groups.
+
+        The promotion leads to the deletion of another replica, which may be the only replica that could lead.
+        """
+        state, progress = self._state, self._progress[node]
+        return state.chosen_leader is None or (
+            progress.applied >= state.memberships[-1].index and not progress.unfit
+        )
 
     def _raise_versions(self, membership: Membership) -> Membership | None:
         """Return a membership with higher versions if all members have recently reported support, otherwise None.

@@ -29,6 +29,10 @@ class PlacementFollower(MembershipFollower):
 
     def follow(self, now: Micros) -> None:
         """Start the next step of a move, or confirm that the move has finished."""
+        # With a hanging disk this node learns of no move, and the leader of an idle group has no write that fails.
+        if self._replica.raft.leads and self._meta_replica.raft.state.disk.stalled(now):
+            self._replica.transfer.request(None, lambda outcome: None, now)
+            self._replica.context.schedule_run()
         super().follow(now)
         if not self._confirming and (placement := self._reached_placement()) is not None:
             self._confirming = True

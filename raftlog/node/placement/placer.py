@@ -110,7 +110,9 @@ class Placer:
         if isinstance(frame, ReportRequest):
             if peer == self._raft.leader:
                 self._archives.cluster_has_archive = frame.has_archive
-            self._node.send(self._own_report(), peer)
+            # A node with a hanging disk stores nothing. If it stays silent, its replicas are repaired elsewhere.
+            if not self._node.disk.hangs:
+                self._node.send(self._own_report(), peer)
             # Only the founders of a restored cluster know its first placements, and the leader may have joined later.
             stored = self._node.wal.listed
             if self._replicas[META_GROUP].applier.group_list.cluster not in (None, stored.cluster):

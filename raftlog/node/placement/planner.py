@@ -212,8 +212,11 @@ class _Layout:
                 self._incoming_bytes[node] += cluster.sizes.get(group, 0)
         self._up = sorted(filter(cluster.is_up, self._nodes), key=lambda node: self._nodes[node].name)
         self._targets = [node for node in self._up if self._can_keep(node)]
+        # During a move, the voters may already be other nodes than `Placement.nodes`.
         self._without_quorum = {
-            group for group, placement in self.placements.items() if self._lacks_quorum(placement)
+            group
+            for group, placement in self.placements.items()
+            if self._lacks_quorum(placement) and not (placement.is_moving and group in cluster.led)
         }
         self._movable = [group for group in self.placements if group not in self._without_quorum]
 

@@ -1,0 +1,90 @@
+"""Moves that meet a second fault, or that bring a group back to a node."""
+
+import asyncio
+
+from raftlog import command
+from raftlog.machine.result import Kind
+from tests.integration.placement.test_moves import increment
+from tests.support.cluster import additions, cluster_test, leader_of, submit
+from tests.support.placement import (
+    add_placed,
+    change_placement,
+    group_leader,
+    group_list,
+    hosts_of,
+    replica_counts,
+)
+from tests.support.polling import until
+from tests.support.tally import Tally
+
+
+async def start_move(world, group, *targets):
+    """Drain all other nodes, and wait until the targets have replicas."""
+    others = tuple(host.id for host in world.hosts if host not in targets)
+    await change_placement(world, drain=others, undrain=tuple(host.id for host in targets))
+    await until(lambda: set(targets) <= set(hosts_of(world, group)), interval=0.002)
+
+
+async def move(world, group, *targets):
+    await start_move(world, group, *targets)
+    await until(lambda: set(targets) == set(hosts_of(world, group)), interval=0.1)
+
+
+@cluster_test()
+async def test_a_leader_accepts_forwards_from_a_replica_that_has_returned(world):
+    [group] = await add_placed(world, "t", Tally, replicas=2)
+    leader = group_leader(world, group)
+    [follower] = set(hosts_of(world, group)) - {leader}
+    [spare] = set(world.hosts) - {leader, follower}
+    for host in (follower, spare, follower):
+        await move(world, group, leader, host)
+        [result] = await submit(host.node, additions(), group).wait()
+        assert result.kind is Kind.OK
+
+
+@cluster_test(nodes=4)
+async def test_the_replicas_on_a_hanging_disk_are_repaired(world):
+    groups = await add_placed(world, "t", Tally, shards=2)
+    broken = next(host for group in groups if (host := group_leader(world, group)) is not leader_of(world))
+    broken.disk.hold("sync")
+    try:
+        await change_placement(world, repair_after=4_000_000)
+        await until(lambda: not replica_counts(world)[broken.id], interval=0.2)
+    finally:
+        broken.disk.release("sync")
+
+
+@cluster_test(nodes=2)
+async def test_the_only_replica_stays_until_the_new_replica_can_apply_the_log(world):
+    [group] = await add_placed(world, "t", Tally, replicas=1)
+    await increment(world, group)
+    [target] = set(world.hosts) - set(hosts_of(world, group))
+
+    class OutOfMemory(Tally):
+        name = Tally.name
+
+        @command
+        def add(self, name: str, amount: int) -> int:
+            raise MemoryError
+
+    target.node.machines._load = lambda listed: OutOfMemory
+    await start_move(world, group, target)
+    await asyncio.sleep(3)
+    assert any("applying stopped" in line for line in world.log)
+    assert await increment(world, group) == 2
+
+
+@cluster_test()
+async def test_a_move_that_was_cancelled_too_late_goes_on_when_its_origin_dies(world):
+    [group] = await add_placed(world, "t", Tally, replicas=1)
+    placer, origin, target = sorted(world.hosts, key=lambda host: host is not leader_of(world))
+    await move(world, group, origin)
+    await start_move(world, group, target)
+    world.network.partition([placer.name], [target.name])
+    await until(lambda: group_leader(world, group) is target)
+    await change_placement(world, drain=(target.id,), undrain=(placer.id,), repair_after=4_000_000)
+    await until(lambda: group_list(world).placement_of(group).wanted == (origin.id,))
+    await origin.crash()
+    world.network.heal()
+    await until(lambda: hosts_of(world, group) == [placer], interval=0.2)
+    assert await increment(world, group) == 1
