@@ -175,6 +175,8 @@ class World(NodeTierContext):
             self._node_frame_arrived(frame_id, target)
 
     def _client_frame_arrived(self, origin: str, target: str, frame: bytes) -> None:
+        if origin in self._by_name and target in self._by_name:
+            return  # a node's gateway, whose requests cannot be told from its responses
         if frame and target in self._by_name:
             self._traffic.client_frame(origin, target, frame)
         elif frame:

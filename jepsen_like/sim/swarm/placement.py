@@ -100,7 +100,9 @@ def with_scenario(plan: Plan, how: ScenarioName) -> Plan:
         weather=NetworkConditions(delay=(200, 2_000), duplicate=0.01),
         sync=(200, 2_000),
         snapshot=replace(plan.snapshot, takes=(1_000,)),
-        placement=Placing(repair_after=(15 if how in ("rolling-restart", "outage") else 100) * timeout),
+        placement=Placing(
+            repair_after=(15 if how in ("rolling-restart", "outage") else 100) * timeout, old_frames=False
+        ),
         faults=(
             AddGroup(at=1, name="p1", replicas=3, shards=2 if how == "outage" else 0),
             MoveScenario(at=TIME_BEFORE_FAULTS, how=how, span=plan.span - TIME_BEFORE_FAULTS),

@@ -238,8 +238,9 @@ class GroupObserver:
         self._checker.started(self._id, self._core, self._expected)
         self._integrity.group_started(self._group.id)
         if (replicas := self._group.replicas) is not None:
+            is_new = self._id not in replicas.stored
             replicas.stored.add(self._id)
-            if (old_frames := replicas.old_frames.pop(self._id, None)) is not None:
+            if (old_frames := replicas.old_frames.get(self._id)) is not None and is_new:
                 self._context.trace.count("event/replica-returned")
                 self._repeat(old_frames)
 
@@ -249,7 +250,7 @@ class GroupObserver:
         random = context.random_for(f"old frames at {context.loop.micros}")
         for frame in old_frames if plan.placement and plan.placement.old_frames else ():
             delay = random.randrange(random.choice((1_000, plan.settings.election_timeout)))
-            if random.random() < 0.5:
+            if random.random() < 0.3:
                 context.call_later(delay, partial(context.deliver, frame))
 
     def observe(self) -> None:

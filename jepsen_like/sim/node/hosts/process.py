@@ -37,6 +37,7 @@ from raftlog.server.context import ServerContext
 from raftlog.server.front_end.own_node import OwnNode
 from raftlog.server.readdress import agree_on_new_addresses
 from raftlog.server.services import EventService, Service
+from raftlog.server.services.gateway import Gateway
 from raftlog.storage import (
     DirectoryIdentity,
     Disk,
@@ -56,7 +57,7 @@ from raftlog.storage.directory.new_addresses import (
 from raftlog.storage.directory.skipped_commands import Skipped, by_group, load_all_skipped, save_skipped
 from raftlog.storage.failpoints import with_failpoints
 from raftlog.storage.wal.recovery import memberships
-from raftlog.testing.client_link import SimLinkServer
+from raftlog.testing.client_link import SimDialer, SimLinkServer
 from raftlog.testing.disk_contents import DiskContents
 from raftlog.testing.transport import SimTransport
 from raftlog.transport.limits import Limits
@@ -371,7 +372,9 @@ async def _apply_new_addresses(
 
 async def run_links(context: NodeTierContext, node: Node, id: NodeId, log: Callable[[str], None]) -> None:
     """Run the real link workers for the topics in group 0 until cancelled, as the topics front end does."""
+    dialer = SimDialer(context.network, context.plan.names[id - 1])
     server = SimpleNamespace(
+        gateway=Gateway(node, dialer),
         directory=SimpleNamespace(node=id),
         front_end_warnings={},
         front_end_gauges={},

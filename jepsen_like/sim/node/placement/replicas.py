@@ -35,7 +35,7 @@ class PlacedReplicas:
         self.stored: set[NodeId] = set()
         """The nodes that have opened a replica, and have not deleted it."""
         self.old_frames: dict[NodeId, list[OldFrame]] = {}
-        """The last frames of each kind to and from each deleted replica."""
+        """The first and last frames of each kind to and from each deleted replica."""
         self._min_replicas = placement.replicas
         """The lowest number of replicas that was configured during the current move."""
         self._membership = log.membership
@@ -44,7 +44,7 @@ class PlacedReplicas:
         self._candidates: dict[NodeId, EntryId] = {}
         """The most up-to-date log with which each node has asked for votes."""
         self._request_ids: set[tuple[type, RequestId]] = set()
-        self._frames: dict[tuple[NodeId, NodeId, type], OldFrame] = {}
+        self._frames: dict[tuple[NodeId, NodeId, type, str], OldFrame] = {}
 
     def placement_changed(self, new: Placement) -> None:
         old, self.placement = self.placement, new
@@ -86,7 +86,8 @@ class PlacedReplicas:
     def sent(self, sender: NodeId, to: NodeId, frame: Message | Forward | ForwardReply) -> None:
         """Check that a replica supports no leader or candidate that may count it for a deleted replica."""
         if not isinstance(frame, Forward):
-            self._frames[sender, to, type(frame)] = sender, to, frame
+            self._frames.setdefault((sender, to, type(frame), "first"), (sender, to, frame))
+            self._frames[sender, to, type(frame), "last"] = sender, to, frame
         removal, problem = self._removals.get(sender, NOTHING), ""
         match frame:
             case PreVoteRequest(last=last) | VoteRequest(last=last):

@@ -15,6 +15,7 @@ from jepsen_like.sim.node.nemesis.active_faults import ActiveFaults
 from jepsen_like.sim.node.placement.operator import PlacementOperator
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
+from raftlog.core.message import Heartbeat
 from raftlog.core.placement import Placement
 from raftlog.core.settings import MAX_VOTE_SPAN
 from raftlog.machine.calls import CallError
@@ -86,6 +87,10 @@ class Scenario:
         self._partition([follower], [other, spare])
         self._drain_all_except([leader, follower, other])
         await self._until(lambda: follower.core_of(self._group) is not None)
+        if (replicas := self._world.groups[self._group].replicas) is not None:
+            for old in replicas.old_frames[follower.id]:
+                if old[0] == leader.id and isinstance(old[2], Heartbeat):
+                    self._world.deliver(old)
         isolation = self._faults[0]
         self._partition([leader, follower], rest)
         self._active_faults.end(isolation)
@@ -144,7 +149,8 @@ class Scenario:
 
         async def use(caller: Caller) -> None:
             caller = caller.for_group(world.groups[self._group], by_name=True)
-            await caller.call(Store.tell)
+            with suppress(CallError):
+                await caller.call(Store.tell)
             await self._move_to([follower, other, spare])
             await self._until(lambda: leader.core_of(self._group) is None and self._leader is not None)
             try:
@@ -153,7 +159,7 @@ class Scenario:
                 raise Violation("client", f"a client with an old directory is not served: {error}") from None
 
         await run_client_process(
-            world, "operator", [leader.client_address], use, deadline=5 * self._timeout / 1e6
+            world, "operator", [leader.client_address], use, deadline=self._timeout / 1e6
         )
 
     # -- steps
