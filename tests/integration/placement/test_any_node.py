@@ -16,13 +16,15 @@ from raftlog.pb import client_pb2 as pb
 from raftlog.server import Server
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.tls import TlsFiles
+from statemachines.counter import Counter
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql
 from statemachines.topics import Topics
 from tests.raftlog.server.access.test_access_control import client_of, http_of, write_list
+from tests.raftlog.server.console.browser import browser, needs_browser
 from tests.raftlog.server.front_end.test_port import port_of
 from tests.support.polling import until
-from tests.support.servers import CLUSTER, HERE, options
+from tests.support.servers import CLUSTER, HERE, member_of_all, options
 
 pytestmark = [pytest.mark.real, pytest.mark.medium, pytest.mark.asyncio]
 
@@ -210,3 +212,19 @@ async def test_kafka_and_rqlite_clients_start_at_a_node_without_the_replica(tmp_
         assert (await (await http.get("/db/query?q=select n from t")).json())["results"][0]["values"] == [[7]]
         await move_all(holder, entry)
         assert (await producer.send_and_wait("orders", b"second")).offset == 1
+
+
+@needs_browser
+async def test_the_console_has_one_tab_for_all_shards(tmp_path):
+    async with member_of_all(tmp_path, Counter, {}, http=HERE) as server, browser() as page:
+        await at_leader([server], "add", "store", spec_of_class(KeyValue), KeyValue, shards=2, replicas=1)
+        async with server.client(deadline=60) as client:
+            await client.call(KeyValue.put, "color", b"red")
+        await page.go(f"http://{server.http_address}/#/store")
+        await page.shows("Keys: 1")
+        await page.until(
+            "[...document.querySelectorAll('nav a')].map(a => a.text).join() == 'Cluster,counter,store'"
+        )
+        await page.run(f"shard.value = 'store.{1 - shard_of_key('color', 2)}'; shard.onchange()")
+        await page.shows("Keys: 0")
+        assert not page.errors
