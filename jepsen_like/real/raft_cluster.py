@@ -12,7 +12,7 @@ import inspect
 import os
 import sys
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -25,12 +25,16 @@ from jepsen_like.faults import LEADER
 from jepsen_like.faults.links import between
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.real.nodes.cluster_base import TIMEOUT
+from jepsen_like.real.nodes.coordinator import LabCoordinator
 from jepsen_like.real.nodes.host import Host
-from jepsen_like.real.runs.log_check import differences, read_log
+from jepsen_like.real.runs.log_check import differences, read_logs
 from raftlog import BlockingClient, StateMachine
+from raftlog.admin.group_view import GroupView, group_views
 from raftlog.client.cluster_file import LOCALHOST, reserve_ports
-from raftlog.core.ids import META_GROUP
+from raftlog.core.group_list import MAX_SHARDS, without_shard
 from raftlog.machine.naming import MachineFlag, default_name, why_invalid_name, why_not_importable
+from raftlog.machine.shard_key import ShardKey, shard_of_key
+from raftlog.machine.sharding import why_not_shardable
 from raftlog.server import BadMachine, load_machine
 from raftlog.util.clock import SystemClock
 
@@ -51,8 +55,9 @@ class NotEqual(AssertionError):
 class RaftCluster:
     """A cluster of nodes `n1`, `n2` and so on, each a process with its own directory. Created by `raft_cluster`.
 
-    In place of a node name, `leader` means the current leader of the first state machine, and `leader:sql` means
-    the leader of the state machine named `sql`. All nodes exit when the process that started them exits.
+    In place of a node name, `leader` means the current leader of the first state machine, `leader:sql` means the
+    leader of the state machine named `sql`, and `leader:carts.3` means the leader of a shard. All nodes exit when
+    the process that started them exits.
 
     Example:
         def test_failover(raft_cluster):
@@ -62,9 +67,15 @@ class RaftCluster:
             raft_cluster.check()
     """
 
-    def __init__(self, cluster: ProcessCluster, directory: Path, loop: asyncio.AbstractEventLoop) -> None:
-        """Wrap a `cluster` that was entered on `loop`, an event loop that runs in another thread."""
+    def __init__(
+        self, cluster: ProcessCluster, directory: Path, loop: asyncio.AbstractEventLoop, first: str = ""
+    ) -> None:
+        """Wrap a `cluster` that was entered on `loop`, an event loop that runs in another thread.
+
+        `first` names the state machine that `leader` refers to, by default the state machine of group 0.
+        """
         self._cluster = cluster
+        self._first = first
         self._loop = loop
         self._is_cut = False
         self.directory = directory
@@ -72,7 +83,7 @@ class RaftCluster:
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The names of all nodes."""
+        """The names of all nodes, including removed nodes."""
         return self._cluster.names
 
     @property
@@ -109,16 +120,63 @@ class RaftCluster:
         """
         return BlockingClient(self.addresses, **options)
 
-    def leader(self, machine: str = "") -> str:
+    def leader(self, machine: str = "", *, key: ShardKey | None = None) -> str:
         """Wait until a state machine (by default the first) has a leader, and return the leader's node name.
 
-        A partitioned leader still counts as the leader until a new leader is elected.
+        A partitioned leader still counts as the leader until a new leader is elected. Each shard has its own
+        leader, so name a shard (`carts.3`), or pass a `key` that the shard stores.
 
         Raises:
             HostFailed: there is no leader within 30 seconds.
-            ValueError: no state machine is named `machine`.
+            ValueError: no state machine is named `machine`, or the call selects no single shard.
         """
-        return self._wait(self._leader(machine))
+        return self._wait(self._leader(machine, key))
+
+    def nodes_of(self, machine: str = "", *, key: ShardKey | None = None) -> tuple[str, ...]:
+        """Return the names of the voters of a state machine or shard, including nodes that are down.
+
+        Takes the same arguments, waits and raises like `leader`.
+
+        Example:
+            raft_cluster.kill(*raft_cluster.nodes_of(key="ada"))
+        """
+        view = self._wait(self._led_group(machine, key))
+        voters = set(map(view.name_of, view.newest.voters))
+        return tuple(name for name in self.names if name in voters)
+
+    # -- members
+
+    def remove_node(self, node: str) -> str:
+        """Remove a node from the cluster, delete its data, and return its name.
+
+        The node may be running or down. Its placed replicas are on other nodes when the call returns. Neither
+        `start` nor `heal` brings the node back, only `add_node`.
+
+        Raises:
+            HostFailed: the cluster rejected the removal, or the replicas did not move within two minutes.
+        """
+        (name,) = self._wait(self._resolve_names([node]))
+        self._wait(self._cluster.remove_member(name))
+        return name
+
+    def add_node(self, node: str) -> None:
+        """Let a removed node join as a new, empty member, and wait until it has its share of the placed replicas.
+
+        Raises:
+            HostFailed: the node did not join, or the replicas did not move within two minutes.
+            ValueError: the node was not removed.
+        """
+        if node not in self.removed:
+            raise ValueError(
+                f"{node!r} is not a removed node: start with more nodes, and call remove_node first"
+            )
+        self._wait(self._cluster.change_member(node, "grow"))
+        self._wait(self._cluster.wait_until_balanced())
+
+    @property
+    def removed(self) -> tuple[str, ...]:
+        """The names of the nodes that `remove_node` has removed."""
+        return tuple(name for name, host in self._cluster.hosts.items() if host.wiped)
 
     # -- faults
 
@@ -160,7 +218,7 @@ class RaftCluster:
         return self._wait(self._partition(sides))
 
     def heal(self) -> None:
-        """End partitions and pauses, start all nodes, and wait until the nodes agree on a leader.
+        """End partitions and pauses, start all members, and wait until the replicas of each group agree on a leader.
 
         Raises:
             HostFailed: the nodes do not agree on a leader within two minutes.
@@ -170,8 +228,7 @@ class RaftCluster:
     @property
     def has_faults(self) -> bool:
         """Whether the cluster is partitioned, or has a node that is paused or down."""
-        hosts = self._cluster.hosts.values()
-        return self._is_cut or any(host.paused or not host.runs for host in hosts)
+        return self._is_cut or any(host.paused or not host.runs for host in self._cluster.members)
 
     # -- checks
 
@@ -198,24 +255,37 @@ class RaftCluster:
     def _wait(self, work: Coroutine[Any, Any, T]) -> T:
         return _wait(self._loop, work)
 
-    async def _leader(self, machine: str) -> str:
-        leading: list[tuple[int, str]] = []
+    async def _leader(self, machine: str, key: ShardKey | None = None) -> str:
+        leader = (await self._led_group(machine, key)).leader
+        assert leader is not None, "`_led_group` waits for a leader"
+        return leader.node.name
+
+    async def _led_group(self, machine: str, key: ShardKey | None) -> GroupView:
+        """Wait until a state machine or shard has a leader, and return the view of its group."""
+        led: list[GroupView] = []
 
         async def is_led() -> bool:
-            statuses = await self._cluster.statuses()
-            names = {info.name: info.group for status in statuses.values() for info in status.machines}
-            if machine and machine not in names and any(status.serving for status in statuses.values()):
-                raise ValueError(f"there is no state machine {machine!r}, only {', '.join(names)}")
-            leading.extend(
-                (group.term, name)
-                for name, status in statuses.items()
-                for group in status.groups
-                if group.group == (names.get(machine) if machine else META_GROUP) and group.role == "leader"
-            )
-            return bool(leading)
+            statuses = (await self._cluster.statuses()).values()
+            if not (views := group_views(statuses)):
+                return False
+            name = machine or self._first or views[0].name
+            named = [view for view in views if name in (view.name, without_shard(view.name))]
+            if not named and any(status.serving for status in statuses):
+                raise ValueError(
+                    f"there is no state machine {name!r}, only {', '.join(view.name for view in views)}"
+                )
+            if len(named) > 1:
+                if key is None:
+                    raise ValueError(
+                        f"{name} has {len(named)} shards, each with its own leader and nodes: name a shard, as in "
+                        f"'leader:{name}.0' or leader('{name}.0'), or a key, as in leader('{name}', key=...)"
+                    )
+                named = [named[shard_of_key(key, len(named))]]
+            led.extend(view for view in named if view.leader is not None)
+            return bool(led)
 
         await self._cluster.until("a leader is known", is_led)
-        return max(leading)[1]
+        return led[0]
 
     async def _resolve_names(self, nodes: Iterable[str]) -> tuple[str, ...]:
         """Return the distinct names of the given nodes, with `leader` resolved to the current leader.
@@ -230,6 +300,8 @@ class RaftCluster:
         for node in names:
             if node not in self.names:
                 raise ValueError(f"there is no node {node!r}, only {', '.join(self.names)} and {LEADER!r}")
+            if node in self.removed:
+                raise ValueError(f"{node} was removed from the cluster: add_node({node!r}) brings it back")
         return tuple(dict.fromkeys(names))
 
     async def _for_each_node(
@@ -240,7 +312,7 @@ class RaftCluster:
         together: bool = True,
     ) -> tuple[str, ...]:
         """Run `do` on the given nodes (by default all), concurrently if `together` is true, and return their names."""
-        names = await self._resolve_names(nodes) or self.names
+        names = await self._resolve_names(nodes) or tuple(host.name for host in self._cluster.members)
         hosts = [self._cluster.hosts[name] for name in names]
         if together:
             await asyncio.gather(*(do(host) for host in hosts))
@@ -265,22 +337,17 @@ class RaftCluster:
         self._is_cut = False
         await self._for_each_node((), Host.resume)
         await self._for_each_node((), Host.start)
-        await self._cluster.until("all nodes know one leader", self._agree_on_leader, _HEAL_SECONDS)
-
-    async def _agree_on_leader(self) -> bool:
-        statuses = await self._cluster.statuses()
-        views = {
-            tuple((group.group, group.leader) for group in status.groups) for status in statuses.values()
-        }
-        is_led = all(view and all(leader for _, leader in view) for view in views)
-        return len(statuses) == len(self.names) and len(views) == 1 and is_led
+        agree_on_leaders = partial(self._cluster.replicas_agree, lambda status: status.leader)
+        await self._cluster.until("all nodes know one leader", agree_on_leaders, _HEAL_SECONDS)
 
     async def _check(self) -> Sequence[str]:
         await self._heal()
+        await self._cluster.wait_until_balanced()
         await self._cluster.settled()
+        stored = {host.name: await read_logs(host.directory) for host in self._cluster.members}
         mismatches: list[str] = []
         for group, applied in self._cluster.applied.items():
-            logs = {host.name: await read_log(host.directory, group) for host in self._cluster.hosts.values()}
+            logs = {name: groups[group] for name, groups in stored.items() if group in groups}
             mismatches += (
                 f"group {group}: {message}" if group else message for message in differences(logs, applied)
             )
@@ -296,6 +363,8 @@ def raft_cluster(
     disk: Literal["local", "volatile"] = "local",
     seed: int | None = None,
     http: bool = False,
+    shards: int | Mapping[str, int] = 0,
+    replicas: int | Mapping[str, int] = 0,
 ) -> Iterator[RaftCluster]:
     """Start a cluster of node processes for the duration of a `with` block.
 
@@ -307,9 +376,13 @@ def raft_cluster(
         disk: with `volatile`, a killed node loses its unsynced writes.
         seed: the seed of the network's random delays.
         http: whether the nodes also serve HTTP, at `RaftCluster.http_urls`.
+        shards: the number of shards of the first state machine, or the numbers by the state machines' names.
+        replicas: the number of nodes that store the state machine or each of its shards, given like `shards`. By
+            default a shard is on up to 3 nodes, and any other state machine is on all nodes.
 
     Raises:
-        BadMachine: a state machine cannot be served. The message says why.
+        BadMachine: a state machine cannot be served or sharded. The message says why.
+        ValueError: `shards` or `replicas` is out of range, or has an unknown name.
         HostFailed: the nodes did not form a cluster within 30 seconds. The message includes the end of their logs.
 
     Example:
@@ -318,7 +391,14 @@ def raft_cluster(
             cluster.kill("leader")
     """
     specs = _specs_by_name([machine] if isinstance(machine, str | type) else machine)
-    (name, spec), *further = specs.items()
+    shards = _counts_by_name("shards", shards, list(specs), MAX_SHARDS)
+    replicas = _counts_by_name("replicas", replicas, list(specs), nodes)
+    for name in shards:
+        if reason := why_not_shardable(load_machine(specs[name])):
+            raise BadMachine(reason)
+    placed = [name for name in specs if name in shards or name in replicas]
+    unplaced = {name: spec for name, spec in specs.items() if name not in placed}
+    (name, spec), *further = (unplaced or _specs_by_name([LabCoordinator])).items()
     has_front_end = any(
         getattr(load_machine(machine_spec), "tcp_front_end", "") for machine_spec in specs.values()
     )
@@ -348,10 +428,15 @@ def raft_cluster(
                 _wait(
                     loop,
                     cluster.until(
-                        "all state machines have a leader", partial(_all_have_leaders, cluster, len(specs))
+                        "all state machines have a leader", partial(_all_have_leaders, cluster, len(unplaced))
                     ),
                 )
-            yield RaftCluster(cluster, directory, loop)
+            for name in placed:
+                flag = MachineFlag.parse(f"{name}={specs[name]}")
+                _wait(
+                    loop, cluster.add_placed(flag, shards=shards.get(name, 0), replicas=replicas.get(name, 0))
+                )
+            yield RaftCluster(cluster, directory, loop, next(iter(specs)))
         finally:
             _wait(loop, cluster.__aexit__(None, None, None))
 
@@ -381,6 +466,19 @@ def _specs_by_name(machines: Sequence[Given]) -> dict[str, str]:
     if not specs:
         raise BadMachine("a cluster needs at least one state machine")
     return specs
+
+
+def _counts_by_name(
+    option: str, given: int | Mapping[str, int], names: Sequence[str], limit: int
+) -> dict[str, int]:
+    """Validate the option `shards` or `replicas`, and return its nonzero numbers by state machine."""
+    counts = given if isinstance(given, Mapping) else {names[0]: given}
+    for name, count in counts.items():
+        if name not in names:
+            raise ValueError(f"{option}: there is no state machine {name!r}, only {', '.join(names)}")
+        if not 0 <= count <= limit:
+            raise ValueError(f"{name} can have 1 to {limit:,} {option} in this cluster, not {count:,}")
+    return {name: count for name, count in counts.items() if count}
 
 
 async def _all_have_leaders(cluster: ProcessCluster, count: int) -> bool:
@@ -445,17 +543,19 @@ class SharedClusters:
         return (cluster for _, cluster in self._running)
 
     def heal(self) -> None:
-        """End the faults that a test left behind.
+        """End the faults that a test left behind, and add the nodes that it removed.
 
         Raises:
             HostFailed: a cluster did not recover.
         """
         for options, cluster in list(self._running):
-            if cluster.has_faults:
+            if cluster.has_faults or cluster.removed:
                 # Drop the cluster from the cache while it heals. If healing fails, only this test fails, and the
                 # next test gets a new cluster.
                 self._running.remove((options, cluster))
                 cluster.heal()
+                for name in cluster.removed:
+                    cluster.add_node(name)
                 self._running.append((options, cluster))
 
     def close(self) -> None:

@@ -10,5 +10,6 @@ In each node process:
 
 - `node_process`: the entry point, which runs a server and handles control messages.
 - `faulty_clock`, `faulty_disk`: a clock and a disk with injectable faults.
+- `coordinator`: the state machine of group 0, if all others are placed.
 - `broken_builds`: planted bugs that a run must catch.
 """

@@ -22,11 +22,23 @@ from jepsen_like.real.nodes.host import Host
 from jepsen_like.real.system import HostFailed
 from raftlog.admin import Unreachable
 from raftlog.admin.bootstrap import initialise
-from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, MembersView, NoSuchMember, Unled
+from raftlog.admin.machines import add_machine
+from raftlog.admin.members import (
+    ChangeNotDone,
+    ChangeUnknown,
+    Members,
+    MembersView,
+    NoSuchMember,
+    Unled,
+    commands,
+)
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import Demote, Describe, Remove
+from raftlog.machine.naming import MachineFlag
 
+MOVE_TIMEOUT = 120.0
+"""The seconds within which the replicas of a test's state machines have moved."""
 _ADMIN_ERRORS = (ChangeNotDone, ChangeUnknown, NoSuchMember, Unled, Unreachable)
 
 
@@ -119,7 +131,55 @@ class ProcessCluster(RaftlogCluster[Host]):
         """Kill all nodes at the same time."""
         await asyncio.gather(*(host.kill() for host in self.hosts.values()))
 
+    # -- placement
+
+    async def add_placed(self, flag: MachineFlag, *, shards: int, replicas: int) -> None:
+        """Add a placed state machine, as `raftlog machine add` does. Raises HostFailed."""
+        members = Members(self.operator, self.addresses)
+
+        async def is_added() -> bool:
+            try:
+                # A new cluster raises its feature level after its first election.
+                if (await members.view()).membership.versions.why_no_placement():
+                    return False
+                await add_machine(members, flag, timeout=TIMEOUT, shards=shards, replicas=replicas)
+            except (ChangeUnknown, Unled, Unreachable):
+                return False
+            except ChangeNotDone as problem:
+                raise HostFailed(f"{flag.name} cannot be added: {problem}") from None
+            return True
+
+        await self.until(f"{flag.name} is added", is_added, MOVE_TIMEOUT)
+
+    async def wait_until_balanced(self) -> None:
+        """Wait until no replica is moving or about to move. Raises HostFailed after two minutes."""
+
+        async def is_balanced() -> bool:
+            try:
+                view = await Members(self.operator, self.addresses).view()
+            except _ADMIN_ERRORS:
+                return False
+            if (status := view.placement) is None:
+                return not view.has_placed_groups
+            # The plan leaves out a node that runs but has not reported yet.
+            silent = {node.name for node in status.nodes if node.health != "up"}
+            if any(host.name in silent and host.runs and not host.paused for host in self.members):
+                return False
+            return not (status.outdated or status.moving or (status.planned and not status.paused))
+
+        await self.until("all replicas are in place", is_balanced, MOVE_TIMEOUT)
+
     # -- membership changes
+
+    async def remove_member(self, name: str) -> None:
+        """Remove a node as `raftlog member remove` does, and delete its data. Raises HostFailed."""
+        members = Members(self.operator, self.addresses)
+        await self.until("a leader is known", self.has_leader)
+        try:
+            await commands.remove(members, [name], force=False, timeout=TIMEOUT, patience=MOVE_TIMEOUT)
+        except _ADMIN_ERRORS as problem:
+            raise HostFailed(f"{name} was not removed: {problem}") from None
+        await self.hosts[name].wipe()
 
     async def change_member(self, name: str, how: How) -> None:
         """Change the membership of one node, and wait until the change is committed.

@@ -5,12 +5,13 @@ for the nodes to converge.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from typing import Generic, TypeVar
 
 from jepsen_like.real.system import HostFailed, NodeUnderTest
-from raftlog.admin import Operator, Refused, StatusReply, Unreachable
+from raftlog.admin import GroupStatus, Operator, Refused, StatusReply, Unreachable
+from raftlog.admin.group_view import group_views
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 
 N = TypeVar("N", bound=NodeUnderTest)
@@ -122,15 +123,24 @@ class RaftlogCluster(NodeCluster[N]):
         await self.until("all nodes are in the same state", self._has_converged)
 
     async def _has_converged(self) -> bool:
-        """Return whether all members report the same applied index and state digest for every group."""
+        """Return whether all replicas of every group report the same applied index and state digest."""
+        return await self.replicas_agree(lambda status: (status.applied, status.digest))
+
+    async def replicas_agree(self, value_of: Callable[[GroupStatus], Hashable]) -> bool:
+        """Return whether every group runs on exactly its nodes, and all its replicas have the same true value."""
         statuses = await self.statuses()
-        groups_by_member = [statuses[host.name].groups for host in self.members if host.name in statuses]
-        states = {
-            tuple((group.group, group.applied, group.digest) for group in groups)
-            for groups in groups_by_member
-            if groups
-        }
-        return len(groups_by_member) == len(self.members) and len(states) == 1
+        replies = [statuses[host.name] for host in self.members if host.name in statuses]
+        views = group_views(replies)
+        for view in views:
+            values = {value_of(replica.status) for replica in view.replicas}
+            if view.absent or len(values) != 1 or not all(values):
+                return False
+            nodes = {replica.node.node_id for replica in view.replicas}
+            if view.listed.replicas and not nodes == set(view.listed.nodes) == set(view.listed.wanted):
+                return False
+        # A node may still run a group that was removed.
+        running = {status.group for reply in replies for status in reply.groups}
+        return len(replies) == len(self.members) and 0 < len(views) == len(running)
 
     async def all_respond(self) -> bool:
         """Return whether every node responds to a status request."""

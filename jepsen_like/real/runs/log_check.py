@@ -13,10 +13,11 @@ from jepsen_like.check import EventType, History, Verdict
 from jepsen_like.check.history import pair_events
 from jepsen_like.workloads.workload import CheckerVerdict, Request
 from raftlog.core.entry import Entry, EntryKind, decode_commands
-from raftlog.core.ids import META_GROUP, GroupId, Index
+from raftlog.core.group_list import NO_GROUPS
+from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.storage.local_disk import LocalDisk
-from raftlog.storage.segments.records import EntryRecord
-from raftlog.storage.wal.inspection import BatchRow, dump
+from raftlog.storage.segments.records import EntryRecord, GroupListRecord
+from raftlog.storage.wal.inspection import BatchRow, ListRow, SegmentRow, dump
 
 USER_MACHINE = 1
 MAX_MESSAGES = 20
@@ -24,17 +25,31 @@ MAX_MESSAGES = 20
 
 async def read_log(directory: Path, group: GroupId = META_GROUP) -> Mapping[Index, Entry]:
     """Read a group's log entries by index from the directory of a stopped node, as a restart would recover them."""
-    log: dict[Index, Entry] = {}
+    return (await read_logs(directory)).get(group, {})
+
+
+async def read_logs(directory: Path) -> Mapping[GroupId, Mapping[Index, Entry]]:
+    """Read the logs of all replicas of a stopped node, like `read_log`."""
+    logs: dict[GroupId, dict[Index, Entry]] = {}
+    listed, node, list_changes = NO_GROUPS, NodeId(0), 0
     disk = LocalDisk(directory)
     try:
         async for row in dump(disk):
-            if isinstance(row, BatchRow):
-                for record in row.records:
-                    if isinstance(record, EntryRecord) and record.entry.group == group:
-                        _append(log, record.entry)
+            if isinstance(row, ListRow):
+                listed = row.listed
+            elif isinstance(row, SegmentRow):
+                node = row.header.node
+            for record in row.records if isinstance(row, BatchRow) else ():
+                if isinstance(record, GroupListRecord):
+                    list_changes = record.changes
+                elif isinstance(record, EntryRecord):
+                    # A deleted replica may have left uncommitted entries, which no leader will overwrite.
+                    since = listed.stored_since(record.entry.group, node)
+                    if since is not None and since <= list_changes:
+                        _append(logs.setdefault(record.entry.group, {}), record.entry)
     finally:
         await disk.close()
-    return log
+    return logs
 
 
 def _append(log: dict[Index, Entry], entry: Entry) -> None:

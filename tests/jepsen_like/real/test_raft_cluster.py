@@ -1,5 +1,6 @@
 """The pytest fixture `raft_cluster`: the examples of docs/raft-cluster.md, and faults that last until `heal`."""
 
+import asyncio
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -8,7 +9,7 @@ import pytest
 
 from jepsen_like.real import raft_cluster as real
 from jepsen_like.real.raft_cluster import NotEqual, RaftCluster
-from jepsen_like.real.runs.log_check import read_log
+from jepsen_like.real.runs.log_check import read_logs
 from raftlog import CallError
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Index
@@ -81,13 +82,19 @@ def test_of_no_scope(raft_cluster):
 @pytest.mark.slow
 def test_the_page_runs_as_it_is_printed(tmp_path: Path) -> None:
     files = dict(BLOCK.findall(PAGE))
-    assert list(files) == ["test_greeting.py", "test_counter.py", "test_shared.py", "test_app.py"]
+    assert list(files) == [
+        "test_greeting.py",
+        "test_counter.py",
+        "test_carts.py",
+        "test_shared.py",
+        "test_app.py",
+    ]
     body = files["test_greeting.py"].partition("def ")[2]
     assert len(body.splitlines()) <= 10, "the first test is for a newcomer to copy"
     for name, text in files.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
     output = run_pytest(tmp_path, "-q", "--strict-markers")
-    assert "5 passed" in output, output
+    assert "6 passed" in output, output
 
 
 @pytest.mark.real
@@ -147,12 +154,52 @@ def test_every_fault_lasts_until_heal(raft_cluster: RaftCluster, monkeypatch: py
         assert found.value == b"4"
     with pytest.raises(ValueError, match="on two of them"):
         raft_cluster.partition(["n1", "n2"], ["n2", "n3"])
-    monkeypatch.setattr(real, "read_log", _as_if_n2_had_forgotten)
+    monkeypatch.setattr(real, "read_logs", _as_if_n2_had_forgotten)
     with pytest.raises(NotEqual, match=r"n2 holds 2@\d at 3, and n1 holds 3@\d"):
         raft_cluster.check()
 
 
-async def _as_if_n2_had_forgotten(directory: Path, group: int) -> Mapping[Index, Entry]:
-    """The log of a node, that of n2 with its second entry where the third should be."""
-    log = dict(await read_log(directory, group))
-    return {**log, Index(3): log[Index(2)]} if directory.name == "n2" else log
+async def _as_if_n2_had_forgotten(directory: Path) -> Mapping[int, Mapping[Index, Entry]]:
+    """The logs of a node, those of n2 with their second entry where the third should be."""
+    logs = await read_logs(directory)
+    return {group: {**log, 3: log[2]} for group, log in logs.items()} if directory.name == "n2" else logs
+
+
+@pytest.mark.parametrize(
+    "options, error, message",
+    [
+        ({"machine": "statemachines.counter:Counter", "shards": 2}, BadMachine, "no method names its key"),
+        ({"replicas": 4}, ValueError, "1 to 3 replicas"),
+        ({"shards": -1}, ValueError, "1 to 1,024 shards"),
+        ({"shards": {"sql": 2}}, ValueError, "no state machine 'sql', only kv"),
+    ],
+)
+def test_an_impossible_placement_is_rejected_before_anything_starts(
+    tmp_path, options, error, message
+) -> None:
+    with pytest.raises(error, match=message), real.raft_cluster(tmp_path / "cluster", **options):
+        pass
+    assert not (tmp_path / "cluster").exists()
+
+
+@pytest.mark.real
+@pytest.mark.slow
+@pytest.mark.raft_cluster(nodes=2, shards=2, replicas=1)
+def test_a_shard_leaves_a_node_and_returns(raft_cluster: RaftCluster) -> None:
+    with pytest.raises(ValueError, match="kv has 2 shards"):
+        raft_cluster.kill("leader")
+    with raft_cluster.client(deadline=60) as client:
+        for key in "abcdef":
+            client.call(KeyValue.put, key, b"kept")
+        removed = raft_cluster.remove_node("leader:kv.1")
+        raft_cluster.heal()
+        assert raft_cluster.nodes_of("kv.0") == raft_cluster.nodes_of("kv.1") != (removed,)
+        with pytest.raises(ValueError, match="was removed"):
+            raft_cluster.start(removed)
+        raft_cluster.add_node(removed)
+        assert {raft_cluster.leader(key=key) for key in "abcdef"} == {"n1", "n2"}
+        assert client.call(KeyValue.count) == 6
+    raft_cluster.check()
+    # The log of the other node still has records of the replica that it gave away.
+    stored = [sorted(asyncio.run(read_logs(raft_cluster.directory / name))) for name in raft_cluster.names]
+    assert sorted(stored) == [[0, 1], [0, 2]]
