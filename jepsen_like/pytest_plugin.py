@@ -20,14 +20,14 @@ if TYPE_CHECKING:
     from jepsen_like.user.cluster import SimulatedCluster
 
 SIMULATE = (
-    "simulate(seeds=20, machine=..., faults=(), nodes=3, span='30s', deadline=10.0, limit='10min', model=None,"
-    " check=None, record=None, invariant=None, machine_faults=False, slow='20ms', another_process=True): run this"
-    " async test on a simulated cluster, once per seed (jepsen_like)"
+    "simulate(seeds=20, machine=..., faults=(), nodes=3, shards=0, span='30s', deadline=10.0, limit='10min',"
+    " model=None, check=None, record=None, invariant=None, machine_faults=False, slow='20ms', another_process=True):"
+    " run this async test on a simulated cluster, once per seed (jepsen_like)"
 )
 RAFT_CLUSTER = (
-    "raft_cluster(machine=statemachines.kv.KeyValue, nodes=3, disk='local', scope='function'): options of the fixture"
-    " `raft_cluster`, a cluster of real processes; disk='volatile': killed nodes lose unsynced writes; scope='module'"
-    " or 'session': tests with the same options share it (jepsen_like)"
+    "raft_cluster(machine=statemachines.kv.KeyValue, nodes=3, shards=0, replicas=0, disk='local', scope='function'):"
+    " options of the fixture `raft_cluster`, a cluster of real processes; disk='volatile': killed nodes lose unsynced"
+    " writes; scope='module' or 'session': tests with the same options share it (jepsen_like)"
 )
 _SHARED_BY_SCOPE = {"module": "_module_raft_clusters", "session": "shared_raft_cluster"}
 _shared: "list[SharedClusters]" = []

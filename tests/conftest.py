@@ -51,10 +51,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     """Run an `async def` test in a new event loop, in virtual time if the test is marked `virtual_time`.
 
-    Tests marked `asyncio` are left to pytest-asyncio.
+    Tests marked `asyncio` or `simulate` are left to their plugins.
     """
     test = pyfuncitem.obj
-    if not inspect.iscoroutinefunction(test) or pyfuncitem.get_closest_marker("asyncio"):
+    if not inspect.iscoroutinefunction(test) or any(
+        map(pyfuncitem.get_closest_marker, ("asyncio", "simulate"))
+    ):
         return None
     run = run_in_virtual_time if pyfuncitem.get_closest_marker("virtual_time") else asyncio.run
     run = pyfuncitem.funcargs.get("both_event_loops", run)

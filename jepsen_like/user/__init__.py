@@ -6,6 +6,7 @@ Import the public names from `jepsen_like`.
 - `client`, `cluster`: the objects that a workload or a marked test calls.
 - `user_code`: the user's arguments. `outcome`: the report and the exceptions.
 - `seeds` chooses the seeds, and `plans` generates the faults for each seed.
+- `simulation`: the run of one seed, which begins by adding the shards.
 - `checked_run`: runs one seed, then replays the log to check for determinism.
 - `user_workload`: connects the simulator to the user's workload and checks. `generated_workload` is the default
   workload.

@@ -13,13 +13,14 @@ from collections.abc import Sequence
 import msgspec
 
 from jepsen_like.sim.invariants.catalog import INVARIANTS, with_meaning
-from jepsen_like.sim.node import Simulation
+from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Run, Violation
 from jepsen_like.user.probe import PROBE_BODIES
 from jepsen_like.user.shrinker import commands_of, shrink_actions, shrink_commands
+from jepsen_like.user.simulation import UserSimulation
 from jepsen_like.user.user_code import UserCode
-from jepsen_like.user.user_workload import UserWorkload
+from jepsen_like.user.user_workload import UserWorkload, with_shard
 from raftlog.checks.audit import Audit
 from raftlog.checks.detectors.global_mutation import OutsideData
 from raftlog.checks.diagnosis.failure_trace import last_calls
@@ -66,7 +67,10 @@ class CheckedRun:
 
 
 def run_and_check(
-    simulation: Simulation, workload: UserWorkload, other_process: ReplayProcess | None, slow: Micros | None
+    simulation: UserSimulation,
+    workload: UserWorkload,
+    other_process: ReplayProcess | None,
+    slow: Micros | None,
 ) -> CheckedRun:
     """Run a simulation, then replay its log in this process and in `other_process`.
 
@@ -86,21 +90,34 @@ def run_and_check(
         return CheckedRun(msgspec.structs.replace(run, outcome="passed", oracle="", problem=""), workload)
 
     # Look for a defect in the log. A command that timed out is such a defect, and would hang the replay too.
-    if timed_out and run_error is not None:
-        log_defect: BaseException | None = run_error
-    else:
-        log_defect = _replay(simulation, workload, other_process, slow, initial_globals, run)
-    log = simulation.world.committed_log() if log_defect or run_error else ()
-    if isinstance(log_defect, Violation):
-        return _explain_log_defect(run, workload, log, log_defect, other_process, slow)
+    groups = workload.groups(simulation.world)
+    if timed_out and isinstance(run_error, Violation):
+        return _explain_log_defect(
+            run, workload, _suspect_log(workload, groups), run_error, other_process, slow
+        )
+    audits: list[Audit] = []
+    for group in groups:
+        audit, defect = _replay(group, workload, other_process, slow, initial_globals, run)
+        if defect is not None:
+            return _explain_log_defect(run, workload, group.committed_log(), defect, other_process, slow)
+        audits.append(audit)
+    if (defect := _find_nondeterminism(simulation, audits, run)) is not None:
+        return _explain_log_defect(run, workload, _suspect_log(workload, groups), defect, other_process, slow)
 
     # The log is clean, so the outcome depends on the simulation alone.
     if run.outcome == "passed" and not workload.acknowledged:
         idle_run = msgspec.structs.replace(run, outcome="invalid", problem="no call was acknowledged")
         return CheckedRun(idle_run, workload)
     if isinstance(run_error, Violation):
+        log = _suspect_log(workload, groups)
         return _explain_failed_check(run, workload, log, run_error, simulation.plan.workload.clients)
     return CheckedRun(run, workload, run_error, is_plain_exception=run_error is not None)
+
+
+def _suspect_log(workload: UserWorkload, groups: Sequence[SimGroup]) -> Sequence[Entry]:
+    """Return the log in which to trace a failure. The log is empty if the failure points to no single shard."""
+    shard = workload.code.shard_of_all(workload.calls_before_failure)
+    return groups[shard].committed_log() if groups and shard is not None else ()
 
 
 def _explain_log_defect(
@@ -138,31 +155,26 @@ def _explain_failed_check(
 def _last_calls(workload: UserWorkload, log: Sequence[Entry], violation: Violation) -> str:
     """Describe the effects of the calls just before a failure that could not be shrunk, or return an empty string."""
     has_suspect_calls = bool(workload.calls_before_failure) or violation.oracle == "invariant"
-    if violation.oracle not in _IMMEDIATE_CHECKS or not has_suspect_calls:
+    if violation.oracle not in _IMMEDIATE_CHECKS or not has_suspect_calls or not log:
         return ""
     return last_calls(workload.code.machine, log, workload.calls_before_failure, PROBE_BODIES)
 
 
 def _replay(
-    simulation: Simulation,
+    group: SimGroup,
     workload: UserWorkload,
     other_process: ReplayProcess | None,
     slow: Micros | None,
     initial_globals: OutsideData,
     run: Run,
-) -> Violation | None:
-    """Replay the committed log of a run, and return the first violation found, or None.
-
-    If the run failed a check of raftlog itself, also look for nondeterminism in the user's class, the likelier
-    cause.
-    """
-    world, code = simulation.world, workload.code
-    log = world.committed_log()
+) -> tuple[Audit, Violation | None]:
+    """Replay the committed log of a group, and return the audit and the first violation found, or None."""
+    code, log = workload.code, group.committed_log()
     audit = Audit(
         code.machine,
         invariant=None if workload.has_faulted else code.broken_invariant,
         allow_faults=code.machine_faults,
-        live=world.checker.digests,
+        live=group.checker.digests,
         probes=PROBE_BODIES,
         outside=initial_globals,
     )
@@ -175,15 +187,21 @@ def _replay(
         defect = find_rounding(code.machine, commands_of(log), workload.stopped_early.append)
     if defect is not None:
         workload.calls_before_failure = [defect.after] if defect.after else []
-        return Violation(defect.kind, defect.problem)
-    # The replay is clean. Nondeterminism that the replay did not reproduce may still explain a failed check of
-    # raftlog.
+        return audit, Violation(defect.kind, with_shard(group, defect.problem))
+    return audit, None
+
+
+def _find_nondeterminism(simulation: UserSimulation, audits: Sequence[Audit], run: Run) -> Violation | None:
+    """If the run failed a check of raftlog itself, look for the likelier cause: nondeterminism that no replay shows."""
     if run.outcome != "failed" or not _is_raftlog_check(run.oracle):
         return None
-    if run.oracle in _DIVERGENCE_CHECKS and (reason := audit.causes.find_anywhere()):
-        return Violation("determinism", f"nodes that applied the same log differ: {reason}")
+    for audit in audits if run.oracle in _DIVERGENCE_CHECKS else ():
+        if reason := audit.causes.find_anywhere():
+            return Violation("determinism", f"nodes that applied the same log differ: {reason}")
     # Only a plain simulation can be repeated from its plan. A `TestRun` also needs the body of the test.
-    if type(simulation) is Simulation and _rerun_differs(simulation.plan, code, run):
+    if type(simulation) is UserSimulation and _rerun_differs(
+        simulation.given_plan, simulation.user_workload.code, run
+    ):
         return Violation("determinism", f"repeating the same seed gave a different run: {GENERAL_ADVICE}")
     return None
 
@@ -195,5 +213,5 @@ def _is_raftlog_check(check_name: str) -> bool:
 
 def _rerun_differs(plan: Plan, code: UserCode, first_run: Run) -> bool:
     """Return whether repeating a plan gives a different run, which only nondeterministic user code can cause."""
-    rerun = Simulation(plan, workload=UserWorkload(code)).run()
+    rerun = UserSimulation(plan, UserWorkload(code)).run()
     return (rerun.trace, rerun.problem) != (first_run.trace, first_run.problem)

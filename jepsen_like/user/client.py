@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
 import msgspec
@@ -17,14 +18,20 @@ from raftlog.client import Client
 from raftlog.machine.calls import CallFailed
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method, QueryMethod
-from raftlog.machine.result import Kind, Result
+from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.machine.serialization import map_deep
+from raftlog.machine.shard_key import NotShardable
+from raftlog.machine.sharding import MalformedCall, shard_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 _MAX_RECENT_CALLS = 200
 """The number of recent calls kept for failure messages."""
+
+
+class NoSingleShard(CallFailed):
+    """A call has no shard key, or keys in several shards. No fault causes this error, so it fails the run."""
 
 
 class Operation:
@@ -59,12 +66,19 @@ class SimulatedClient:
     """
 
     def __init__(
-        self, name: str, connected: Callable[[], Any], recording: "Recording", shared: dict[str, Any]
+        self,
+        name: str,
+        connected: Callable[[], Any],
+        recording: "Recording",
+        shared: dict[str, Any],
+        shards: int = 0,
     ) -> None:
         self.name = name
         """The client's name: `c1`, `c2` and so on."""
         self.shared = shared
         """A dict shared by all clients of a run, in which a workload can keep its own state."""
+        self.shards = shards
+        """The number of shards, or 0 if the state machine is not sharded."""
         self.pending_calls = 0
         self.acknowledged = 0
         self._connect = connected
@@ -98,10 +112,49 @@ class SimulatedClient:
         Example:
             total = await client.call(Counter.add, 3)
         """
+        if self.shards and self._shard_of(method, args, kwargs) is None and method.call.merge is None:
+            reason = "this call has no shard key: add shard_by to the method, or use call_all_shards"
+            raise NoSingleShard(method.call.where, Refusal(reason))
         caller: Caller = await self._connect()
+        return await self._call(caller, partial(caller.call, method, *args, **kwargs), method, args, kwargs)
+
+    async def call_all_shards(
+        self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> list[R]:
+        """Run a command or query in every shard, like `Client.call_all_shards`. Raises like `call`.
+
+        The shards run the call at different instants, so the call is not linearizable.
+
+        Example:
+            carts = sum(await client.call_all_shards(Carts.count))
+        """
+        if not self.shards or self._shard_of(method, args, kwargs) is not None:
+            return [await self.call(method, *args, **kwargs)]
+        caller: Caller = await self._connect()
+        send = partial(caller.client.call_all_shards, method, *args, **kwargs)
+        return await self._call(caller, send, method, args, kwargs)
+
+    def _shard_of(
+        self, method: Method[..., ..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> int | None:
+        try:
+            return shard_of(method.call, method.call.encode(*args, **kwargs), self.shards)
+        except MalformedCall:
+            return 0  # the real client rejects the call, with the same error as without shards
+        except NotShardable as error:
+            raise NoSingleShard(method.call.where, Refusal(str(error))) from None
+
+    async def _call(
+        self,
+        caller: Caller,
+        send: Callable[[], Awaitable[R]],
+        method: Method[..., ..., Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> R:
         self.pending_calls += 1
         try:
-            value = await self._call_and_record(caller, method, args, kwargs)
+            value = await self._call_and_record(caller, send, method, args, kwargs)
         except MachineError as error:
             self._remember(method, method.call.encode(*args, **kwargs), error)
             raise
@@ -117,30 +170,30 @@ class SimulatedClient:
         )
 
     async def _call_and_record(
-        self, caller: Caller, method: Method[..., ..., R], args: tuple[Any, ...], kwargs: dict[str, Any]
+        self,
+        caller: Caller,
+        send: Callable[[], Awaitable[R]],
+        method: Method[..., ..., Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
     ) -> R:
         """Make a call, and record it as part of the open operation, as its own operation, or not at all."""
         if self._operation is not None:
-            return await self._call_in_operation(self._operation, caller, method, args, kwargs)
+            return await self._call_in_operation(self._operation, send, method)
         if not self._recording.records(method.name):
-            return await caller.call(method, *args, **kwargs)
+            return await send()
         argument = _argument(method, args, kwargs)
         with self._recording.operation(self.name, method.name, argument, lambda: caller.nanos) as operation:
-            value = await self._call_in_operation(operation, caller, method, args, kwargs)
+            value = await self._call_in_operation(operation, send, method)
             operation.answer(value)
             return value
 
     async def _call_in_operation(
-        self,
-        operation: Operation,
-        caller: Caller,
-        method: Method[..., ..., R],
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
+        self, operation: Operation, send: Callable[[], Awaitable[R]], method: Method[..., ..., Any]
     ) -> R:
         """Make a call, and mark the operation as `touched` if the call is a command that may have taken effect."""
         try:
-            value = await caller.call(method, *args, **kwargs)
+            value = await send()
         except (MachineError, CallFailed):
             raise
         except BaseException:

@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 from jepsen_like.faults import Crash, Kill, Partition, Pause
-from jepsen_like.sim.node import Simulation
 from jepsen_like.sim.node.clients.callers import Caller, addresses, run_client_process
 from jepsen_like.sim.node.nemesis.nemesis import Nemesis
 from jepsen_like.sim.node.recovery import recover
@@ -17,8 +16,9 @@ from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.client import SimulatedClient
+from jepsen_like.user.simulation import UserSimulation
 from jepsen_like.user.user_workload import UserWorkload, machines_of
-from raftlog.core.ids import Micros
+from raftlog.core.ids import GroupId, Micros
 from raftlog.core.settings import MAX_VOTE_SPAN
 
 FOREVER: Micros = 10**15
@@ -31,9 +31,9 @@ class SimulatedCluster:
     Nodes are named `n1`, `n2` and so on, and `leader` names the current leader. Faults begin immediately and last
     until `heal` or `restart`. Methods that take virtual time are coroutines. `asyncio.sleep` is virtual too.
 
-    The mark takes these arguments of `simulate`: `machine` (or a fixture of that name), `seeds`, `nodes`, `faults`
-    (none by default), `span`, `deadline`, `model`, `check`, `record`, `invariant`, `machine_faults`, `slow` and
-    `another_process`. `limit` is the virtual time after which an unfinished test fails, 10 minutes by default.
+    The mark takes these arguments of `simulate`: `machine` (or a fixture of that name), `seeds`, `nodes`, `shards`,
+    `faults` (none by default), `span`, `deadline`, `model`, `check`, `record`, `invariant`, `machine_faults`, `slow`
+    and `another_process`. `limit` is the virtual time after which an unfinished test fails, 10 minutes by default.
     Fixtures are created once per test, not once per seed.
 
     Example:
@@ -79,7 +79,21 @@ class SimulatedCluster:
     @property
     def machines(self) -> dict[str, Any]:
         """The state machine of each running node, by node name. The test must not modify them."""
-        return machines_of(self._world)
+        return machines_of(self._world, self._group(None))
+
+    def replicas(self, shard: int) -> dict[str, Any]:
+        """Return the state machines of one shard on the running nodes, like `machines`."""
+        return machines_of(self._world, self._group(shard))
+
+    def _group(self, shard: int | None) -> GroupId:
+        workload = self._run.user_workload
+        if shard is None and workload.code.shards:
+            raise ValueError(
+                "each shard has its own leader and state: use `await cluster.leader(shard=0)` or `cluster.replicas(0)`"
+            )
+        if shard is not None and not 0 <= shard < (workload.code.shards or 1):
+            raise ValueError(f"there is no shard {shard}: the test has shards={workload.code.shards}")
+        return workload.groups(self._world)[shard or 0].id
 
     @property
     def time(self) -> float:
@@ -100,15 +114,15 @@ class SimulatedCluster:
         """Sleep for `seconds` of virtual time."""
         await asyncio.sleep(seconds)
 
-    async def leader(self, timeout: float = 60.0) -> str:
-        """Wait for a leader, and return its name.
+    async def leader(self, timeout: float = 60.0, *, shard: int | None = None) -> str:
+        """Wait for a leader, and return its name. A sharded state machine needs the number of a `shard`.
 
         Raises:
             TimeoutError: there was no leader within `timeout` virtual seconds.
         """
         async with asyncio.timeout(timeout):
             while True:
-                if (host := self._world.leader()) is not None:
+                if (host := self._world.leader(self._group(shard))) is not None:
                     return host.name
                 await asyncio.sleep(0.01)
 
@@ -172,6 +186,8 @@ class SimulatedCluster:
                 raise ValueError(
                     f"there is no node {name!r} here; there are {', '.join(self.nodes)} and 'leader'"
                 )
+        if "leader" in nodes:
+            self._group(None)  # rejects the name if each shard has its own leader
         names = self._world.resolve_names(nodes)
         if not names:
             raise RuntimeError("there is no leader at this moment: `await cluster.leader()` waits for one")
@@ -204,14 +220,13 @@ class TestNemesis(Nemesis):
 Body = Callable[[], Awaitable[object]]
 
 
-class TestRun(Simulation):
+class TestRun(UserSimulation):
     """A simulation whose workload is the body of a pytest test."""
 
     __test__ = False
 
     def __init__(self, plan: Plan, workload: UserWorkload, body: Body, limit: Micros) -> None:
-        super().__init__(plan, workload=workload)
-        self.user_workload = workload
+        super().__init__(plan, workload)
         self.test_nemesis = TestNemesis(self.world)
         self.nemesis = self.test_nemesis
         self.random = self.world.random_for("test")
@@ -228,7 +243,7 @@ class TestRun(Simulation):
 
         async def stay(caller: Caller) -> None:
             assert connected is not None, "`connect` creates the future before it starts the client"
-            connected.set_result(caller)
+            connected.set_result(self.user_workload.routed(caller))
             await self._finished.wait()
 
         async def connect() -> Caller:
@@ -248,7 +263,7 @@ class TestRun(Simulation):
         return self.user_workload.client(name, connect)
 
     async def _run_phases(self) -> None:
-        await self.world.start()
+        await self._start()
         self.user_workload.begin(self.world)
         self.nemesis.begin()
         async with asyncio.TaskGroup() as self._clients:

@@ -3,12 +3,13 @@
 Before each run, a few generated command logs are checked without a cluster, which is faster and finds most bugs.
 """
 
+from contextlib import suppress
 from random import Random
 from types import TracebackType
 from typing import Self
 
 from jepsen_like.sim.verdict import Run
-from jepsen_like.user.client import SimulatedClient
+from jepsen_like.user.client import NoSingleShard, SimulatedClient
 from jepsen_like.user.user_code import Invariant
 from raftlog.checks.determinism import check_generated
 from raftlog.checks.generate.calls import CallGenerator, decode_call
@@ -105,4 +106,10 @@ class GeneratedWorkload:
         method, arguments = generator.generate_any() if body is None else decode_call(self._machine, body)
         if body is None and method.name in self._long_loops and has_large_number(arguments):
             return
-        generator.add_decoded_result(await client.call(method, *arguments))
+        with suppress(NoSingleShard):  # generated keys may be in different shards
+            if method.call.merge is not None:
+                results = [await client.call(method, *arguments)]
+            else:
+                results = await client.call_all_shards(method, *arguments)
+            for result in results:
+                generator.add_decoded_result(result)

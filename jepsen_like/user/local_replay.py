@@ -1,4 +1,4 @@
-"""Runs a short script of workload actions against a single in-process state machine, without a cluster.
+"""Runs a short script of workload actions against one in-process state machine per shard, without a cluster.
 
 A script runs fast enough for `shrinker` to try thousands in search of a minimal failure. `simulate(...,
 actions=...)` replays such a script.
@@ -18,11 +18,12 @@ from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.formatting import call_text, short_repr
 from raftlog.checks.replay import stepped_factory, users_machine
 from raftlog.core.entry import Entry, encode_commands
-from raftlog.core.ids import Micros
+from raftlog.core.ids import GroupId, Micros
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.calls import decode_result
+from raftlog.machine.calls import CallUnknown, decode_result
 from raftlog.machine.method import Method
-from raftlog.machine.result import Result
+from raftlog.machine.result import Refusal, Result
+from raftlog.machine.sharding import merge_results, shard_of
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.timer_table import command_to_fire
 from raftlog.testing.loop import SimLoop, run
@@ -49,6 +50,9 @@ class ScriptResult:
         self.acknowledged = 0
         """The number of answered calls."""
         self.log: list[Entry] = []
+        """The log of the state machine, or of `shard`."""
+        self.shard = 0
+        """The shard that ran the last call."""
         self.sessions: dict[int, int] = {}
         """The session that each entry's command ran in, by log index."""
         self.calls_before_failure: list[SeenCall] = []
@@ -68,6 +72,8 @@ def run_script(code: UserCode, actions: Actions) -> ScriptResult:
     result.acknowledged = workload.acknowledged
     if result.violation is not None and result.violation.oracle != "invariant":
         result.calls_before_failure = workload.calls_before_failure or workload.recording.last_calls(None)
+        if code.shard_of_all(result.calls_before_failure) != result.shard:
+            result.log, result.calls_before_failure = [], []
     return result
 
 
@@ -104,7 +110,7 @@ async def _act(
 
 
 class _LocalMachine:
-    """A stand-in for a cluster: a single state machine that executes calls in order on a virtual clock."""
+    """A stand-in for a cluster: one state machine per shard, which executes calls in order on a virtual clock."""
 
     def __init__(self, code: UserCode, loop: SimLoop, result: ScriptResult) -> None:
         self.delays: dict[str, Random] = {}
@@ -112,7 +118,12 @@ class _LocalMachine:
         self._code = code
         self._result = result
         self._session = 0
-        self._applier = Applier(stepped_factory(code.machine, self._in_session))
+        self.shards = code.shards
+        make = stepped_factory(code.machine, self._in_session)
+        self._shards: list[tuple[Applier, list[Entry], dict[int, int]]] = [
+            (Applier(make, group=GroupId(shard)), [], {}) for shard in range(code.shards or 1)
+        ]
+        """The applier of each shard, with its `ScriptResult.log` and `ScriptResult.sessions`."""
 
     def _in_session(
         self, machine: StateMachine, body: bytes, context: Context, run: Callable[[], Result]
@@ -128,7 +139,9 @@ class _LocalMachine:
 
         return connected
 
-    async def run(self, caller: "_Caller", text: str, body: bytes, *, is_query: bool) -> tuple[Result, int]:
+    async def run(
+        self, caller: "_Caller", text: str, body: bytes, *, is_query: bool, shard: int = 0
+    ) -> tuple[Result, int]:
         """Execute a call with simulated network delays, as a query if `is_query` is true.
 
         Returns:
@@ -136,25 +149,27 @@ class _LocalMachine:
         """
         delay_random = self.delays.setdefault(caller.name, Random(0))
         await asyncio.sleep(delay_random.choice(_DELAYS))
-        self._run_due_timers()
+        applier, self._result.log, self._result.sessions = self._shards[shard]
+        self._result.shard = shard
+        self._run_due_timers(applier)
         position = len(self._result.calls)
-        self._result.calls.append(f"{caller.name}: {text}")
+        self._result.calls.append(f"{caller.name}: {text}" + (f" in shard {shard}" if self.shards else ""))
         if is_query:
-            result = self._applier.query(body)
+            result = applier.query(body)
         else:
             self._session = caller.session
-            machine = users_machine(self._applier)
-            index, time = self._applier.applied.index + 1, self._now
-            self._result.log.append(entry_of([body], index, time, machine.version))
-            [result] = self._applier.apply(self._result.log[-1])
-            if (problem := self._code.broken_invariant(users_machine(self._applier))) is not None:
+            machine = users_machine(applier)
+            index, time = applier.applied.index + 1, self._now
+            self._result.log.append(entry_of([body], index, time, machine.version, applier.group))
+            [result] = applier.apply(self._result.log[-1])
+            if (problem := self._code.broken_invariant(users_machine(applier))) is not None:
                 raise Violation("invariant", problem)
         await asyncio.sleep(delay_random.choice(_DELAYS))
         return result, position
 
-    def _run_due_timers(self) -> None:
+    def _run_due_timers(self, applier: Applier) -> None:
         """Fire all due timers, each at the log time when it was due, as a leader would have done."""
-        applier, self._session = self._applier, 0
+        self._session = 0
         for _ in range(_MAX_TIMERS):
             if not (due_timers := applier.timers.due_by(self._now, 1)):
                 return
@@ -189,17 +204,35 @@ class _Caller:
         return self._machine.loop.micros * 1_000
 
     async def call(self, method: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        body, shards = method.call.encode(*args, **kwargs), self._machine.shards
+        if (shard := shard_of(method.call, body, shards) if shards else 0) is not None:
+            return decode_result(method, await self._call_shard(shard, method, args, kwargs))
+        results = [await self._call_shard(shard, method, args, kwargs) for shard in range(shards)]
+        return decode_result(method, merge_results(method.call, body, results))
+
+    async def call_all_shards(self, method: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> list[Any]:
+        results = [
+            await self._call_shard(shard, method, args, kwargs) for shard in range(self._machine.shards)
+        ]
+        if not method.call.is_query and len({result.kind for result in results}) > 1:
+            raise CallUnknown(method.call.where, Refusal("only some shards confirmed the command"))
+        return [decode_result(method, result) for result in results]
+
+    async def _call_shard(
+        self, shard: int, method: Method[..., ..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Result:
         body = method.call.encode(*args, **kwargs)
         values = [*map(short_repr, args), *(f"{name}={short_repr(value)}" for name, value in kwargs.items())]
         text = f"{method.call.where}({', '.join(values)})"
-        result, position = await self._machine.run(self, text, body, is_query=method.call.is_query)
+        result, position = await self._machine.run(
+            self, text, body, is_query=method.call.is_query, shard=shard
+        )
         try:
-            value = decode_result(method, result)
-        except Exception as error:
-            self._machine.record_result(position, type(error).__name__)
-            raise
-        self._machine.record_result(position, short_repr(value))
-        return value
+            answer = short_repr(decode_result(method, result))
+        except Exception as error:  # noqa: BLE001 - the caller raises it when it decodes the result
+            answer = type(error).__name__
+        self._machine.record_result(position, answer)
+        return result
 
     async def execute(self, body: bytes) -> Result:
         return await self._call_raw("execute", body, is_query=False)

@@ -1,18 +1,19 @@
 """Generates each seed's plan (settings, network conditions and faults) from the arguments of `simulate`."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from random import Random
 from typing import TypeAlias
 
 import msgspec
 
-from jepsen_like.faults import AnyFault, Failpoint, Fault
+from jepsen_like.faults import AnyFault, Drain, Failpoint, Fault
 from jepsen_like.sim import notation
-from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Plan, Snapshotting
+from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Placing, Plan, Snapshotting
 from jepsen_like.sim.plan import Workload as PlannedWorkload
 from jepsen_like.sim.swarm import FAULT_KINDS, LATER_KINDS, base_kind, draw_fault
 from jepsen_like.sim.swarm.plans import generate_cluster_plan
 from raftlog.core.ids import Micros
+from raftlog.core.placement import DEFAULT_REPLICAS
 from raftlog.core.settings import Settings
 
 Faults: TypeAlias = Sequence[str] | Sequence[AnyFault] | None
@@ -22,6 +23,8 @@ FIRST_FAULT_AT: Micros = 1_000_000
 """The earliest time of a generated fault, which leaves the nodes time to form a cluster."""
 MIN_SPAN: Micros = 3_000_000
 """The shortest run duration that leaves time for generated faults."""
+_REPAIR_TIMEOUTS = 8
+"""The election timeouts after which the shards of a silent node are rebuilt, so that long faults cause repairs."""
 
 
 class PlanOptions(msgspec.Struct, frozen=True):
@@ -34,9 +37,12 @@ class PlanOptions(msgspec.Struct, frozen=True):
     kinds: tuple[str, ...] | None
     """The names of the fault kinds to generate, or None for all kinds."""
     faults: tuple[AnyFault, ...] = ()
+    shards: int = 0
 
 
-def plan_options(*, nodes: int, clients: int, span: str, deadline: float, faults: Faults) -> PlanOptions:
+def plan_options(
+    *, nodes: int, clients: int, span: str, deadline: float, faults: Faults, shards: int = 0
+) -> PlanOptions:
     """Validate the arguments of `simulate` that affect plans.
 
     Raises:
@@ -50,7 +56,12 @@ def plan_options(*, nodes: int, clients: int, span: str, deadline: float, faults
     values, names = _values_and_names(faults)
     if micros < MIN_SPAN and (faults is None or names):
         raise ValueError(f"a span of {span} ends before the first fault: give it 3s or more, or faults=()")
-    return PlanOptions(nodes, clients, micros, round(deadline * 1e6), names, values)
+    drains = "drain" in (names or ()) or any(isinstance(fault, Drain) for fault in values)
+    if drains and not (shards and nodes > DEFAULT_REPLICAS):
+        raise ValueError(
+            f"a drain moves shards to a spare node: pass shards, and nodes={DEFAULT_REPLICAS + 1} or more"
+        )
+    return PlanOptions(nodes, clients, micros, round(deadline * 1e6), names, values, shards)
 
 
 def _values_and_names(faults: Faults) -> tuple[tuple[AnyFault, ...], tuple[str, ...] | None]:
@@ -63,8 +74,8 @@ def _values_and_names(faults: Faults) -> tuple[tuple[AnyFault, ...], tuple[str, 
     names = tuple(fault for fault in faults if isinstance(fault, str))
     if values and names:
         raise ValueError("faults are either names of kinds or values with times, not both")
-    if unknown := [name for name in names if not _kinds(name)]:
-        raise ValueError(f"there is no fault {unknown[0]!r}; there are: {', '.join(KINDS)}")
+    if unknown := [name for name in names if not _kinds(name) and name != "drain"]:
+        raise ValueError(f"there is no fault {unknown[0]!r}; there are: {', '.join(KINDS)}, drain")
     return tuple(sorted(values, key=lambda fault: fault.at)), names
 
 
@@ -88,6 +99,14 @@ def plan_for(seed: int, options: PlanOptions) -> Plan:
     timing = generated.settings
     settings = Settings(election_timeout=timing.election_timeout, heartbeat=timing.heartbeat)
     names = tuple(f"n{number}" for number in range(1, options.nodes + 1))
+    faults = options.faults or _generate_faults(Random(f"{seed}/user/faults"), options, names)
+    if (
+        options.shards
+        and options.nodes > DEFAULT_REPLICAS
+        and (options.kinds is None or "drain" in options.kinds)
+    ):
+        drains = _generate_drains(Random(f"{seed}/user/drains"), options.span, names)
+        faults = tuple(sorted((*faults, *drains), key=lambda fault: fault.at))
     return msgspec.structs.replace(
         generated,
         voters=options.nodes,
@@ -99,14 +118,26 @@ def plan_for(seed: int, options: PlanOptions) -> Plan:
         segment=1 << 20,
         snapshot=msgspec.structs.replace(generated.snapshot, rate=Snapshotting().rate),
         workload=PlannedWorkload(clients=options.clients, deadline=options.deadline),
-        faults=options.faults or _generate_faults(Random(f"{seed}/user/faults"), options, names),
+        placement=Placing(repair_after=_REPAIR_TIMEOUTS * timing.election_timeout)
+        if options.shards
+        else None,
+        faults=faults,
     )
+
+
+def _generate_drains(random: Random, span: Micros, names: tuple[str, ...]) -> Iterator[Drain]:
+    """Drain one node after another, so that replicas keep moving during the other faults."""
+    at = random.randrange(FIRST_FAULT_AT)
+    while at < span:
+        drain = Drain(at=at, node=random.choice(names), span=random.randrange(2_000_000, 6_000_000))
+        yield drain
+        at += drain.span
 
 
 def _generate_faults(random: Random, options: PlanOptions, names: tuple[str, ...]) -> tuple[AnyFault, ...]:
     """Generate faults of the requested kinds for the nodes `names`, at exponentially distributed intervals."""
     requested_kinds = KINDS if options.kinds is None else options.kinds
-    if not requested_kinds:
+    if not any(map(_kinds, requested_kinds)):
         return ()
     # Swarm testing: each seed uses a random subset of the kinds, so that some runs see a few kinds often.
     if options.kinds is None:

@@ -37,6 +37,7 @@ class MarkOptions(msgspec.Struct, forbid_unknown_fields=True):
     machine: Any = None
     faults: Any = ()
     nodes: int = 3
+    shards: int = 0
     span: str = "30s"
     deadline: float = 10.0
     limit: str = "10min"
@@ -69,7 +70,12 @@ def run_marked(
         pytest.fail(f"{item.name} is marked simulate and does not take the fixture `cluster`", pytrace=False)
     try:
         planned = plan_options(
-            nodes=mark.nodes, clients=1, span=mark.span, deadline=mark.deadline, faults=mark.faults
+            nodes=mark.nodes,
+            clients=1,
+            span=mark.span,
+            deadline=mark.deadline,
+            faults=mark.faults,
+            shards=mark.shards,
         )
         code = UserCode(
             machine,
@@ -78,6 +84,7 @@ def run_marked(
             record=mark.record,
             invariant=mark.invariant,
             machine_faults=mark.machine_faults,
+            shards=mark.shards,
         )
         slow = None if mark.slow is None else notation.span(mark.slow)
         limit = notation.span(mark.limit)

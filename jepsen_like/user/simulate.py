@@ -19,7 +19,6 @@ import msgspec
 from jepsen_like.check import Model
 from jepsen_like.report.timeline import as_html
 from jepsen_like.sim import notation
-from jepsen_like.sim.node import Simulation
 from jepsen_like.sim.trace import TraceEvent
 from jepsen_like.sim.verdict import Run
 from jepsen_like.user.checked_run import CheckedRun, run_and_check
@@ -36,6 +35,7 @@ from jepsen_like.user.outcome import (
 from jepsen_like.user.plans import Faults, PlanOptions, plan_for, plan_options
 from jepsen_like.user.probe import PROBE_BODIES
 from jepsen_like.user.seeds import GENERATED_LOG_EVENTS, SeedBudget
+from jepsen_like.user.simulation import UserSimulation
 from jepsen_like.user.user_code import Afterwards, Check, Invariant, UserCode, Workload
 from jepsen_like.user.user_workload import UserWorkload
 from jepsen_like.util.process_pool import ProcessPool, TaskLost
@@ -56,6 +56,7 @@ def simulate(
     seeds: int | Iterable[int] | None = None,
     minutes: float | None = None,
     nodes: int = 3,
+    shards: int = 0,
     clients: int = 3,
     rate: float = 10.0,
     span: str = "30s",
@@ -112,6 +113,9 @@ def simulate(
             run within a budget of 200,000 simulator events, so the same seeds run on every computer.
         minutes: the time after which no further seed starts. Without `seeds`, only this time limits the seeds.
         nodes: the number of nodes.
+        shards: the number of shards, each with up to 3 replicas. With more than 3 nodes, replicas move during the
+            faults (the fault `drain`). `invariant` sees the replicas of one shard at a time, and `model` and `check`
+            see the calls to all shards. `span` and the times of faults count from when the shards have leaders.
         clients: the number of clients.
         rate: the average number of actions per client and virtual second.
         span: the virtual time during which the workload runs and faults are injected.
@@ -146,7 +150,7 @@ def simulate(
     Raises:
         SimulationFailed: a check failed. The message names the check and the seed.
         SimulationInvalid: no check failed, but the runs are inconclusive.
-        MachineRefused: raftlog cannot run the state machine class.
+        MachineRefused: raftlog cannot run or shard the state machine class.
         ValueError: an argument is invalid.
 
     Example:
@@ -157,7 +161,9 @@ def simulate(
     """
     __tracebackhide__ = True  # pytest ends its traceback at the user's own line
     # Validate all arguments before the first run. Without a workload, calls are generated from annotations.
-    options = plan_options(nodes=nodes, clients=clients, span=span, deadline=deadline, faults=faults)
+    options = plan_options(
+        nodes=nodes, clients=clients, span=span, deadline=deadline, faults=faults, shards=shards
+    )
     _check_arguments(machine, workload)
     generated = None
     if workload is None:
@@ -173,6 +179,7 @@ def simulate(
         invariant=invariant,
         afterwards=afterwards,
         machine_faults=machine_faults,
+        shards=shards,
     )
     if actions is not None:
         return _run_actions(code, actions)
@@ -250,9 +257,7 @@ class Runner:
         if self._generated is not None and (failure := self._generated.check(seed, reached)) is not None:
             failed_run, cause = failure
             return CheckedRun(failed_run, workload, cause)
-        checked = run_and_check(
-            Simulation(plan, workload=workload), workload, self._other_process, self._slow
-        )
+        checked = run_and_check(UserSimulation(plan, workload), workload, self._other_process, self._slow)
         checked.reached.add(reached)
         if checked.run.outcome == "failed" and self._folder is not None:
             checked.timeline = self._write_timeline(checked.run, self._folder)
@@ -262,10 +267,11 @@ class Runner:
         """Repeat a run with tracing, write its HTML timeline to `folder`, and return the file's path."""
         plan, workload = plan_for(run.seed, self._options), UserWorkload(self._code)
         events: list[TraceEvent] = []
-        Simulation(plan, watch=events.append, workload=workload).run()
+        simulation = UserSimulation(plan, workload, events.append)
+        simulation.run()
         folder.mkdir(parents=True, exist_ok=True)
         path = folder / f"seed-{run.seed}.html"
-        path.write_text(as_html(plan, run, events, replay=replay_line(run.seed)))
+        path.write_text(as_html(simulation.plan, run, events, replay=replay_line(run.seed)))
         return str(path)
 
 

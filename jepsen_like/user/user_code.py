@@ -7,10 +7,16 @@ from typing import Any
 from jepsen_like.check import Finding, History, Model
 from jepsen_like.user.client import SimulatedClient
 from raftlog.checks.detectors.tracing import describe
+from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.machine.method import Method
-from raftlog.machine.serialization import as_tuple
+from raftlog.machine.naming import default_name
+from raftlog.machine.serialization import MachineRefused, as_tuple
+from raftlog.machine.shard_key import NotShardable
+from raftlog.machine.sharding import shard_of_call, why_not_shardable
 from raftlog.machine.state_machine import StateMachine
 from raftlog.testing.determinism_guard import Unsealed
+
+MAX_SHARDS = 16
 
 Workload = Callable[[SimulatedClient, Random], Awaitable[object]]
 Afterwards = Callable[[SimulatedClient], Awaitable[object]]
@@ -35,6 +41,7 @@ class UserCode:
         afterwards: Afterwards | None = None,
         machine_faults: bool = False,
         generates_calls: bool = False,
+        shards: int = 0,
     ) -> None:
         """Validate and store arguments of `simulate`.
 
@@ -45,6 +52,14 @@ class UserCode:
             raise ValueError(f"a rate of {rate} per second: clients would never begin")
         if model is not None and check is not None:
             raise ValueError("`model` and `check` cannot be combined: give one of them")
+        if not 0 <= shards <= MAX_SHARDS:
+            raise ValueError(
+                f"shards={shards}: 1 to {MAX_SHARDS} can be simulated, and 2 or 3 find most bugs"
+            )
+        if shards and (reason := why_not_shardable(type(machine()))):
+            raise MachineRefused(reason)
+        self.shards = shards
+        self.sharded_name = default_name(type(machine()).name) if shards else ""
         self.machine = machine
         self.workload = workload
         self.rate = rate
@@ -59,6 +74,8 @@ class UserCode:
         }
         if record is not None:
             self._keyword_arguments["record"] = as_tuple(record)
+        if shards:
+            self._keyword_arguments["shards"] = shards
         if machine_faults:
             self._keyword_arguments["machine_faults"] = True
         self.model = model() if callable(model) else model
@@ -88,6 +105,16 @@ class UserCode:
         checks_history = self.model is not None or self.check is not None
         return checks_history and (self._records_all or f in self._recorded_methods)
 
+    def shard_of_all(self, calls: Sequence[SeenCall]) -> int | None:
+        """Return the one shard that ran all these calls, or None. A state machine without shards counts as shard 0."""
+        if self.shards <= 1:
+            return 0
+        try:
+            shards = {shard_of_call(type(self.machine()), call.body, self.shards) for call in calls}
+        except NotShardable:
+            return None
+        return shards.pop() if len(shards) == 1 else None
+
     def broken_invariant(self, *machines: StateMachine) -> str | None:
         """Describe how the state machines violate the user's invariant, or return None if the invariant holds.
 
@@ -105,7 +132,7 @@ class UserCode:
 
 
 def _source(value: object) -> str:
-    if isinstance(value, bool):
+    if isinstance(value, int):
         return str(value)
     if isinstance(value, Method):
         return value.call.where

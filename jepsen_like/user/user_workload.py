@@ -11,16 +11,18 @@ from typing import TYPE_CHECKING, Any
 
 from jepsen_like.check import Finding, Model, Verdict, check_linearizable
 from jepsen_like.check.linearizable.checker import Impossible
-from jepsen_like.sim.node.clients.callers import Caller
+from jepsen_like.sim.node.clients.callers import Caller, addresses, run_client_process
+from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.verdict import Violation
-from jepsen_like.user.client import Recording, SimulatedClient
+from jepsen_like.user.client import NoSingleShard, Recording, SimulatedClient
 from jepsen_like.user.monitored_machine import MonitoredMachine, monitored_machines
 from jepsen_like.user.probe import Probe
 from jepsen_like.user.user_code import UserCode
 from raftlog.checks.detectors.tracing import describe
 from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.replay import encoded_state
-from raftlog.core.ids import META_GROUP, Micros
+from raftlog.core.group_list import shard_name
+from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.machine.calls import CallFailed, CallUnknown, MachineFault
 from raftlog.machine.errors import MachineError
 from raftlog.machine.state_machine import StateMachine
@@ -36,10 +38,17 @@ SEARCH_BUDGET = 5_000_000
 """The max steps of the linearizability checker."""
 
 
+class _FirstMachine(Probe):
+    """The state machine of group 0 in a run with shards."""
+
+    name = "LabCoordinator"
+
+
 class UserWorkload:
     """A `ClientWorkload` that runs the user's code for a single run.
 
-    `machine` creates monitored state machines, whose violations fail this run.
+    `monitored` creates monitored state machines, whose violations fail this run. They run in group 0 (`machine`),
+    or else in the shards, and group 0 then answers only probes.
     """
 
     machine: Callable[[], StateMachine]
@@ -48,7 +57,8 @@ class UserWorkload:
     def __init__(self, code: UserCode) -> None:
         self.code = code
         allow_faults = code.machine_faults and not code.generates_calls
-        self.machine = monitored_machines(code.machine, self._report, allow_faults=allow_faults)
+        self.monitored = monitored_machines(code.machine, self._report, allow_faults=allow_faults)
+        self.machine = _FirstMachine if code.shards else self.monitored
         self.recording = Recording(code.records)
         self.shared: dict[str, Any] = {}
         self.clients: list[SimulatedClient] = []
@@ -79,9 +89,17 @@ class UserWorkload:
 
     def client(self, name: str, connected: Callable[[], Any]) -> SimulatedClient:
         """Create and register a client for this run."""
-        client = SimulatedClient(name, connected, self.recording, self.shared)
+        client = SimulatedClient(name, connected, self.recording, self.shared, self.code.shards)
         self.clients.append(client)
         return client
+
+    def routed(self, caller: Caller) -> Caller:
+        """Return a caller whose calls go to the user's state machine."""
+        return _calling(caller, self.code.sharded_name) if self.code.shards else caller
+
+    def groups(self, world: "World") -> list[SimGroup]:
+        """Return the shards in order, or else group 0."""
+        return world.live_groups[1:] if self.code.shards else [world.first]
 
     def begin(self, world: "World") -> None:
         """Attach the workload to the simulated world, and start checking the invariant periodically. Idempotent."""
@@ -95,7 +113,7 @@ class UserWorkload:
     async def run_client(self, caller: Caller, until: float) -> None:
         """Repeat the user's workload at random intervals until the virtual time `until`."""
         self.begin(caller.world)
-        client, loop = self.client(caller.name, _connected(caller)), caller.world.loop
+        client, loop = self.client(caller.name, _connected(self.routed(caller))), caller.world.loop
         while True:
             await asyncio.sleep(caller.random.expovariate(self.code.rate))
             if loop.time() >= until:
@@ -127,6 +145,8 @@ class UserWorkload:
         """Return whether an exception is an expected outcome of a call under faults."""
         if isinstance(error, BaseExceptionGroup):
             return all(self._is_expected_error(inner) for inner in error.exceptions)
+        if isinstance(error, NoSingleShard):
+            return False
         allowed = (CallFailed, CallUnknown, MachineError)
         return isinstance(error, (*allowed, MachineFault) if self.code.machine_faults else allowed)
 
@@ -139,13 +159,14 @@ class UserWorkload:
         world.call_later(INVARIANT_PERIOD, self._check_periodically)
 
     def check_invariant(self, world: "World") -> None:
-        """Check the user's invariant on the state machines of all running nodes, and fail the run on a violation."""
-        machines = list(machines_of(world).values())
-        if self.code.invariant is None or not machines or self.has_faulted:
+        """Check the user's invariant on the running replicas of each group, and fail the run on a violation."""
+        if self.code.invariant is None or self.has_faulted:
             return
         try:
-            if (problem := self.code.broken_invariant(*machines)) is not None:
-                world.fail_run(Violation("invariant", problem))
+            for group in self.groups(world):
+                machines = machines_of(world, group.id).values()
+                if machines and (problem := self.code.broken_invariant(*machines)) is not None:
+                    world.fail_run(Violation("invariant", with_shard(group, problem)))
         except Unsealed as error:
             world.fail_run(Violation("sealed", str(error)))
 
@@ -157,9 +178,21 @@ class UserWorkload:
             await caller.call(Probe.jepsen_like_read if number % 3 == 2 else Probe.jepsen_like_write)
 
     async def audit(self, caller: Caller) -> None:
-        """Call the user's `afterwards` function, if there is one."""
+        """Check that all shards serve requests, and call the user's `afterwards` function, if there is one."""
+        if not self.code.shards:
+            await self._audit(caller)
+            return
+        # `caller` stays at one node, which need not have every shard.
+        world = caller.world
+        await run_client_process(
+            world, f"{caller.name}-shards", addresses(world.hosts), self._audit, deadline=caller.deadline
+        )
+
+    async def _audit(self, caller: Caller) -> None:
+        for shard in range(self.code.shards):
+            await _calling(caller, shard_name(self.code.sharded_name, shard)).call(Probe.jepsen_like_write)
         if self.code.afterwards is not None:
-            await self.run_afterwards(caller.name, _connected(caller))
+            await self.run_afterwards(caller.name, _connected(self.routed(caller)))
 
     async def run_afterwards(self, name: str, connected: Callable[[], Any]) -> None:
         """Call the user's `afterwards` function with a new client named `name`."""
@@ -175,7 +208,8 @@ class UserWorkload:
     def check_run(self, world: "World") -> None:
         """Run the final checks: the invariant, the equality of the replicas' states, and the history."""
         self.check_invariant(world)
-        self._check_states(world)
+        for group in self.groups(world):
+            self._check_states(world, group)
         self.check_history()
 
     def check_history(self) -> None:
@@ -201,37 +235,40 @@ class UserWorkload:
         if result.impossible is not None:
             raise Violation("linearizable", _explain(result.impossible))
 
-    def _check_states(self, world: "World") -> None:
+    def _check_states(self, world: "World", group: SimGroup) -> None:
         """Check that nodes with the same applied index have the same state."""
         first_by_index: dict[int, tuple[str, bytes]] = {}
-        for name, (applied, machine) in sorted(_states(world).items()):
+        for name, (applied, machine) in sorted(_states(world, group.id).items()):
             state = encoded_state(machine)
             first_name, first_state = first_by_index.setdefault(applied, (name, state))
             if first_state != state:
-                raise Violation(
-                    "state",
-                    f"{first_name} and {name} have applied the same {applied} entries and are in different states",
-                )
+                problem = f"have applied the same {applied} entries and are in different states"
+                raise Violation("state", with_shard(group, f"{first_name} and {name} {problem}"))
 
 
-def machines_of(world: "World") -> dict[str, StateMachine]:
+def with_shard(group: SimGroup, problem: str) -> str:
+    """Return a failure message with the name of its shard, if the group is a shard."""
+    return problem if group.listed is None else f"in shard {group.listed.name}: {problem}"
+
+
+def machines_of(world: "World", group: GroupId = META_GROUP) -> dict[str, StateMachine]:
     """Return the user's state machine on each running node, by node name."""
-    return {name: machine for name, (_, machine) in sorted(_states(world).items())}
+    return {name: machine for name, (_, machine) in sorted(_states(world, group).items())}
 
 
-def _states(world: "World") -> dict[str, tuple[int, StateMachine]]:
+def _states(world: "World", group: GroupId) -> dict[str, tuple[int, StateMachine]]:
     """Return the applied index and the user's state machine of each running node, by node name."""
     states = {}
     for host in world.hosts:
-        if (state := _state_of(host)) is not None:
+        if (state := _state_of(host, group)) is not None:
             states[host.name] = state
     return states
 
 
-def _state_of(host: "Host") -> tuple[int, StateMachine] | None:
-    if host.node is None:
+def _state_of(host: "Host", group: GroupId) -> tuple[int, StateMachine] | None:
+    if host.node is None or group not in host.node._replicas:
         return None
-    apply_queue = host.node._replicas[META_GROUP].apply_queue
+    apply_queue = host.node._replicas[group].apply_queue
     machine = apply_queue.applier.machine
     assert isinstance(machine, MonitoredMachine), f"{host.name} runs {machine}"
     return (apply_queue.applier.applied.index, machine.inner) if apply_queue.can_serve else None
@@ -261,6 +298,10 @@ def _explain(impossible: Impossible) -> str:
         f"no order of the calls explains {impossible.operation}: the model is in"
         f" {longest.state!r} by then{after_text}"
     )
+
+
+def _calling(caller: Caller, name: str) -> Caller:
+    return Caller(caller.world, caller.name, caller.client.machine(name), caller.random, caller.deadline)
 
 
 def _connected(caller: Caller) -> Callable[[], Any]:

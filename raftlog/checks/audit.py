@@ -27,6 +27,7 @@ from raftlog.checks.replay import (
     CommandWrapper,
     StateHashes,
     Step,
+    applier_for,
     compact_result,
     encoded_state,
     outcome_of,
@@ -178,7 +179,7 @@ class Audit:
         return self.defect
 
     def _applier(self, around: CommandWrapper = lambda machine, body, context, run: run()) -> Applier:
-        return Applier(stepped_factory(self._make, around, self._probes))
+        return applier_for(self._log, stepped_factory(self._make, around, self._probes))
 
     def _restored(self, original: Applier) -> Applier:
         """Return a replica restored from a snapshot of `original`, and check that its state and query results match."""

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from raftlog.core.entry import Command, Entry, EntryKind, create_entry, encode_commands
-from raftlog.core.ids import META_GROUP, EntryId, Micros
+from raftlog.core.ids import META_GROUP, EntryId, GroupId, Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.state_machine import MACHINE
 from raftlog.machine.timer_table import command_to_fire
@@ -121,10 +121,12 @@ class TimedLog:
         return f"a timer after {self._log.place_of_last(max(self._original_indexes[:index]))}"
 
 
-def entry_of(commands: Sequence[bytes], index: int, log_time: Micros, version: int = 1) -> Entry:
+def entry_of(
+    commands: Sequence[bytes], index: int, log_time: Micros, version: int = 1, group: GroupId = META_GROUP
+) -> Entry:
     """Build an entry of commands that belong to no session."""
     return create_entry(
-        group=META_GROUP,
+        group=group,
         at=EntryId(1, index),
         kind=EntryKind.COMMANDS,
         log_time=log_time,

@@ -15,7 +15,7 @@ import xxhash
 
 from raftlog.checks.detectors.divergence import RecordedLine, recording
 from raftlog.core.entry import Entry
-from raftlog.core.ids import Micros
+from raftlog.core.ids import META_GROUP, Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.protocols import BindsToSessions, KeepsTimes, LogClock, ReadsLogClock
 from raftlog.machine.result import Kind, Result
@@ -141,14 +141,19 @@ def stepped_factory(
     return lambda: wrap(make(), around, probes)
 
 
+def applier_for(log: Sequence[Entry], make: Callable[[], StateMachine]) -> Applier:
+    """Return a new applier in the group of a log. The group is part of the seed of `Context.random`."""
+    return Applier(make, group=log[0].group if log else META_GROUP)
+
+
 def apply_with_hook(
     make: Callable[[], StateMachine],
-    log: Iterable[Entry],
+    log: Sequence[Entry],
     around: CommandWrapper,
     probes: Collection[bytes] = (),
 ) -> Applier:
     """Apply a log to a new state machine, running each command through `around`, and return the applier."""
-    applier = Applier(stepped_factory(make, around, probes))
+    applier = applier_for(log, stepped_factory(make, around, probes))
     for entry in log:
         applier.apply(entry)
     return applier
@@ -244,7 +249,7 @@ def apply_in_steps(
             raise error
         return result
 
-    applier = Applier(stepped_factory(make, around, probes))
+    applier = applier_for(log, stepped_factory(make, around, probes))
     if begins_with:
         applier.restore([begins_with])
     for entry in log[applier.applied.index :]:

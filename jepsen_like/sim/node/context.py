@@ -9,11 +9,11 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from random import Random
-from typing import Protocol, cast
+from typing import Protocol
 
 from msgspec.structs import replace
 
-from jepsen_like.faults import Failpoint, MachineName, quorums
+from jepsen_like.faults import Failpoint, quorums
 from jepsen_like.faults.disk_fault_budget import DiskFaultBudget
 from jepsen_like.sim.machines.registry import CLASSES
 from jepsen_like.sim.node.fault_effects import FaultEffects
@@ -69,6 +69,8 @@ class NodeTierContext:
         self.checker, self.machines = self.first.checker, self.first.machines
         self.groups = {META_GROUP: self.first}
         """Every group that ever existed in the run, by id."""
+        self.classes: dict[str, Sequence[Callable[[], StateMachine]]] = dict(CLASSES.items())
+        """The classes of further groups in upgrade order, by `ListedGroup.spec`."""
         self.listed = NO_GROUPS
         """The latest list of groups that a node has applied."""
         self._lists: dict[int, GroupList] = {}
@@ -147,7 +149,7 @@ class NodeTierContext:
             raise Violation("G1", f"{node} has the list {listed}, another has {self._lists[listed.changes]}")
         for listed_group in listed.groups:
             if listed_group.id not in self.groups:
-                classes = CLASSES[cast(MachineName, listed_group.spec)]
+                classes = self.classes[listed_group.spec]
                 self.groups[listed_group.id] = SimGroup(classes, listed_group, leases=self.plan.leases_hold)
                 self.trace.count("event/group-born")
             elif _unplaced(self.groups[listed_group.id].listed) != _unplaced(listed_group):

@@ -193,7 +193,7 @@ def _live_group_ids(world: World) -> list[GroupId]:
 
 async def _wait_for_groups(world: World, members: Sequence[Host]) -> list[GroupId]:
     """Wait until the group list is stable and each group has the cluster's members and a leader. Return the ids."""
-    if any(isinstance(fault, AddGroup) for fault in world.plan.faults):
+    if world.listed.changes or any(isinstance(fault, AddGroup) for fault in world.plan.faults):
         await _check_states_replaced(world, members, META_GROUP)
         if world.plan.placement is not None:
             await _check_moves_end(world, members, world.plan.placement.repair_after)

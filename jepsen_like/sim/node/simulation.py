@@ -140,13 +140,18 @@ class Simulation:
             world.problem.add_note("\n".join(world.trace.last_lines))
             raise world.problem
 
+    async def _start(self) -> None:
+        """Start the cluster. A subclass may prepare the cluster further, and replace `plan`."""
+        await self.world.start()
+
     async def _run_phases(self) -> None:
-        world, plan = self.world, self.plan
+        world = self.world
         if self._own_workload:
-            world.trace.count(f"machine/{plan.machine}")
+            world.trace.count(f"machine/{self.plan.machine}")
         # Phase 1: start the cluster and schedule the faults.
         self.nemesis.before_start()
-        await world.start()
+        await self._start()
+        plan = self.plan
         if self._own_workload:  # comparisons would change the runs of users' existing seeds
             self.world.operator.start_comparisons()
         self.nemesis.begin()

@@ -23,9 +23,15 @@ from raftlog.checks.detectors.side_effects import EffectDetector, is_user_code
 from raftlog.checks.detectors.tracing import traced
 from raftlog.checks.diagnosis.lint import source_nodes
 from raftlog.checks.formatting import LONG_RESULT, call_text, result_text, short_repr, truncate
-from raftlog.checks.replay import PROBE_RESULT, MachineWrapper, compact_result, outcome_of, subclass_for
+from raftlog.checks.replay import (
+    PROBE_RESULT,
+    MachineWrapper,
+    applier_for,
+    compact_result,
+    outcome_of,
+    subclass_for,
+)
 from raftlog.core.entry import Entry
-from raftlog.machine.applying.applier import Applier
 from raftlog.machine.result import Result
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import Context, StateMachine
@@ -291,7 +297,7 @@ class _Replay:
     def run(self, log: Sequence[Entry]) -> list[_Call]:
         """Apply the log, and return the calls of its last `_SEARCHED_ENTRIES` entries."""
         wrap = subclass_for(self._make(), _RecordingMachine)
-        applier = Applier(lambda: wrap(self._make(), self))
+        applier = applier_for(log, lambda: wrap(self._make(), self))
         with suppress(Exception):  # the state machine's exceptions are already reported
             for entry in log:
                 self._is_recording = entry.index > len(log) - _SEARCHED_ENTRIES

@@ -12,9 +12,8 @@ from typing import Any
 
 from raftlog.checks.detectors.side_effects import is_user_code
 from raftlog.checks.detectors.tracing import traced
-from raftlog.checks.replay import apply_with_hook, outcome_of, stepped_factory
+from raftlog.checks.replay import applier_for, apply_with_hook, outcome_of, stepped_factory
 from raftlog.core.entry import Entry
-from raftlog.machine.applying.applier import Applier
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
 
@@ -43,7 +42,7 @@ def executed_lines(
 
     with _tracing(lines):
         make()
-    replica = Applier(stepped_factory(make, around, probes))
+    replica = applier_for(log, stepped_factory(make, around, probes))
     with suppress(Exception):  # the audit reports the state machine's exceptions
         for entry in log[:index]:
             is_wanted = ordinal is None and index in (None, entry.index)

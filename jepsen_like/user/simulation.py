@@ -1,0 +1,64 @@
+"""`UserSimulation`, a node-tier run of a user's state machine, which may be sharded."""
+
+from contextlib import suppress
+from functools import partial
+
+from msgspec.structs import replace
+
+from jepsen_like.sim.node import Simulation
+from jepsen_like.sim.node.hosts.observed_node import ObservedNode
+from jepsen_like.sim.plan import Plan
+from jepsen_like.sim.trace import Watch
+from jepsen_like.sim.verdict import Violation
+from jepsen_like.user.user_workload import UserWorkload
+from raftlog.core.ids import Micros
+from raftlog.core.placement import DEFAULT_REPLICAS
+from raftlog.machine.calls import CallError
+from raftlog.testing.network import NetworkConditions
+
+_SPEC = "user"
+"""The key of the user's class in `World.classes`."""
+_SETUP_TIMEOUT: Micros = 120_000_000
+
+
+class UserSimulation(Simulation):
+    """A simulation that adds the shards, if there are any, before clients and faults begin."""
+
+    def __init__(self, plan: Plan, workload: UserWorkload, watch: Watch | None = None) -> None:
+        super().__init__(plan, watch=watch, workload=workload)
+        self.user_workload = workload
+        self.given_plan = plan
+        """The plan that repeats the run. In `plan`, the faults are postponed by the time it took to add the shards."""
+        self._is_adding = False
+
+    async def _start(self) -> None:
+        await super()._start()
+        if not self.user_workload.code.shards:
+            return
+        world, plan = self.world, self.plan
+        world.classes[_SPEC] = (self.user_workload.monitored,)
+        world.network.conditions = NetworkConditions(delay=plan.weather.delay)
+        if not await world.wait_until(_SETUP_TIMEOUT, self._poll_shards):
+            raise Violation("liveness", f"the shards have no leaders after {_SETUP_TIMEOUT / 1e6:g} s")
+        world.network.conditions, now = plan.weather, self.loop.micros
+        faults = tuple(replace(fault, at=now + fault.at) for fault in plan.faults)
+        self.plan = world.plan = replace(plan, span=now + plan.span, faults=faults)
+
+    def _poll_shards(self) -> bool:
+        """Request the shards if necessary, and return whether all of them have a leader."""
+        world = self.world
+        if world.listed.groups:
+            return all(world.leader(group.id) for group in world.live_groups)
+        if not self._is_adding and (host := world.leader()) is not None and host.node is not None:
+            self._is_adding = True
+            host.run_in_background(partial(self._add_shards, host.node))
+        return False
+
+    async def _add_shards(self, node: ObservedNode) -> None:
+        code, replicas = self.user_workload.code, min(DEFAULT_REPLICAS, self.plan.voters)
+        self.world.claim_replicas(code.sharded_name, replicas)
+        with suppress(CallError):
+            await node.placer.add(
+                code.sharded_name, _SPEC, type(code.machine()), shards=code.shards, replicas=replicas
+            )
+        self._is_adding = False
