@@ -122,13 +122,13 @@ class Scenario:
         self._active_faults.end(isolation)
         await asyncio.sleep(8 * self._timeout / 1e6)
 
-    async def _rolling_restart(self, *hosts: Host) -> None:
+    async def _rolling_restart(self, leader: Host, follower: Host, other: Host, spare: Host) -> None:
         """Restart the group's nodes one by one, each for less than the repair delay."""
         epoch, down = await self._undrain(), self._world.listed.policy.repair_after // 3
-        for host in hosts[:3]:
+        for host in (leader, follower, other):
             self._inject(Stop(at=0, nodes=(host.name,), down=down))
             await asyncio.sleep(down / 1e6)
-            await self._until(lambda host=host: host.node is not None and host.node.serving)  # type: ignore[misc]
+            await self._until(lambda: all(peer.node and peer.node.serving for peer in self._world.hosts))
             self._check_unmoved(epoch, "a rolling restart")
 
     async def _outage(self, leader: Host, follower: Host, other: Host, spare: Host) -> None:
