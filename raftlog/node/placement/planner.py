@@ -240,6 +240,9 @@ class _Layout:
             for node in placement.incoming:
                 if not self._can_keep(node):
                     origin = min(set(placement.nodes) - self.wanted[group], default=None)
+                    # An added replica may be a voter already, so replace it if possible.
+                    if origin is None and len(self.wanted[group]) <= placement.replicas:
+                        origin = self.best_target(group, node)
                     yield Move(group, node, origin, Reason.CANCEL)
 
     def repairs(self) -> Iterator[Move]:

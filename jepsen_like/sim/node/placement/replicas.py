@@ -61,7 +61,9 @@ class PlacedReplicas:
         before, self._membership = self._membership.membership, self._log.membership
         after = self._membership.membership
         self._check_members_are_holders()
-        if len(after.voters) < min(self._min_replicas, len({*before.voters} - cluster.removed_nodes)):
+        # A cancelled move may take back a voter that it has added.
+        counts = (len({*nodes} - cluster.removed_nodes) for nodes in (before.voters, self.placement.nodes))
+        if len(after.voters) < min(self._min_replicas, *counts):
             raise Violation("G8", f"{members_text(before)} is followed by {members_text(after)}")
 
     def _check_members_are_holders(self) -> None:

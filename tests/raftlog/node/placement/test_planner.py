@@ -161,6 +161,14 @@ def test_no_move_starts_towards_a_node_that_is_full_broken_or_behind(obstacle):
     assert not model.start()
 
 
+def test_an_added_replica_on_a_drained_node_is_replaced_rather_than_dropped():
+    model = Model(3, shards=1, replicas=1)
+    more = replace(model.listed.placement_of(1), replicas=2)
+    model.listed = model.listed.with_placements({1: more}, model.listed.policy)
+    model.drain(*model.start()[1].incoming)
+    assert len(model.start()[1].wanted) == 2
+
+
 def test_a_move_to_a_node_that_dies_is_undone():
     model = Model(3)
     model.grow(4)
