@@ -70,10 +70,7 @@ async def _add_shards(nodes: RaftlogNodes, shards: int) -> None:
 
 def _processor_seconds(nodes: RaftlogNodes) -> list[float]:
     """Return each node's processor time, including its finished snapshot processes."""
-    return [
-        (used := cpu_used(pid)).user + used.system + children_cpu_seconds(pid)
-        for pid in nodes.processes.values()
-    ]
+    return [cpu_used(pid).whole + children_cpu_seconds(pid) for pid in nodes.processes.values()]
 
 
 async def _run_load(

@@ -64,7 +64,11 @@ def log_event(event: Event, group: GroupId, on_event: OnEvent) -> None:
                 {"group": group, **fields},
             )
         case LeftGroup():
-            text = "is no longer a member: does not campaign, and may be stopped"
+            text = (
+                "has left a group"
+                if group
+                else "is no longer a member: does not campaign, and may be stopped"
+            )
             on_event(text, {"group": group, "index": event.at})
         case TransferEnded():
             text = f"hands over no more: {event.reason}"

@@ -40,16 +40,16 @@ from tests.raftlog.storage.tracked_storage import FixedClock
 from tests.support import ROOT
 
 FIXTURES = ROOT / "tests" / "raftlog" / "storage" / "fixtures"
-OTHER = 3
+OTHER = 9
 
 VERSIONS = {
     "raftlog/storage/segments/format.py": segments.FORMAT,
     "raftlog/storage/directory/identity.py": segments.FORMAT,
     "raftlog/storage/snapshots/manifest.py": f"{manifest.FORMAT}; {manifest.WITH_SHARED} with shared parts",
-    "raftlog/storage/directory/restored.py": f"{restored.FORMAT}; 2 with shared parts",
+    "raftlog/storage/directory/restored.py": f"{restored.FORMAT}; 2 with shared parts; 3 with placement",
     "raftlog/storage/directory/new_addresses.py": new_addresses.FORMAT,
     "raftlog/storage/directory/skipped_commands.py": f"{skipped_commands.FORMAT}; 2 with multiple state machines",
-    "raftlog/storage/directory/group_list.py": group_list.FORMAT,
+    "raftlog/storage/directory/group_list.py": f"{group_list.FORMAT}; 2 with placement",
     "raftlog/machine/saving/stream_format.py": f"{stream.FORMAT}; {stream.WITH_FILES} with separate files",
     "raftlog/admin/backup/format.py": backup.FORMAT,
     "raftlog/client/cluster_file.py": local_cluster.FORMAT,

@@ -173,7 +173,8 @@ class ClientStream:
                 [commands[position] for position in accepted],
             )
         if self._permit is not None:
-            commands = self._permit.authenticate(commands)
+            is_placed = self._node.machines.listed.placement_of(received.group) is not None
+            commands = self._permit.authenticate(commands, is_placed=is_placed)
         if commands:
             self._node.submit(
                 received.group, commands, partial(self._answer_commands, received, calls, commands)
