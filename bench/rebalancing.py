@@ -173,13 +173,13 @@ class _Traffic:
             await asyncio.sleep(0.5)
 
     async def sample(self) -> int:
-        """Return the total so far, counted at the dialling end of each connection."""
-        ports = " or ".join(f"dport = :{address.rpartition(':')[2]}" for address in self._nodes.addresses)
-        for line in (await _output_of("ss", "-tinpHO", "state", "established", ports)).splitlines():
+        """Return the bytes that nodes have received from other nodes so far."""
+        received = {}
+        for line in (await _output_of("ss", "-tinpHO", "state", "established")).splitlines():
             if any(f"pid={pid}," in line for pid in self._nodes.processes.values()):
-                ends = tuple(line.split()[2:4])
-                total = sum(map(int, re.findall(r"bytes_(?:acked|received):(\d+)", line)))
-                self._bytes[ends] = max(self._bytes[ends], total)
+                ports = tuple(address.rpartition(":")[2] for address in line.split()[2:4])
+                received[ports] = sum(map(int, re.findall(r"bytes_received:(\d+)", line)))
+        self._bytes |= Counter({ports: size for ports, size in received.items() if ports[::-1] in received})
         return self._bytes.total()
 
 
@@ -479,6 +479,7 @@ def _tables(report: Report) -> Iterator[RenderableType]:
 @click.option(
     "--rate", type=click.IntRange(min=1), default=300, show_default=True, help="Max calls per second."
 )
+@click.option("--direct", is_flag=True, help="Give the nodes direct ports.")
 @click.option("--seed", default=0, show_default=True, help="The seed of the clients' calls.")
 @click.option(
     "--logs",
@@ -488,11 +489,17 @@ def _tables(report: Report) -> Iterator[RenderableType]:
 @directory_option
 @json_option
 def main(
-    mib: int, rate: int, seed: int, logs: pathlib.Path | None, place: pathlib.Path | None, wants_json: bool
+    mib: int,
+    rate: int,
+    direct: bool,
+    seed: int,
+    logs: pathlib.Path | None,
+    place: pathlib.Path | None,
+    wants_json: bool,
 ) -> None:
     if shutil.which("ss") is None:
         raise click.ClickException("the program `ss` counts the bytes between nodes: install iproute2")
-    flags = ("--machine", "locks", "--keep-entries", "0")
+    flags = ("--machine", "locks", "--keep-entries", "0", *(["--direct-port", "0"] if direct else []))
     with scratch_directory(place) as directory, ProgressBar() as bar:
         try:
             with RaftlogNodes(directory, flags=flags) as nodes:
