@@ -263,7 +263,7 @@ class Node:
         self.machines.open_known()
         # The node-wide components, which need the replica of group 0 to exist.
         self._heartbeats = HeartbeatCoalescer(self, self._replicas, self.settings)
-        self.snapshot_source = SnapshotSource(wal.snapshots, self.newest_snapshot, clock)
+        self.snapshot_source = SnapshotSource(wal.snapshots, self.newest_snapshot, self.events, clock)
         self.placer = Placer(
             self,
             self.machines,

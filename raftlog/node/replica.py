@@ -161,7 +161,7 @@ class Replica:
         self._feeder = LogFeeder(
             context, group, self.raft, self.apply_queue, self.restorer, limits.apply, on_event
         )
-        self._fetcher = SnapshotFetcher(context, node, group, self.raft, on_event)
+        self._fetcher = SnapshotFetcher(context, node, group, self.raft, on_event, self.apply_queue.events)
         # The components that take commands and reads from their arrival to their reply.
         self._errors = ErrorReplies(node, self.raft, settings.heartbeat, lambda: self.apply_queue.problem)
         self.command_versions = CommandVersions(self.raft, self.applier, self._errors)

@@ -254,7 +254,7 @@ class ReportArchiveRequest(_message.Message):
     single_run: _builtins.bool
     """the archiver runs with --once, and has not finished yet"""
     knows_placement: _builtins.bool
-    """FAILED_PRECONDITION without it, if the cluster has ever placed a state machine"""
+    """PERMISSION_DENIED without it, if the cluster has ever placed a state machine"""
     wants_locations: _builtins.bool
     """asks for ReportArchiveReply.locations"""
     @_builtins.property

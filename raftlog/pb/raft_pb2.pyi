@@ -50,24 +50,30 @@ class FetchRequest(_message.Message):
     HELLO_FIELD_NUMBER: _builtins.int
     MANIFEST_FIELD_NUMBER: _builtins.int
     PIECE_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def hello(self) -> Global___Hello: ...
     @_builtins.property
     def manifest(self) -> Global___ManifestWanted: ...
     @_builtins.property
     def piece(self) -> Global___PieceWanted: ...
+    @_builtins.property
+    def events(self) -> Global___EventsWanted:
+        """only for placed groups"""
+
     def __init__(
         self,
         *,
         hello: Global___Hello | None = ...,
         manifest: Global___ManifestWanted | None = ...,
         piece: Global___PieceWanted | None = ...,
+        events: Global___EventsWanted | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "manifest", b"manifest", "piece", b"piece", "wanted", b"wanted"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "hello", b"hello", "manifest", b"manifest", "piece", b"piece", "wanted", b"wanted"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "manifest", b"manifest", "piece", b"piece", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "hello", b"hello", "manifest", b"manifest", "piece", b"piece", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_wanted: _TypeAlias = _typing.Literal["manifest", "piece"]  # noqa: Y015
+    _WhichOneofReturnType_wanted: _TypeAlias = _typing.Literal["manifest", "piece", "events"]  # noqa: Y015
     _WhichOneofArgType_wanted: _TypeAlias = _typing.Literal["wanted", b"wanted"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_wanted) -> _WhichOneofReturnType_wanted | None: ...
 
@@ -124,6 +130,38 @@ class PieceWanted(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PieceWanted: _TypeAlias = PieceWanted  # noqa: Y015
+
+@_typing.final
+class EventsWanted(_message.Message):
+    """A request for the earliest retained events at or after a position, sent while fetching a snapshot. The reply is
+    one frame of an event file, whose checksum is seeded with the group, or empty if the node has no such events.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    ORDINAL_FIELD_NUMBER: _builtins.int
+    N_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    index: _builtins.int
+    ordinal: _builtins.int
+    n: _builtins.int
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        index: _builtins.int = ...,
+        ordinal: _builtins.int = ...,
+        n: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "index", b"index", "n", b"n", "ordinal", b"ordinal"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EventsWanted: _TypeAlias = EventsWanted  # noqa: Y015
 
 @_typing.final
 class FetchReply(_message.Message):

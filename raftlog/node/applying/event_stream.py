@@ -6,13 +6,13 @@ The apply queue adds the events that the state machine emits, and the server rea
 import asyncio
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 import msgspec
 
 from raftlog.core.ids import GroupId, Index
-from raftlog.machine.event import Emitted, Position
+from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.storage import DiskError
 from raftlog.storage.events import EventPortion, EventRing
 from raftlog.transport.peer.connection_log import OnEvent
@@ -104,6 +104,8 @@ class EventStream:
         """The start and end positions of the open batch, which is still growing."""
         self._has_state = False
         """Whether a state is installed, so that the stream's end position is known."""
+        self._imported_to = BEGINNING
+        """The position up to which the ring was filled with peers' events, unless own events were added since."""
         self._opened = asyncio.Event()
         self._work = asyncio.Event()
         self._writing = asyncio.Lock()
@@ -276,6 +278,55 @@ class EventStream:
                 if not reader.done():
                     reader.set_result(None)
 
+    # -- copying events between replicas
+
+    async def export_events(self, at: Position, *, confirmed: Position) -> EventPortion | None:
+        """Return the earliest retained batch from `at` on that subscribers may see, or None.
+
+        The events before `confirmed`, which a snapshot covers, are available even while the state is being restored.
+
+        Raises:
+            DiskError: reading from disk failed.
+        """
+        while isinstance(portion := await self.read(at), EventsGone):
+            at = portion.first
+        if portion is not None:
+            return portion
+        at = max(at, self._ring.first or at)
+        stored = await self._ring.read(at) if at < confirmed else None
+        return None if stored is None else _rows_before(_rows_from(stored, at), confirmed)
+
+    async def import_events(
+        self,
+        fetch: Callable[[Position], Awaitable[EventPortion | None]],
+        *,
+        confirmed: Position,
+        end: Position,
+    ) -> None:
+        """Durably extend the ring to `end` with the batches that `fetch` gets from a peer's `export_events`.
+
+        The events are served once the state has reached them. This replica's own events from `confirmed` on are
+        replaced: the state that emitted them is about to be replaced too, so no quorum will ever confirm them.
+
+        Raises:
+            DiskError: the events could not be stored.
+        """
+        await self._opened.wait()
+        async with self._writing:
+            if self._has_state and self._end >= end:
+                return
+            try:
+                if self._ring.end != self._imported_to:
+                    await self._ring.truncate(confirmed)
+                at = self._ring.end or BEGINNING
+                while at < end and (portion := await fetch(at)) is not None and portion.start < end:
+                    await self._ring.append(_rows_before(portion, end))
+                    at = self._imported_to = min(portion.end, end)
+                await self._ring.sync()
+            except DiskError:
+                await self._ring.clear()
+                raise
+
     # -- the disk
 
     async def flush(self) -> None:
@@ -327,6 +378,7 @@ class EventStream:
             ) is not None:
                 portion = self._missing_on_disk(batch.portion)
                 if portion is not None:
+                    self._imported_to = BEGINNING
                     await self._ring.append(portion)
                 self._note_written(batch)
             if flushes:

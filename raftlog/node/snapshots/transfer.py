@@ -15,11 +15,14 @@ from collections.abc import Callable, Sequence
 from raftlog.core.ids import GroupId, Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Fetch
+from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.context import GroupContext
+from raftlog.node.snapshots.event_transfer import EventFetcher, serve_events
 from raftlog.storage import DiskError, LogDamaged, StorageRefused
 from raftlog.storage.snapshots import HOLD_TIME, Manifest, SnapshotId, SnapshotReceiver, Snapshots
 from raftlog.storage.snapshots.manifest import decode_manifest, encode_manifest
 from raftlog.transport.peer.bulk import (
+    EventsWanted,
     ManifestWanted,
     PeerUnreachable,
     PieceSize,
@@ -46,7 +49,13 @@ class SnapshotFetcher:
     """Fetches one group's snapshots, one at a time. Followers are asked first, to spare the leader."""
 
     def __init__(
-        self, context: GroupContext, node: NodeId, group: GroupId, raft: Raft, on_event: OnEvent
+        self,
+        context: GroupContext,
+        node: NodeId,
+        group: GroupId,
+        raft: Raft,
+        on_event: OnEvent,
+        events: EventStream | None = None,
     ) -> None:
         self._context = context
         self._node = node
@@ -61,6 +70,7 @@ class SnapshotFetcher:
         self._first_offer: Fetch | None = None
         """The leader's first offer since the last successful fetch. The leader keeps the log after that offer."""
         self._parts = PartsReceiver(context, group, raft, on_event)
+        self._events = None if events is None else EventFetcher(context, group, raft, events, on_event)
         self._lock = asyncio.Lock()
         """Serializes fetching and dropping snapshots, since a snapshot being dropped may be fetched again."""
         self.last_fetched: Manifest | None = None
@@ -153,6 +163,8 @@ class SnapshotFetcher:
         receiver, self._source = await self._receiver_for(manifest), peer
         try:
             await self._parts.receive(receiver, peer, fetch)
+            if self._events is not None:
+                await self._events.fetch(peer, manifest.meta.last.index)
         except PeerUnreachable:
             return None
         except SnapshotNotFound:
@@ -272,15 +284,20 @@ class SnapshotSource:
     """Serves snapshot manifests and pieces to peers and operators, as the `PieceSource` of this node's `Bulk`."""
 
     def __init__(
-        self, snapshots: Snapshots, newest: Callable[[GroupId], Manifest | None], clock: Clock
+        self,
+        snapshots: Snapshots,
+        newest: Callable[[GroupId], Manifest | None],
+        events: Callable[[GroupId], EventStream | None],
+        clock: Clock,
     ) -> None:
         """`newest` returns a group's newest snapshot, or None if the group's state is not trusted."""
         self._snapshots = snapshots
         self._newest = newest
+        self._events = events
         self._clock = clock
 
     async def read_piece(self, wanted: SnapshotRequest) -> bytes | None:
-        """Return the requested manifest or piece, or None if this node cannot provide it."""
+        """Return the requested manifest, piece or events, or None if this node cannot provide them."""
         snapshots = self._snapshots
         match wanted:
             case ManifestWanted(group=group):
@@ -289,6 +306,11 @@ class SnapshotSource:
                     return None
                 snapshots.record_sent(newest, self._clock.monotonic())
                 return encode_manifest(newest)
+            case EventsWanted(group=group):
+                if (newest := self._newest(group)) is None:
+                    return None
+                content = await serve_events(self._events(group), wanted, newest.meta.last.index)
+                return None if self._newest(group) is None else content  # fenced or removed meanwhile
             case PieceWanted():
                 manifest = snapshots.find(SnapshotId(wanted.snapshot))
                 if manifest is None or wanted.part > len(manifest.parts):

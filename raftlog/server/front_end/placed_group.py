@@ -68,7 +68,7 @@ class PlacedGroup:
         """Return the events from `start` on. They count as gone only if no reachable holder has them."""
         request, gateway = ViewRequest(wait=wait, events_from=start, kinds=kinds), self._gateway()
         batch = await self.refresh(request)
-        # A new replica has no events from before its first snapshot.
+        # Another replica may retain earlier events.
         for address in gateway.holders(self._group):
             if not batch.is_gone:
                 break

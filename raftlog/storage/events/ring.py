@@ -182,6 +182,21 @@ class EventRing:
             await at_step(self._disk, "events.clear").sync_names()
         self._unsynced = self._unsynced_names = False
 
+    async def truncate(self, end: Position) -> None:
+        """Durably remove the newest files until no event at or after `end` remains.
+
+        Raises:
+            DiskError: a disk operation failed.
+        """
+        while (last := self.end) is not None and last > end:
+            name = self._files.pop().name
+            self._frames = [frame for frame in self._frames if frame.file != name]
+            if not self._frames:
+                await self.clear()
+                return
+            await self._remove([name])
+        await self.sync()
+
     async def _remove(self, names: list[str]) -> None:
         for name in names:
             self._unsynced_names = True
@@ -204,10 +219,10 @@ class EventRing:
             # The error is expected if the writer removed the file during the read.
             if frame is self._frame_of(at):
                 raise
-            return None
+            return await self.read(at)
         file = next((file for file in self._files if file.name == frame.file), None)
         if file is None:
-            return None
+            return await self.read(at)  # after `truncate`, another file may have the position
         portion = decode_frame(content, file.head.id)
         if portion is None:
             self._drop_through(frame)

@@ -17,7 +17,7 @@ import msgspec
 from raftlog.core.ids import GroupId, NodeId
 
 MAX_PIECE = 1 << 20
-"""The max size of a piece in bytes. Manifests are not limited by it."""
+"""The max size of a piece in bytes. Manifests and events are not limited by it."""
 _INITIAL_PIECE = 16 << 10
 _MIN_PIECE = 1 << 10
 _QUICK_SECONDS = 1.0
@@ -39,7 +39,16 @@ class PieceWanted(msgspec.Struct, frozen=True):
     length: int
 
 
-SnapshotRequest: TypeAlias = ManifestWanted | PieceWanted
+class EventsWanted(msgspec.Struct, frozen=True):
+    """A request for a placed group's earliest retained events at or after a position."""
+
+    group: GroupId
+    index: int
+    ordinal: int
+    n: int
+
+
+SnapshotRequest: TypeAlias = ManifestWanted | PieceWanted | EventsWanted
 
 
 class PieceSize:

@@ -18,7 +18,7 @@ from raftlog.core.message import AppendRequest, Envelope, Message
 from raftlog.core.placement import NodeReport, ReportRequest
 from raftlog.pb import raft_pb2 as pb
 from raftlog.transport.limits import Lane
-from raftlog.transport.peer.bulk import MAX_PIECE, ManifestWanted, PieceWanted, SnapshotRequest
+from raftlog.transport.peer.bulk import MAX_PIECE, EventsWanted, ManifestWanted, PieceWanted, SnapshotRequest
 from raftlog.transport.peer.handshake import Hello, Welcome
 from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses
 from raftlog.transport.struct_codec import BadFrame, StructCodec, parse
@@ -45,6 +45,7 @@ _HELLO = StructCodec(Hello, pb.Hello, skip=["lane"], names=_NAMES)
 _WELCOME = StructCodec(Welcome, pb.Welcome, names=_NAMES)
 _MANIFEST_WANTED = StructCodec(ManifestWanted, pb.ManifestWanted)
 _PIECE_WANTED = StructCodec(PieceWanted, pb.PieceWanted)
+_EVENTS_WANTED = StructCodec(EventsWanted, pb.EventsWanted)
 _MESSAGES: dict[type[Message], tuple[str, StructCodec[Any]]] = {
     kind: (
         re.sub(r"\B(?=[A-Z])", "_", kind.__name__).lower(),
@@ -287,6 +288,8 @@ def encode_fetch(hello: Hello, wanted: SnapshotRequest) -> bytes:
             _MANIFEST_WANTED.fill(request.manifest, wanted)
         case PieceWanted():
             _PIECE_WANTED.fill(request.piece, wanted)
+        case EventsWanted():
+            _EVENTS_WANTED.fill(request.events, wanted)
     return request.SerializeToString()
 
 
@@ -306,6 +309,8 @@ def decode_fetch(encoded: bytes) -> tuple[Hello, SnapshotRequest]:
             if not (0 < piece.length <= MAX_PIECE and piece.part > 0):
                 raise BadFrame(f"the request for {piece.length} bytes of part {piece.part} is out of range")
             return hello, piece
+        case "events":
+            return hello, _EVENTS_WANTED.read(request.events)
         case None:
             raise BadFrame(f"a snapshot request of an unknown kind{_describe_unknown_fields(request)}")
 

@@ -228,11 +228,14 @@ async def test_calls_and_events_follow_all_replicas_to_new_nodes(world, replicas
 
 
 @cluster_test(nodes=3, retention=SMALL)
-async def test_a_subscriber_learns_that_events_stayed_behind_in_a_move(world):
+async def test_a_subscriber_learns_that_no_replica_had_the_events_in_a_move(world):
     await add_placed(world, "carts", Carts, shards=3, replicas=1)
     async with client_of(world, "c") as client:
         for _ in range(100):
             await client.call(Carts.add, IN_SHARD[0])
+        source = group_leader(world, 1).node
+        await source.events(1).discard()
+        source.events(1).reset_to(source.replica(1).applied)
         await change_placement(world, drain=(group_leader(world, 1).id,))
         await wait_until_balanced(world)
         with pytest.raises(Compacted) as gone:

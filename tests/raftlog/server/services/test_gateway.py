@@ -111,6 +111,9 @@ async def test_a_front_end_keeps_its_order_and_finds_events_that_only_an_old_rep
     assert versions == sorted(versions)
     await change_placement(world, machine="store", replicas=3)
     await wait_until_balanced(world)
+    for new in (host.node for host in world.hosts if host is not old):
+        await new.events(group).discard()
+        new.events(group).reset_to(new.replica(group).applied)
     await group_leader(world, group).node.transfer(group, node.id)
     store = node.machines()["store"]
     await store.catch_up(0)

@@ -18,6 +18,7 @@ from raftlog.transport.grpc_options import server_options
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.peer.bulk import (
     Bulk,
+    EventsWanted,
     ManifestWanted,
     PeerUnreachable,
     PieceWanted,
@@ -124,6 +125,14 @@ ways = pytest.mark.parametrize(
         pytest.param(simulated, marks=pytest.mark.virtual_time),
     ],
 )
+
+
+@ways
+async def test_a_request_for_events_arrives_unchanged(connected: World) -> None:
+    async with connected() as pair:
+        with pytest.raises(SnapshotNotFound):
+            await pair.ask.fetch(B, wanted := EventsWanted(GroupId(3), 1 << 40, 2, 0))
+        assert pair.shelf.asked == [wanted]
 
 
 @ways
