@@ -45,7 +45,7 @@ class Load(NamedTuple):
     puts_per_request: int
 
 
-_LOADS = Load("single", 200, 1), Load("batched", 10, 600)
+_LOADS = Load("single", 100, 1), Load("batched", 5, 600)
 
 
 class Share(msgspec.Struct):
