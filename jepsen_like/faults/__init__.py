@@ -364,7 +364,14 @@ class SetReplicas(Fault, frozen=True, kw_only=True):
 
 
 ScenarioName: TypeAlias = Literal[
-    "stale-peer", "slow-deletion", "deposed-leader", "rolling-restart", "outage", "old-directory"
+    "stale-peer",
+    "slow-deletion",
+    "deposed-leader",
+    "rolling-restart",
+    "outage",
+    "old-directory",
+    "stale-list",
+    "no-room",
 ]
 
 

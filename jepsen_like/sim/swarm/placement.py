@@ -101,7 +101,9 @@ def with_scenario(plan: Plan, how: ScenarioName) -> Plan:
         sync=(200, 2_000),
         snapshot=replace(plan.snapshot, takes=(1_000,)),
         placement=Placing(
-            repair_after=(15 if how in ("rolling-restart", "outage") else 100) * timeout, old_frames=False
+            repair_after=(15 if how in ("rolling-restart", "outage") else 100) * timeout,
+            low_on_space=("n5",) if how == "no-room" else (),
+            old_frames=False,
         ),
         faults=(
             AddGroup(at=1, name="p1", replicas=3, shards=2 if how == "outage" else 0),

@@ -60,6 +60,8 @@ class Scenario:
             "rolling-restart": self._rolling_restart,
             "outage": self._outage,
             "old-directory": self._old_directory,
+            "stale-list": self._stale_list,
+            "no-room": self._no_room,
         }[fault.how]
         try:
             with suppress(Skipped):
@@ -121,6 +123,20 @@ class Scenario:
         await self._until(lambda: spare.id not in self._placement.wanted)
         self._active_faults.end(isolation)
         await asyncio.sleep(8 * self._timeout / 1e6)
+
+    async def _stale_list(self, leader: Host, follower: Host, other: Host, spare: Host) -> None:
+        """Give the leadership to a node whose group list has missed a whole move. That node must not undo the move."""
+        self._partition([other], self._world.hosts[:1])
+        await self._move_to([leader, other, spare])
+        if (current := self._leader) is not None and current.node is not None:
+            current.node.transfer_leadership(other.id, self._group)
+        await self._until(lambda: self._leader is other)
+        await asyncio.sleep(3 * self._timeout / 1e6)
+
+    async def _no_room(self, leader: Host, follower: Host, other: Host, spare: Host) -> None:
+        """Drain a node while the only possible target is low on space."""
+        self._drain_all_except([leader, other, spare])
+        await asyncio.sleep(4 * self._timeout / 1e6)
 
     async def _rolling_restart(self, leader: Host, follower: Host, other: Host, spare: Host) -> None:
         """Restart the group's nodes one by one, each for less than the repair delay."""

@@ -17,12 +17,14 @@ from tests.support import ROOT
 MUTANTS = read_table(ROOT / "tests/mutation/placement_mutants.toml").mutants
 LIGHT = Workload(clients=1, rate=1.0, keys=2)
 SECONDS: dict[ScenarioName, int] = {
-    "stale-peer": 11,
+    "stale-peer": 9,
     "slow-deletion": 7,
     "deposed-leader": 9,
     "rolling-restart": 10,
     "outage": 13,
-    "old-directory": 7,
+    "old-directory": 5,
+    "stale-list": 6,
+    "no-room": 5,
 }
 
 
