@@ -25,6 +25,7 @@ from jepsen_like.sim.verdict import Violation
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
 from raftlog.core.leadership.transfer import FIT_TIMEOUTS
 from raftlog.core.membership import Membership
+from raftlog.core.raft import Raft
 from raftlog.core.settings import MAX_VOTE_SPAN
 from raftlog.core.status import Status
 from raftlog.storage.events.format import parse_group
@@ -472,6 +473,9 @@ async def _check_moves_end(world: World, members: Sequence[Host], repair_after: 
     """Check that the placed groups become whole and balanced, and that the placer then changes nothing (G12)."""
     timeout = repair_after + GROWTH_FACTOR * _long_timeout(world)
     changes, since = world.listed.changes, world.loop.micros
+    # A stalled disk is noticed only by a write, and the clients have finished.
+    if any(host.drive.stalls for host in world.hosts) and (leader := world.leader()) and leader.node:
+        _ = leader.node.request(META_GROUP, Raft.compare_states)
 
     def problems() -> Iterator[str]:
         nonlocal changes, since
