@@ -50,6 +50,7 @@ from raftlog.core.ids import GroupId, Index
 from raftlog.core.membership import Membership, decode_membership
 from raftlog.core.versions import PLACES_GROUPS
 from raftlog.machine.shard_key import shard_of_key
+from raftlog.node.snapshots.retention import Retention
 from statemachines.kv import KeyValue
 
 SHARDS = 12
@@ -94,7 +95,7 @@ class Phase(msgspec.Struct, frozen=True, kw_only=True):
     necessary_replicas: int
     sent_bytes: int
     necessary_bytes: int
-    """The preloaded values of `necessary_replicas` average shards."""
+    """The preloaded values of `necessary_replicas` average shards: in the state, and again in the retained events."""
     min_voters: int
     replicas_by_node: dict[str, int]
 
@@ -393,6 +394,7 @@ class _Scenario:
             began = calls[0].began - self._unix_offset
             pressure = self._pressure.share(began, began + calls[0].seconds)
         (checked,) = self._load.judge(self._clients.history.upto(end.events - 1))
+        state_bytes = len(self._preloaded) * _VALUE_BYTES // SHARDS
         return Phase(
             name=end.name,
             seconds=end.time - start.time,
@@ -404,7 +406,7 @@ class _Scenario:
             copied_replicas=copied,
             necessary_replicas=necessary,
             sent_bytes=end.sent_bytes - start.sent_bytes,
-            necessary_bytes=necessary * len(self._preloaded) * _VALUE_BYTES // SHARDS,
+            necessary_bytes=necessary * (state_bytes + min(state_bytes, Retention().event_bytes)),
             min_voters=min(voters),
             replicas_by_node=end.replicas_by_node,
         )
