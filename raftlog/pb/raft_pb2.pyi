@@ -262,6 +262,9 @@ class Packet(_message.Message):
 
     HELLO_FIELD_NUMBER: _builtins.int
     FRAMES_FIELD_NUMBER: _builtins.int
+    WANTS_RECEIPT_FIELD_NUMBER: _builtins.int
+    wants_receipt: _builtins.bool
+    """must be encoded first; requires feature level 7"""
     @_builtins.property
     def hello(self) -> Global___Hello: ...
     @_builtins.property
@@ -273,10 +276,11 @@ class Packet(_message.Message):
         *,
         hello: Global___Hello | None = ...,
         frames: _abc.Iterable[_builtins.bytes] | None = ...,
+        wants_receipt: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["frames", b"frames", "hello", b"hello"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["frames", b"frames", "hello", b"hello", "wants_receipt", b"wants_receipt"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

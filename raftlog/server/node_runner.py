@@ -133,6 +133,7 @@ class NodeRunner:
         cluster = self._context.directory.identity.cluster
         assert cluster is not None, "a node runs in a cluster"
         self._port.transport.join(cluster)
+        self._port.transport.is_paced = lambda: wal.listed.cluster is not None
         dialer = GrpcDialer(tls=self._context.options.tls, timeout=SILENCE_SECONDS)
         self._context.gateway = Gateway(node, dialer)
         try:

@@ -60,6 +60,8 @@ _BULK_FRAMES = AppendRequest, Forward, ForwardReply, GroupList
 
 _FRAMES_TAG = bytes([pb.Packet.FRAMES_FIELD_NUMBER << 3 | 2])
 """The tag before each of `Packet.frames` on the wire: its field number, and wire type 2 (length-delimited)."""
+WANTS_RECEIPT = pb.Packet(wants_receipt=True).SerializeToString()
+"""The prefix of a packet that the receiver confirms with an empty message."""
 
 
 def lane_of(frame: Frame) -> Lane:

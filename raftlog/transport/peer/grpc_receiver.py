@@ -15,7 +15,7 @@ from raftlog.core.ids import NodeId
 from raftlog.transport.direct import SWITCH, DirectPort, Offer
 from raftlog.transport.grpc_errors import GRPC_ERRORS
 from raftlog.transport.limits import Lane, TransportLimits
-from raftlog.transport.peer.codec import decode_packet, encode_welcome
+from raftlog.transport.peer.codec import WANTS_RECEIPT, decode_packet, encode_welcome
 from raftlog.transport.peer.connection_log import ConnectionLog
 from raftlog.transport.peer.handshake import NO_CLUSTER, Admission, Hello, StreamRefused
 from raftlog.transport.peer.port import Inbox
@@ -41,8 +41,8 @@ class IncomingStream:
     hello: Hello
     task: asyncio.Task[object]
     ended: AbortStream | None = None
-    welcomed: bool = False
-    """Whether the welcome was written. Cancelling the task during that write would keep gRPC from sending a status."""
+    is_writing: bool = True
+    """True during the welcome or a receipt. Cancelling the task then would keep gRPC from sending a status."""
     used: bool = False
     """Whether the peer has sent frames on this stream."""
     offer: Offer | None = None
@@ -51,7 +51,7 @@ class IncomingStream:
         """Make the stream's task end the stream with a status. No further frames are delivered."""
         if self.ended is None:
             self.ended = AbortStream(code, reason)
-            if self.welcomed:
+            if not self.is_writing:
                 self.task.cancel()
 
 
@@ -161,7 +161,7 @@ class PeerService:
             if stream.offer is not None:
                 await context.send_initial_metadata(stream.offer.metadata)
             await context.write(encode_welcome(verdict))
-            stream.welcomed = True
+            stream.is_writing = False
             if stream.ended is None:
                 await self._receive_frames(stream, context)
             return stream.ended
@@ -199,6 +199,12 @@ class PeerService:
             if isinstance(frames, Hello):
                 raise BadFrame(f"node {stream.hello.sender:016x} said hello twice on one stream")
             self._deliver_frames(stream, frames)
+            if packet.startswith(WANTS_RECEIPT) and stream.ended is None:
+                stream.is_writing = True
+                await context.write(b"")
+                stream.is_writing = False
+                if stream.ended is not None:
+                    return
 
     async def _receive_directly(self, stream: IncomingStream, offer: Offer) -> None:
         """Deliver the frames of a stream's direct connection until the connection closes."""

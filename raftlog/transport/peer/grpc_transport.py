@@ -8,9 +8,10 @@ serves the incoming streams.
 
 import asyncio
 from collections import deque
-from collections.abc import Collection, Mapping
-from contextlib import closing
+from collections.abc import Callable, Collection, Mapping
+from contextlib import closing, suppress
 from functools import partial
+from itertools import count
 from types import TracebackType
 from typing import Never, Self
 
@@ -30,7 +31,7 @@ from raftlog.transport.grpc_errors import (
 )
 from raftlog.transport.grpc_options import open_channel
 from raftlog.transport.limits import FRAME_OVERHEAD, Lane, TransportLimits
-from raftlog.transport.peer.codec import decode_welcome, encode_hello, encode_packet
+from raftlog.transport.peer.codec import WANTS_RECEIPT, decode_welcome, encode_hello, encode_packet
 from raftlog.transport.peer.connection_log import ConnectionLog, OnEvent, ignore
 from raftlog.transport.peer.grpc_receiver import PeerService
 from raftlog.transport.peer.handshake import NO_CLUSTER, Admission, WireIdentity, check_welcome
@@ -42,6 +43,8 @@ from raftlog.util.event_loop import LazyTimer
 
 DELIVER = "/raftlog.pb.Peer/Deliver"
 _DIRECT_RETRY_SECONDS = 10.0
+PACKETS_PER_RECEIPT = 6
+"""How often a paced lane asks for a receipt. At most twice as many packets are unread."""
 
 
 class GrpcTransport:
@@ -85,6 +88,8 @@ class GrpcTransport:
         self._peers: dict[NodeId, _Peer] = {}
         self._stopping: set[asyncio.Task[None]] = set()
         self._closed = False
+        self.is_paced: Callable[[], bool] = lambda: False
+        """Returns whether urgent lanes wait for receipts. All peers must support receipts by then."""
         self.hosts: frozenset[str] = frozenset()
         """The host names that members' certificates must carry. This node replicates its log to their holders."""
 
@@ -196,10 +201,14 @@ class GrpcTransport:
                 reporter=self._reporter,
                 # A direct connection would bypass the tunnel or proxy that a route names.
                 wants_direct=address not in self._routes,
+                is_paced=partial(self._paces, lane),
             )
             for lane in Lane
         }
         return _Peer(address, senders, self._group)
+
+    def _paces(self, lane: Lane) -> bool:
+        return lane is Lane.URGENT and self.is_paced()
 
     def fail(self, error: BaseException) -> None:
         """Raise `error` in the transport's task group, which cancels the task that entered the transport."""
@@ -240,6 +249,10 @@ class Sender:
     Each sender has its own channel and TCP connection, so backpressure on the bulk lane cannot delay the urgent
     lane.
 
+    A busy receiver reads one packet per turn of its event loop, and gRPC buffers thousands of small packets before it
+    blocks the sender. With many busy groups, heartbeats would arrive many seconds late. A *paced* lane limits its
+    unread packets, so that frames wait in the queue and share a packet instead.
+
     Invariant: frames are accepted only between a stream's welcome and the end of that stream.
     """
 
@@ -254,6 +267,7 @@ class Sender:
         limits: TransportLimits,
         reporter: ConnectionLog,
         wants_direct: bool = True,
+        is_paced: Callable[[], bool] = lambda: False,
     ) -> None:
         self._peer = peer
         self._address = address
@@ -263,6 +277,8 @@ class Sender:
         self._limits = limits
         self._max_frame_bytes = limits.frame_bytes
         self._reporter = reporter
+        self._is_paced = is_paced
+        self._receipt: asyncio.Task[None] | None = None
         self._backoff = Backoff()
         self._metadata = direct.REQUEST_OFFER if wants_direct else None
         self._max_queued_bytes = limits.queue_bytes(lane)
@@ -324,6 +340,7 @@ class Sender:
         finally:
             self.queue.close()
             call.cancel()
+            await self._wait_for_receipt()
 
     async def _handshake(self, call: grpc.aio.StreamStreamCall[bytes, bytes]) -> Boot:
         """Send the hello, validate the welcome and open the send queue. Return the peer's boot id."""
@@ -390,13 +407,18 @@ class Sender:
             async with asyncio.timeout(None) as stalled:
                 # The timer covers only the write, which blocks only while the peer's buffers are full.
                 with closing(LazyTimer(self._limits.stall_timeout, partial(stalled.reschedule, 0))) as stall:
-                    while True:
+                    for number in count(1):
                         raise_if_cancelled()
                         frames = await self.queue.next_batch(self._limits.packet_bytes)
                         if not frames:
                             return
                         stall.restart()
-                        await call.write(encode_packet(frames))
+                        if number % PACKETS_PER_RECEIPT or not self._is_paced():
+                            await call.write(encode_packet(frames))
+                        else:
+                            await call.write(WANTS_RECEIPT + encode_packet(frames))
+                            await self._wait_for_receipt()
+                            self._receipt = asyncio.create_task(_read_receipt(call), name="receipt")
                         stall.stop()
         except TimeoutError:
             timeout = self._limits.stall_timeout
@@ -408,8 +430,18 @@ class Sender:
                 f"node {self._peer:016x} at {self._address} hung up: {simplify_details(await call.details())}"
             ) from None
 
+    async def _wait_for_receipt(self) -> None:
+        if self._receipt is not None and not self._receipt.done():
+            await asyncio.wait([self._receipt])
+
     def _report(self, text: str, cause: str = "") -> None:
         self._reporter.report(self._peer, self._lane, text, cause=cause, address=self._address)
+
+
+async def _read_receipt(call: grpc.aio.StreamStreamCall[bytes, bytes]) -> None:
+    """Wait for a receipt, or for the end of the stream, which the sender notices by itself."""
+    with suppress(*GRPC_FAILURES):
+        await call.read()
 
 
 class SendQueueClosed(Exception):

@@ -15,8 +15,9 @@ from raftlog.pb import client_pb2, raft_pb2
 from raftlog.transport.client.grpc_link import STREAM
 from raftlog.transport.grpc_options import open_channel, server_options
 from raftlog.transport.limits import Lane
+from raftlog.transport.peer import grpc_transport
 from raftlog.transport.peer.codec import decode_welcome, encode_hello, encode_packet
-from raftlog.transport.peer.grpc_transport import DELIVER, GrpcTransport
+from raftlog.transport.peer.grpc_transport import DELIVER, PACKETS_PER_RECEIPT, GrpcTransport
 from raftlog.transport.peer.handshake import PROTOCOL_VERSION, Hello
 from tests.raftlog.transport.peer.contract_environments import GrpcEnvironment
 from tests.raftlog.transport.peer.transport_contract import (
@@ -258,3 +259,28 @@ def test_methods_are_spelled_as_in_the_proto_files() -> None:
         for method in service.methods
     }
     assert {DELIVER, STREAM} <= spelled
+
+
+async def test_a_paced_lane_collects_frames_while_a_receipt_is_late(monkeypatch) -> None:
+    released, read_receipt = asyncio.Event(), grpc_transport._read_receipt
+
+    async def read_late(call):
+        await released.wait()
+        await read_receipt(call)
+
+    monkeypatch.setattr(grpc_transport, "_read_receipt", read_late)
+    async with grpc_world() as world:
+        one, two = await connected_pair(world)
+        one.transport.is_paced = lambda: True
+        before, rounds = len(two.inbox.frames), 3 * PACKETS_PER_RECEIPT
+        # Each round trip on the bulk lane would give the urgent frame time to leave in a packet of its own.
+        for _ in range(rounds):
+            assert one.transport.send(two.id, Lane.URGENT, b"beat")
+            assert two.transport.send(one.id, Lane.BULK, b"entry")
+            await one.inbox.until_received(len(one.inbox.frames) + 1)
+        queued = one.transport.queued_bytes()
+        released.set()
+        await two.inbox.until_received(before + rounds)
+        assert queued
+        for _ in range(rounds):
+            await check_still_connected(one, two)
