@@ -35,8 +35,12 @@ def spare_voters(views: Sequence[GroupView]) -> int | None:
     return max(min(map(_spare_voters_of, views)), 0)
 
 
-def describe_tolerance(spare: int | None) -> str:
+def describe_tolerance(spare: int | None, views: Sequence[GroupView] = ()) -> str:
     """Put the result of `spare_voters` into words, for a cluster in which some member is down."""
+    if any(view.listed.replicas for view in views) and views[0].has_quorum:
+        if spare is None:
+            return "Some state machines or shards have stopped. Start their nodes, or see `raftlog docs lost-quorum`."
+        return f"{spare or 'No'} more node{'s' * (spare != 1)} may fail without stopping some state machine or shard."
     if spare is None:
         return _WITHOUT_QUORUM
     if spare == 0:

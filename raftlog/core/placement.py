@@ -131,7 +131,7 @@ class ReplicaReport(msgspec.Struct, frozen=True):
 
     group: GroupId
     size: int
-    """The bytes of the newest snapshot, or of its received part, and of the entries applied since."""
+    """The bytes of the newest snapshot or of its received part, of the entries applied since, and of the events."""
     has_leader: bool
     finished: FinishedMove | None = None
     first: Index = 0

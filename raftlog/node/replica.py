@@ -614,7 +614,8 @@ class Replica:
         """The approximate bytes that a new replica would have to copy, or that this new replica has copied so far."""
         newest = self.context.wal.snapshots.newest(self.group)
         snapshot = self._fetcher.received_bytes if newest is None else newest.size
-        return snapshot + self.snapshot_schedule.bytes_since_snapshot
+        events = 0 if self.apply_queue.events is None else self.apply_queue.events.stored_bytes
+        return snapshot + events + self.snapshot_schedule.bytes_since_snapshot
 
     def reflected_at(self, position: Position) -> Index:
         """Return the highest index that any result so far may reflect, including results relayed from a leader.

@@ -352,6 +352,11 @@ def _translate_machine_errors() -> Iterator[None]:
 def _why_still_needed(node: Node, changes: Sequence[Change]) -> str:
     """Return a message if the changes would leave a placed group without a majority among the members."""
     leaving = {change.node for change in changes if isinstance(change, Remove | Replace)}
+    leaving |= {
+        change.member.replaces
+        for change in changes
+        if isinstance(change, AddLearner) and change.member.replaces
+    }
     staying = set(node.member_ids(META_GROUP)) - leaving
     for group in node.machines.listed.groups:
         nodes = () if group.placement is None else group.placement.nodes

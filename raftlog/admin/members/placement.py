@@ -84,18 +84,21 @@ async def drain(
     """Move all placed replicas off some members, and keep these members empty.
 
     Raises:
-        ChangeNotDone: too few nodes would remain.
-        ChangeUnknown: `patience` seconds have passed, or placement is paused. The members stay marked as draining.
+        ChangeNotDone: too few nodes would remain, or placement is paused.
+        ChangeUnknown: `patience` seconds have passed. The members stay marked as draining.
     """
 
     def is_drained(status: PlacementStatus) -> bool:
         return all(node.draining and not node.replicas for node in status.nodes if node.id in nodes)
 
+    preview = await change_placement(
+        members, PlacementChange(drain=tuple(nodes), dry_run=True), timeout=timeout
+    )
+    if preview.paused and not is_drained(preview):
+        raise ChangeNotDone(
+            "placement is paused, so nothing was changed: run `raftlog placement resume` first"
+        )
     status = await change_placement(members, PlacementChange(drain=tuple(nodes)), timeout=timeout)
     if is_drained(status):
         return status
-    if status.paused:
-        raise ChangeUnknown(
-            "placement is paused, so nothing drains: run `raftlog placement resume`, and repeat the command"
-        )
     return await wait_for_placement(members, is_drained, patience=patience, on_status=on_status)

@@ -38,7 +38,7 @@ def list_(invocation: Invocation) -> None:
             f"{row.group}-{row.group + row.shards - 1}" if row.shards else str(row.group),
             row.spec or row.machine,
             f"({row.shards} shards)" if row.shards else row.leader or "none",
-            ", ".join(row.runs_on),
+            (f"{row.replicas} of " if row.replicas and row.shards else "") + ", ".join(row.runs_on),
         )
         table.add_row(*(Text(printable(cell)) for cell in cells))
     invocation.report({"machines": list(map(_as_json, rows))}, table)

@@ -227,7 +227,7 @@ def _problems(answers: NodeStatuses) -> Iterator[str]:
             reason = f"{error.reason}{_IF_UNREACHABLE}"
         yield f"{name} does not respond at {error.address}: {reason}"
     if down:
-        yield describe_tolerance(spare_voters(views))
+        yield describe_tolerance(spare_voters(views), views)
 
 
 def _node_row(node: Mapping[str, Any]) -> Mapping[str, object]:

@@ -356,6 +356,10 @@ class EventStream:
         async with self._writing:
             await self._ring.clear()
 
+    @property
+    def stored_bytes(self) -> int:
+        return self._ring.used_bytes
+
     async def run(self) -> None:
         """Write events to disk until cancelled."""
         with suppress(DiskError):

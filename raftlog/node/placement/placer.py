@@ -309,7 +309,8 @@ class Placer:
 
         Args:
             shards: the number of shards, or 0 for a state machine that is not sharded.
-            replicas: the number of nodes for each group. The default is 3, or all nodes of a smaller cluster.
+            replicas: the number of nodes for each group. The default is 3: a smaller cluster is short of replicas
+                until it grows.
 
         Raises:
             MachineNotChanged: the state machine cannot be added.
@@ -326,10 +327,11 @@ class Placer:
         groups: list[NewGroup] = []
         if not listed.groups_of(name):
             usable = len(cluster.nodes.keys() - listed.policy.draining)
-            replicas = replicas or max(min(DEFAULT_REPLICAS, usable), 1)
-            _check_capacity(cluster, replicas, added=replicas * (shards or 1))
+            initial = replicas or max(min(DEFAULT_REPLICAS, usable), 1)
+            replicas = replicas or DEFAULT_REPLICAS
+            _check_capacity(cluster, initial, added=initial * (shards or 1))
             chosen = await self._node.offload.run(
-                partial(place_new_groups, cluster, name, shards or 1, replicas)
+                partial(place_new_groups, cluster, name, shards or 1, initial)
             )
             for nodes, leader in chosen:
                 voters = Membership.of_voters([member for member in template.members if member.id in nodes])
@@ -361,9 +363,10 @@ class Placer:
         }
         cluster = self._cluster_state(listed.with_placements(placements, policy))
         if change.machine and not placements:
+            names = ", ".join(dict.fromkeys(group.machine_name for group in listed.groups if group.placement))
             raise MachineNotChanged(
-                f"the cluster has no placed state machine {change.machine!r}: only a state machine that was added with "
-                "--replicas or --shards has a number of replicas"
+                f"the cluster has no placed state machine {change.machine!r}; those that were added with --replicas "
+                f"or --shards are: {names or 'none'}"
             )
         if change.machine:
             _check_capacity(cluster, change.replicas)
@@ -413,7 +416,7 @@ def _check_capacity(cluster: ClusterState, replicas: int, added: int = 0) -> Non
             f"the cluster has {usable} nodes that can store replicas, so a state machine cannot have {replicas} "
             "replicas: choose another number, or add nodes first"
         )
-    total = added + sum(placement.replicas for placement in cluster.listed.placements.values())
+    total = added + sum(min(placement.replicas, usable) for placement in cluster.listed.placements.values())
     if total > MAX_GROUPS * usable:
         raise MachineNotChanged(
             f"{total:,} replicas on {usable} nodes are over the limit of {MAX_GROUPS} per node: use fewer shards, or "

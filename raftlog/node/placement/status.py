@@ -29,7 +29,7 @@ class PlacedNode(msgspec.Struct, frozen=True, kw_only=True):
     draining: bool
     replicas: int
     leaders: int
-    """The number of groups that prefer this node as their leader."""
+    """The number of groups that prefer this node as their leader; 0 while the node does not respond."""
     size: int
     """The sum of `ReplicaReport.size`."""
     free_bytes: int | None = None
@@ -98,11 +98,8 @@ class PlacementStatus(msgspec.Struct, frozen=True, kw_only=True):
     def problems(self) -> Iterator[str]:
         """Yield the warnings, after a sentence about the groups that are short of replicas."""
         if short := sorted(self.short, key=lambda group: group.available):
-            worst = ", ".join(
-                f"{group.name} ({group.available} of {group.replicas})" for group in short[:_MAX_LISTED]
-            )
-            more = f" and {len(short) - _MAX_LISTED:,} more" if len(short) > _MAX_LISTED else ""
-            yield f"short of replicas: {worst}{more}"
+            counts = [f"{group.name} ({group.available} of {group.replicas})" for group in short]
+            yield f"short of replicas: {_abbreviated(counts)}"
         yield from self.warnings
 
     def progress(self) -> Iterator[str]:
@@ -165,7 +162,7 @@ def placement_status(
                 silent_seconds=0.0 if node.health is Health.UP else silence.get(node.id, 0) / 1e6,
                 draining=node.id in listed.policy.draining,
                 replicas=replicas[node.id],
-                leaders=leaders[node.id],
+                leaders=leaders[node.id] if node.health is Health.UP else 0,
                 size=sum(sizes.get(node.id, {}).values()),
                 free_bytes=node.free_bytes,
             )
@@ -196,12 +193,28 @@ def _warnings(cluster: ClusterState, plan: Sequence[Move], silence: Mapping[Node
             f"repairs are suspended, because a third of the nodes or more do not respond ({names}): bring them back, "
             "or remove the lost nodes with `raftlog member remove`"
         )
+    placements, name_of = cluster.listed.placements, cluster.listed.name_of
+    lost = {
+        group
+        for group, placement in placements.items()
+        if group not in cluster.led and 2 * sum(map(cluster.is_up, placement.nodes)) <= len(placement.nodes)
+    }
+    if lost:
+        yield (
+            f"no majority of the replicas of {_abbreviated([name_of(group) for group in sorted(lost)])} responds, so "
+            "they can neither serve nor move: start their nodes, or see `raftlog docs lost-quorum`"
+        )
+    if exposed := [name_of(group) for group in _in_one_zone(cluster, plan)]:
+        yield f"the loss of one zone would stop {_abbreviated(exposed)}: spread the nodes over three zones or more"
+    awaited = {node for placement in placements.values() if placement.is_moving for node in placement.wanted}
+    if silent := [node.name for node in cluster.holders_with(Health.SILENT) if node.id in awaited]:
+        yield f"moves may have to wait until these nodes return or count as dead: {_abbreviated(sorted(silent))}"
     planned = {(move.group, move.source) for move in plan}
     remaining = Counter(
         node
-        for group, placement in cluster.listed.placements.items()
+        for group, placement in placements.items()
         for node in placement.wanted
-        if (group, node) not in planned
+        if (group, node) not in planned and group not in lost
     )
     for node in cluster.nodes.values():
         if not remaining[node.id]:
@@ -214,3 +227,27 @@ def _warnings(cluster: ClusterState, plan: Sequence[Move], silence: Mapping[Node
         elif node.health is Health.SILENT and not (mass_outage or policy.paused):
             seconds = max(policy.repair_after - silence.get(node.id, 0), 0) / 1e6
             yield f"unless {node.name} returns, the repair of its replicas begins in {seconds:,.0f} s"
+
+
+def _in_one_zone(cluster: ClusterState, plan: Sequence[Move]) -> Iterator[GroupId]:
+    """Yield the groups of three or more replicas that depend on one of several zones, once the plan has run."""
+    zones: dict[NodeId | None, str] = {
+        node.id: node.zone for node in cluster.nodes.values() if node.health is Health.UP
+    }
+    if len(set(zones.values())) < 2:
+        return
+    counts = {
+        group: Counter(map(zones.get, placement.wanted))
+        for group, placement in cluster.listed.placements.items()
+    }
+    for move in plan:
+        counts[move.group][zones.get(move.source)] -= move.source is not None
+        counts[move.group][zones.get(move.target)] += move.target is not None
+    for group, by_zone in counts.items():
+        if any(zone and 2 * count >= by_zone.total() >= 3 for zone, count in by_zone.items()):
+            yield group
+
+
+def _abbreviated(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _MAX_LISTED:,} more" if len(names) > _MAX_LISTED else ""
+    return ", ".join(names[:_MAX_LISTED]) + more

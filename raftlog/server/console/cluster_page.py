@@ -170,7 +170,7 @@ def _problems(statuses: NodeStatuses, views: Sequence[GroupView]) -> Iterator[st
         name = name_at(address, views[0]) if views else address
         yield f"{name} does not respond.{'' if spare is None else _RESTART_ADVICE}"
     if down:
-        yield describe_tolerance(spare)
+        yield describe_tolerance(spare, views)
     yield from cluster_warnings(
         {address: answer for address, answer in statuses.items() if address not in down}
     )

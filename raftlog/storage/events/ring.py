@@ -72,6 +72,10 @@ class EventRing:
         self._unsynced = self._unsynced_names = False
 
     @property
+    def used_bytes(self) -> int:
+        return sum(file.end for file in self._files)
+
+    @property
     def first(self) -> Position | None:
         """The oldest retained position, or None if the ring is empty."""
         return self._frames[0].start if self._frames else self.end

@@ -5,9 +5,11 @@ import asyncio
 import pytest
 
 from raftlog.admin.machines import list_machines
-from raftlog.admin.members import ChangeNotDone, ChangeUnknown, commands
+from raftlog.admin.members import ChangeNotDone, commands
 from raftlog.admin.members.placement import wait_for_placement
 from raftlog.admin.status import cluster_problem, cluster_warnings, machine_values
+from raftlog.core.membership import Member
+from raftlog.core.membership_change import AddLearner
 from raftlog.machine.groups import MachineNotChanged
 from tests.support.cluster import cluster_test, wait_for_leader
 from tests.support.placement import (
@@ -59,8 +61,10 @@ async def test_a_dry_run_and_a_pause_show_the_plan_and_move_nothing(world):
     [move] = (await change_placement(world, drain=(host.id,), dry_run=True)).planned
     assert (move.source, move.reason, group_list(world)) == (host.name, "drain", before)
     await change_placement(world, paused=True)
-    with pytest.raises(ChangeUnknown, match="placement is paused"):
+    with pytest.raises(ChangeNotDone, match="placement is paused"):
         await remove(world, host)
+    assert not group_list(world).policy.draining
+    await change_placement(world, drain=(host.id,))
     await asyncio.sleep(10)
     assert group_list(world).placements == before.placements
     await change_placement(world, paused=False)
@@ -95,6 +99,35 @@ async def test_a_dead_member_with_the_only_replica_is_not_removed(world):
     await crash(world, dead := hosts_of(world, group)[0])
     with pytest.raises(ChangeNotDone, match="t would lose the majority"):
         await remove(world, dead)
+    successor = Member(9, "h9", "h9:1", "h9:2", promote_when_ready=True, replaces=dead.id)
+    with pytest.raises(ChangeNotDone, match="t would lose the majority"):
+        await members_of(world).change([AddLearner(successor)])
+    [warning] = (await change_placement(world)).warnings
+    assert warning.startswith("no majority of the replicas of t responds")
+
+
+@cluster_test()
+async def test_shards_get_three_replicas_as_soon_as_there_are_three_nodes(world):
+    await add_placed(world, "first", Tally, replicas=1)
+    await change_placement(world, drain=(1,))
+    [group] = await add_placed(world, "t", Tally, shards=1, replicas=0)
+    assert list((await wait_until_balanced(world)).problems()) == ["short of replicas: t.0 (2 of 3)"]
+    await change_placement(world, undrain=(1,))
+    await wait_until_balanced(world)
+    assert len(hosts_of(world, group)) == 3
+
+
+@cluster_test(nodes=4)
+async def test_a_plan_that_depends_on_one_zone_has_a_warning(world):
+    twin = world.hosts[3]
+    await twin.stop()
+    twin.zone = "h1"
+    await twin.start()
+    await wait_for_leader(world)
+    await add_placed(world, "t", Tally)
+    assert not (await wait_until_balanced(world)).warnings
+    [warning] = (await change_placement(world, drain=(2,), dry_run=True)).warnings
+    assert warning.startswith("the loss of one zone would stop t:")
 
 
 @cluster_test()
