@@ -242,6 +242,8 @@ async def _watch_events(
         with suppress(Compacted):
             async with client.subscribe(*_WATCHED, start=start, prefix=prefix) as events:
                 while True:
+                    if events.unavailable_shards:
+                        return  # the other shards' keepalives would hide the outage
                     if not is_ready and (is_ready := scan.passed(events.position)):
                         yield "ready", Marker(), str(events.position)
                     try:

@@ -49,12 +49,13 @@ async def call_method(
     tls: TlsFiles | None,
     machine: str,
     timeout: float,
+    all_shards: bool = False,
 ) -> Reply:
     """Call a method with the words of a command line, and retry for `timeout` seconds as long as that is safe.
 
     After an unknown outcome, only a query or a command with an idempotency `key` is sent again.
     """
-    call = pb.JsonCall(method=method, words=words, idempotency_key=key)
+    call = pb.JsonCall(method=method, words=words, idempotency_key=key, all_shards=all_shards)
     request = pb.CallRequest(machine=machine, level=level, json=call).SerializeToString()
     dialer, loop, nodes = GrpcDialer(tls=tls), asyncio.get_running_loop(), list(addresses)
     deadline, unknown = loop.time() + timeout, None

@@ -19,7 +19,7 @@ class Exit(IntEnum):
     USAGE = 2
     """The command line or a TOML file is invalid. Nothing was attempted."""
     UNKNOWN = 3
-    """The response was lost, so the operation may or may not have taken effect."""
+    """The response was lost or a wait expired, so the operation may or may not have taken effect."""
     UNREACHABLE = 4
     """No node that could serve the request responded. Nothing was changed."""
     DAMAGED = 5

@@ -29,7 +29,7 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.method import Call, Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.machine.sharding import merge_results
+from raftlog.machine.sharding import merge_results, partial_command_reason
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import MISROUTED
@@ -241,8 +241,8 @@ class Calls:
         changed_nothing = all(isinstance(outcome, CallFailed | MachineError) for outcome in outcomes)
         if level is not COMMAND or len(outcomes) == 1 or changed_nothing:
             raise error
-        reason = f"only {len(outcomes) - len(errors)} of {len(outcomes)} shards confirmed the command"
-        raise CallUnknown(method.call.where, Refusal(f"{reason}; shard {shard}: {error}")) from error
+        reason = partial_command_reason(len(outcomes) - len(errors), len(outcomes), shard, str(error))
+        raise CallUnknown(method.call.where, Refusal(reason)) from error
 
     async def outcome(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> Outcome[R]:
         """Run a command or query, and return `Ok(result)` or the error as a value instead of raising.

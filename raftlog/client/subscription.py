@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import takewhile
 from random import Random
 from types import TracebackType
 from typing import Any, Generic, Protocol, Self, TypeVar
@@ -44,6 +45,8 @@ _POLL_SECONDS = 0.1
 E = TypeVar("E", bound=Event, covariant=True)
 SILENCE_TIMEOUT = 4.0
 """Seconds of silence after which a subscription tries another node. A live node sends two frames in this time."""
+UNAVAILABLE_SECONDS = 10.0
+"""Seconds without a frame after which a placed group counts as unavailable. This leaves time to fail over."""
 
 
 class Compacted(Portable, Exception):
@@ -203,6 +206,14 @@ class Subscription(Generic[E]):
     def at(self) -> Position:
         """The position of the last delivered event; in a sharded state machine, within the event's shard."""
         return self._shards.current.at if self._shards else self._resolved_position(self._at)
+
+    @property
+    def unavailable_shards(self) -> tuple[int, ...]:
+        """The merged shards that have had no reachable replica with a leader for 10 s.
+
+        The other shards' events keep arriving. The events of these shards follow, without a gap, when they recover.
+        """
+        return self._shards.unavailable if self._shards and not self.closed else ()
 
     def _resolved_position(self, position: Position) -> Position:
         if self._find_end is not None:
@@ -371,7 +382,7 @@ class Subscription(Generic[E]):
                 self._nodes = frozenset(frame.members)
             await self._fail_over(None)
             if (shards := await self._find_shards(self._kinds)) and not self.closed:
-                self._split(frame.cluster_id, shards)
+                await self._split(frame.cluster_id, shards)
             return False
         # A rejection is final, unless this node has deleted the events (`gone`) or another node may serve them
         # (`elsewhere`).
@@ -403,7 +414,7 @@ class Subscription(Generic[E]):
             self._position = frame.next
         return True
 
-    def _split(self, cluster: ClusterId, shards: Sequence[ServedMachine]) -> None:
+    async def _split(self, cluster: ClusterId, shards: Sequence[ServedMachine]) -> None:
         """Continue with one subscription for each shard.
 
         Raises:
@@ -426,16 +437,24 @@ class Subscription(Generic[E]):
                 f"{shards[0].machine_name} is sharded, and {start} is no position in all its shards: "
                 "save positions as text, or subscribe to one shard"
             )
-        if start.history not in ("", beginning.history):
-            raise HistoryChanged(start, beginning)
+        positions = start.shards if start.history == beginning.history else beginning.shards
         nodes, parts = sorted(self._nodes), list[Subscription[E]]()
-        for shard, position in zip(shards, start.shards or beginning.shards, strict=True):
+        for shard, position in zip(shards, positions, strict=True):
             parts.append(
                 self._subscribe(nodes, self._random, start=position, group=shard.group, cluster_id=cluster)
             )
             if shard.addresses and shard.addresses[0] in self._nodes:
                 parts[-1]._addresses.set_leader_hint(shard.addresses[0])
-        self._shards = _MergedShards(parts, self._tasks)
+        merged = _MergedShards(parts, self._tasks)
+        if start.history in ("", beginning.history):
+            self._shards = merged
+            return
+        try:
+            first = await merged.first_retained()
+        finally:
+            await merged.close()
+        if not self.closed:
+            raise HistoryChanged(start, first)
 
     async def _check_history(self, frame: EventsFrame) -> bool:
         """Return whether a frame belongs to the subscription's history.
@@ -523,6 +542,8 @@ class _MergedShards(Generic[E]):
         self._positions = [part.position for part in parts]
         self._idle = list(range(len(parts)))
         self._readers: dict[int, asyncio.Task[None]] = {}
+        self._overdue_at: dict[int, float] = {}
+        """For each shard that is being read, the time from which it counts as unavailable, in ascending order."""
         self._arrived: deque[tuple[int, Exception | None]] = deque()
         self._changed = asyncio.Event()
         self._shard = 0
@@ -537,27 +558,49 @@ class _MergedShards(Generic[E]):
         self._positions[self._shard] = self.current.position
         return Position.of_shards(self._positions)
 
+    @property
+    def unavailable(self) -> tuple[int, ...]:
+        now = self._loop.time()
+        return tuple(sorted(takewhile(lambda shard: self._overdue_at[shard] <= now, self._overdue_at)))
+
     async def receive(self) -> bool:
         """Wait for a frame of any shard, and make that shard `current`. Return False after `close`."""
         if self.current._received:
             return True
-        while self._idle:
-            shard = self._idle.pop()
-            self._readers[shard] = self._tasks.create_task(self._read(shard), name="events of a shard")
+        self._positions[self._shard] = self.current.position
+        self._start_readers()
         while not (self._arrived or self._closed):
             self._changed.clear()
             await self._changed.wait()
+        is_compacted = not self._closed and isinstance(self._arrived[0][1], Compacted)
+        first = await self.first_retained() if is_compacted else BEGINNING
         if self._closed:
             return False
         self._positions[self._shard] = self.current.position
         self._shard, error = self._arrived.popleft()
         self._idle.append(self._shard)
         if isinstance(error, Compacted):
-            first = [*self._positions[: self._shard], error.first, *self._positions[self._shard + 1 :]]
-            raise type(error)(self.position, Position.of_shards(first))
+            raise type(error)(self.position, first)
         if error is not None:
             raise error
         return True
+
+    async def first_retained(self) -> Position:
+        """Wait for every available shard's next frame, and return the position that skips only deleted events."""
+        self._start_readers()
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(max(self._overdue_at.values(), default=None)):
+                while self._overdue_at and not self._closed:
+                    self._changed.clear()
+                    await self._changed.wait()
+        gone = {shard: error.first for shard, error in self._arrived if isinstance(error, Compacted)}
+        return Position.of_shards([gone.get(shard, own) for shard, own in enumerate(self._positions)])
+
+    def _start_readers(self) -> None:
+        while self._idle:
+            shard = self._idle.pop()
+            self._overdue_at[shard] = self._loop.time() + UNAVAILABLE_SECONDS
+            self._readers[shard] = self._tasks.create_task(self._read(shard), name="events of a shard")
 
     async def _read(self, shard: int) -> None:
         try:
@@ -566,6 +609,7 @@ class _MergedShards(Generic[E]):
             self._arrived.append((shard, error))
         else:
             self._arrived.append((shard, None))
+        del self._overdue_at[shard]
         self._changed.set()
 
     async def close(self) -> None:

@@ -91,6 +91,17 @@ def merge_results(call: Call, body: bytes, results: Sequence[Result]) -> Result:
         return Result(Kind.OK, call.encode_other(value, LEVEL))
 
 
+def partial_command_reason(confirmed: int, shards: int, failed_shard: int, error: str) -> str:
+    """Describe a command that may have run in only some shards. `error` is the message of `failed_shard`."""
+    # One shard's promise that a retry is safe does not hold for the whole command.
+    cause = error.partition(" it has not happened and will not")[0].rstrip(";:")
+    return (
+        f"only {confirmed} of {shards} shards confirmed the command; shard {failed_shard}: {cause}; the command "
+        f"{'has' if confirmed else 'may have'} taken effect in some shards, so repeat it only if it is idempotent "
+        "or has an idempotency key"
+    )
+
+
 def call_in(machine: type[StateMachine], body: bytes) -> Call:
     """Return the method that `body` calls, in the class or its predecessors. Raises MalformedCall."""
     try:

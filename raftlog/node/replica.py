@@ -163,7 +163,9 @@ class Replica:
         )
         self._fetcher = SnapshotFetcher(context, node, group, self.raft, on_event, self.apply_queue.events)
         # The components that take commands and reads from their arrival to their reply.
-        self._errors = ErrorReplies(node, self.raft, settings.heartbeat, lambda: self.apply_queue.problem)
+        self._errors = ErrorReplies(
+            node, group, self.raft, settings.heartbeat, lambda: self.apply_queue.problem
+        )
         self.command_versions = CommandVersions(self.raft, self.applier, self._errors)
         self.transfer = TransferTracker(self.raft, node, settings)
         self.proposals = ProposalQueue(

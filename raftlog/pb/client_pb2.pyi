@@ -359,11 +359,14 @@ class JsonCall(_message.Message):
     ARGUMENTS_FIELD_NUMBER: _builtins.int
     WORDS_FIELD_NUMBER: _builtins.int
     IDEMPOTENCY_KEY_FIELD_NUMBER: _builtins.int
+    ALL_SHARDS_FIELD_NUMBER: _builtins.int
     method: _builtins.str
     arguments: _builtins.str
     """a JSON object"""
     idempotency_key: _builtins.str
     """Commands of one caller with the same key are applied once, and get the same result. Not with `client_id`."""
+    all_shards: _builtins.bool
+    """run a call without a shard key in every shard; the result is a list in their order"""
     @_builtins.property
     def words(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """an alternative to `arguments`: the arguments of `raftlog call`"""
@@ -375,10 +378,11 @@ class JsonCall(_message.Message):
         arguments: _builtins.str = ...,
         words: _abc.Iterable[_builtins.bytes] | None = ...,
         idempotency_key: _builtins.str = ...,
+        all_shards: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["arguments", b"arguments", "idempotency_key", b"idempotency_key", "method", b"method", "words", b"words"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_shards", b"all_shards", "arguments", b"arguments", "idempotency_key", b"idempotency_key", "method", b"method", "words", b"words"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -53,6 +53,9 @@ class _CallCommand(click.Command):
     "--idempotency-key", metavar="TEXT", help="Apply the command once, however often you run this with TEXT."
 )
 @click.option("--level", default="linearizable", show_default=True, help="Read consistency of a query.")
+@click.option(
+    "--all-shards", is_flag=True, help="Run the call in every shard, and print a list of the results."
+)
 @click.pass_obj
 def command(
     invocation: Invocation,
@@ -60,6 +63,7 @@ def command(
     words: tuple[str, ...],
     idempotency_key: str | None,
     level: str,
+    all_shards: bool,
 ) -> None:
     """Call METHOD of a state machine and print its result. Without METHOD, list the methods.
 
@@ -78,6 +82,8 @@ def command(
     ):
         if text is not None and (printable(text) != text or (not text and name != "--machine")):
             raise click.UsageError(f"{name} must be printable text, and not empty")
+    if all_shards and method is None:
+        raise click.UsageError("--all-shards needs a METHOD")
     try:
         Level.parse(level)
     except ValueError as error:
@@ -94,7 +100,15 @@ def command(
         arguments, key = [os.fsencode(word) for word in words], idempotency_key or ""
         reply = asyncio.run(
             call_method(
-                addresses, method, arguments, key=key, level=level, tls=tls, machine=machine, timeout=timeout
+                addresses,
+                method,
+                arguments,
+                key=key,
+                level=level,
+                tls=tls,
+                machine=machine,
+                timeout=timeout,
+                all_shards=all_shards,
             )
         )
     if reply.outcome != "ok":
@@ -116,7 +130,10 @@ def command(
 def _failure(reply: Reply) -> CommandFailed:
     applied = {"unknown": "unknown", "fault": "yes"}.get(reply.outcome, "no")
     details = {**(reply.value or {}), "applied": applied}
-    return CommandFailed(reply.reason, _EXIT_CODES.get(reply.outcome, Exit.FAILED), partial_results=details)
+    flag = " with --all-shards" if reply.reason.endswith("or ask all shards") else ""
+    return CommandFailed(
+        reply.reason + flag, _EXIT_CODES.get(reply.outcome, Exit.FAILED), partial_results=details
+    )
 
 
 def _print_methods(invocation: Invocation, methods: list[dict[str, str]]) -> None:

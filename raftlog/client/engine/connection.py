@@ -80,6 +80,8 @@ class Connection:
         """Whether the link is draining before a move to the leader. No new calls are sent while it drains."""
         self.disconnected_reason = "no node has been reached yet"
         """The reason why there is no link, for error messages."""
+        self.unresponsive: set[str] = set()
+        """The addresses that failed to connect or fell silent, and have sent nothing since. For error messages."""
         self._full_until = 0.0
         """The time until which connection failures are attributed to an earlier "too many clients" error."""
         self._end_reason: str | None = None
@@ -176,6 +178,8 @@ class Connection:
                 if isinstance(error, TimeoutError):
                     self._addresses.record_silence(address)
                 self._record_failure(address, error)
+                if not isinstance(error, LinkFull | LinkDenied):
+                    self.unresponsive.add(address)
                 if isinstance(error, LinkDenied) and self._addresses.all_failed:
                     self._user.on_denied(str(error))
             else:
@@ -229,6 +233,7 @@ class Connection:
     def leave_silent_node(self, reason: str) -> None:
         """Drop the link to a node that does not respond, and warn the client's other engines."""
         self._addresses.record_silence(self.address)
+        self.unresponsive.add(self.address)
         self.drop_link(reason)
 
     def drop_link(self, reason: str) -> None:
@@ -290,6 +295,8 @@ class Connection:
         try:
             while (frame := await link.receive()) is not None:
                 self._received_at = self._loop.time()
+                if self.unresponsive:
+                    self.unresponsive.discard(self.address)
                 self._user.receive(frame)
                 self._wakeup.set()
             self._end(f"{self.address} ended the stream")

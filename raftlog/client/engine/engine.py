@@ -373,17 +373,26 @@ class Engine:
         """Return an explanation of why a call is still unresolved, for its timeout message."""
         if call.state is CallState.SENT:
             last_rejection = (
-                f"; an earlier attempt was rejected: {call.last_refusal.reason}" if call.last_refusal else ""
+                f"; an earlier attempt was rejected: {self._explain(call.last_refusal)}"
+                if call.last_refusal
+                else ""
             )
             return pending_calls.no_response(self._connection.address, self._delay_reason) + last_rejection
         for candidate in (call, self._sessions.opening):
             if candidate is not None and candidate.last_refusal is not None:
-                return candidate.last_refusal.reason
+                return self._explain(candidate.last_refusal)
         return (
             f"{self._connection.address} is busy with earlier calls"
             if self._connection.connected
             else self._connection.disconnected_reason
         )
+
+    def _explain(self, rejection: Refusal) -> str:
+        """Return a rejection's reason, and say so if it redirects to a node that does not respond."""
+        leader = rejection.leader
+        if leader is None or leader not in self._connection.unresponsive or leader not in rejection.reason:
+            return rejection.reason
+        return f"{rejection.reason.removesuffix(f'; ask {leader}')}, and {leader} does not respond"
 
     # Sending.
 

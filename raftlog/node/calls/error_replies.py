@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from raftlog.core.ids import Micros, NodeId
+from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal
 from raftlog.node.calls.batches import CommandBatch
@@ -23,11 +23,17 @@ class ErrorReplies:
     """Builds one replica's error replies. Each reply guarantees that the request had no effect."""
 
     def __init__(
-        self, node: NodeId, raft: Raft, retry_after: Micros, apply_problem: Callable[[], str | None]
+        self,
+        node: NodeId,
+        group: GroupId,
+        raft: Raft,
+        retry_after: Micros,
+        apply_problem: Callable[[], str | None],
     ) -> None:
         """`apply_problem` returns the reason why this node cannot apply entries now, or None."""
         self._apply_problem = apply_problem
         self._node = node
+        self._group = group
         self._raft = raft
         self._retry_after = retry_after
 
@@ -67,7 +73,9 @@ class ErrorReplies:
         """Return a redirect to any member, for a node that was removed or has not joined yet."""
         members = (member for member in self._raft.state.membership.members if member.id != self._node)
         address = next((member.client_address for member in members), None)
-        reason = f"this node is not a member of the cluster; ask {address or 'one that is'}"
+        # A member of the cluster is outside another group while a replica moves to it or away from it.
+        scope = "the cluster" if self._group == META_GROUP else "this state machine's group"
+        reason = f"this node is not a member of {scope}; ask {address or 'one that is'}"
         return NotLeaderReply.of(refusal(Kind.FAILED, reason, leader=address, retry_after=self._retry_after))
 
     def cannot_apply(self) -> Result:

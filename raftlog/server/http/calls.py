@@ -22,7 +22,7 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.json_calls import read_arguments, result_form
 from raftlog.machine.json_form import BadJson
 from raftlog.machine.method import Method
-from raftlog.machine.sharding import shard_of
+from raftlog.machine.sharding import partial_command_reason, shard_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import (
@@ -123,6 +123,7 @@ async def _call_all_shards(
     ]
     if method.call.is_query or all(shard.get("applied") == "no" for shard in shards):
         raise HttpRefused(first.status, reason, type=first.type, fields={**first.fields, "shards": shards})
+    reason = partial_command_reason(machine.shards - len(failures), machine.shards, number, str(first))
     raise HttpRefused(504, reason, fields={"shards": shards}, applied="unknown")
 
 

@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 
 from raftlog.client import Compacted, SubscriptionRefused
-from raftlog.client.subscription import Batch
+from raftlog.client.subscription import UNAVAILABLE_SECONDS, Batch
 from raftlog.core.versions import BEGINS_HISTORY
 from raftlog.machine.calls import CallFailed
 from raftlog.machine.event import BEGINNING, Event, Now, Position, parse_start
@@ -30,7 +30,7 @@ from raftlog.server.services.subscriptions import ISOLATED_SECONDS
 from raftlog.util.event_loop import thread_if_large
 from raftlog.util.text import describe_error
 
-_UNREACHABLE_SECONDS = 15.0
+_FIRST_CHUNK_SECONDS = 15.0
 
 
 def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]:
@@ -67,7 +67,7 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
         format_position = str if machines.level >= BEGINS_HISTORY else _without_history
         async with machine.client.subscribe(*event_classes, start=_start(request), prefix=prefix) as events:
             try:
-                while True:
+                while not events.unavailable_shards:
                     batch = await events.batch()
                     size = len(msgspec.msgpack.encode(batch.events)) if v1 else 0
                     yield await thread_if_large(
@@ -104,19 +104,21 @@ async def stream_events(
     def check_role() -> None:
         raise_if_denied(request[PERMIT].why_events_denied(machine.name, prefix))
 
-    async def next_chunk() -> bytes:
-        # A subscription waits for ever for a placed group whose nodes are all down, and sends no keepalives then.
+    async def next_chunk(seconds: float) -> bytes:
+        # A subscription waits for ever for a placed group that has no leader, and sends no keepalives then.
         try:
-            async with asyncio.timeout(None if machine.locate is None else _UNREACHABLE_SECONDS):
+            async with asyncio.timeout(None if machine.locate is None else seconds):
                 return await anext(chunks, b"")
         except TimeoutError:
-            raise HttpRefused(503, f"no node with a replica of {machine.name} responds") from None
+            raise HttpRefused(
+                503, f"no node with a replica of {machine.name} responds and has a leader"
+            ) from None
 
     async with aclosing(chunks):
         check_role()
         # Read the first chunk before sending headers, so that a failure can still set the HTTP status.
         try:
-            text = await next_chunk()
+            text = await next_chunk(_FIRST_CHUNK_SECONDS)
         except CallFailed as failed:
             raise HttpRefused(503, str(failed)) from None
         except SubscriptionRefused as refused:
@@ -137,7 +139,7 @@ async def stream_events(
                 elif clock() - serving_at > ISOLATED_SECONDS:
                     break
                 await response.write(text)
-                text = await next_chunk()
+                text = await next_chunk(UNAVAILABLE_SECONDS)
     return response
 
 

@@ -15,7 +15,7 @@ from raftlog.machine.result import Refusal
 from raftlog.node import Node
 from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventStream
 from raftlog.server.access import Permit
-from raftlog.server.services.routing import name_of
+from raftlog.server.services.routing import is_placed, name_of
 from raftlog.storage import DiskError
 from raftlog.storage.events import EventPortion
 from raftlog.transport.client.frames import (
@@ -223,13 +223,18 @@ class _Subscriber:
                 case None:
                     # Nothing new. Tell the subscriber at once when it has first caught up, and after that
                     # periodically.
-                    if self._position_due(position) or not self._caught_up:
+                    if (self._position_due(position) or not self._caught_up) and self._may_keep_alive():
                         self._caught_up = True
                         await self._send(EventsFrame(next=position))
                     position = await events.wait_for_events(
                         position, self._filter, POSITION_SECONDS - self._loop.time() % _ROUNDED_TO_SECONDS
                     )
         return EventsFrame(next=position, refusal=refusal, elsewhere=True)
+
+    def _may_keep_alive(self) -> bool:
+        """Return False for a placed group without a leader: silence is how a forwarding node notices the outage."""
+        node, group = self._node, self._request.group
+        return not is_placed(node, group) or (node.serves(group) and node.is_group_serving(group))
 
     def _why_forbidden(self) -> str | None:
         if self._permit is None:

@@ -31,7 +31,7 @@ from raftlog.machine.json_calls import error_fields, read_arguments, read_words,
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Result, refusal, result_too_large
 from raftlog.machine.shard_key import NotShardable
-from raftlog.machine.sharding import call_in, merge_results
+from raftlog.machine.sharding import call_in, merge_results, partial_command_reason, shard_of
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.node import Node
 from raftlog.pb import client_pb2 as pb
@@ -42,6 +42,7 @@ from raftlog.server.services.responses import too_large
 from raftlog.server.services.routing import (
     MachineNotReady,
     RunningMachine,
+    check_level_of_all_shards,
     find_by_method,
     find_machine,
     groups_of_call,
@@ -129,6 +130,17 @@ async def answer_call(
     if key := request.json.idempotency_key:
         request.client_id, request.sequence, request.answered_below = key_fields(key, body)
     call = _level(request) if query else _command(request, version, body, permit)
+    if request.json.all_shards:
+        if gateway is None or machine is None or not shards:
+            raise CallRefused(Code.INVALID_ARGUMENT, f"{name_of(node, group)} has no shards")
+        results = await _forward_to_all(gateway, machine, group, shards, call, body)
+        size = sum(len(result.body) for result in results)
+        reply = await thread_if_large(size, partial(_reply_of_all, machine, request, results, query=query))
+        if (size := reply.ByteSize()) > limits.frame_bytes:
+            reply = _reply(
+                machine, request, (too_large if query else result_too_large)(size, limits.frame_bytes)
+            )
+        return reply.SerializeToString()
     index = 0
     if gateway is not None:
         result, index = await _forward(node, gateway, group, shards, call, body)
@@ -292,7 +304,7 @@ async def _forward(
         groups = groups_of_call(node, machine, body, call if isinstance(call, Level) else None)
     except NotShardable as error:
         raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
-    row = Query(call.promise, _USER_MACHINE, 1, body, call.bound or 0) if isinstance(call, Level) else call
+    row = _row(call, body)
     if len(groups) == 1:
         return await gateway.run(groups[0], row)
     responses = await asyncio.gather(*(gateway.run(shard, row) for shard in groups))
@@ -304,6 +316,42 @@ async def _forward(
         return Forwarded(
             refusal(Kind.FAULT, f"the shards' results cannot be merged: {describe_error(error)}")
         )
+
+
+def _row(call: Command | Level, body: bytes) -> Command | Query:
+    return Query(call.promise, _USER_MACHINE, 1, body, call.bound or 0) if isinstance(call, Level) else call
+
+
+async def _forward_to_all(
+    gateway: Gateway, machine: type[Machine], first: GroupId, shards: int, call: Command | Level, body: bytes
+) -> list[Result]:
+    """Run a call without a shard key in every shard. `first` is the group of shard 0."""
+    try:
+        if shard_of(call_in(machine, body), body, shards) is not None:
+            raise NotShardable("this call has a shard key, so it runs in one shard: do not ask all shards")
+        if isinstance(call, Level):
+            check_level_of_all_shards(call)
+    except NotShardable as error:
+        raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
+    runs = (gateway.run(GroupId(first + shard), _row(call, body)) for shard in range(shards))
+    return [response.result for response in await asyncio.gather(*runs)]
+
+
+def _reply_of_all(
+    machine: type[Machine], request: pb.CallRequest, results: Sequence[Result], *, query: bool
+) -> pb.CallReply:
+    """Return the list of all shards' results, or the first failure. A partly applied command is `OUTCOME_UNKNOWN`."""
+    replies = [_reply(machine, request, result) for result in results]
+    if not (failed := [shard for shard, reply in enumerate(replies) if reply.outcome != pb.OUTCOME_OK]):
+        values = ",".join(reply.result_json for reply in replies)
+        return pb.CallReply(outcome=pb.OUTCOME_OK, result_json=f"[{values}]")
+    shard, first = failed[0], replies[failed[0]]
+    if query or all(reply.outcome in (pb.OUTCOME_FAILED, pb.OUTCOME_ERROR) for reply in replies):
+        first.reason = f"shard {shard}: {first.reason}"
+        first.may_retry = results[shard].kind is Kind.FAILED
+        return first
+    reason = partial_command_reason(len(replies) - len(failed), len(replies), shard, first.reason)
+    return pb.CallReply(outcome=pb.OUTCOME_UNKNOWN, reason=reason)
 
 
 def _reply(machine: type[Machine] | None, request: pb.CallRequest, result: Result) -> pb.CallReply:
