@@ -177,7 +177,7 @@ def test_a_state_of_another_version() -> None:
     head = stream.SnapshotHead(
         stream.MAGIC, OTHER, META_GROUP, EntryId(1, 1), 1, 1, (("raftlog.sessions", 1), ("Counter", 1))
     )
-    with pytest.raises(stream.SnapshotRefused, match=r"has format \[3\], this version reads 1 and 2"):
+    with pytest.raises(stream.SnapshotRefused, match=r"has format \[9\], this version reads 1 and 2"):
         Applier(Counter).restore(stream.write_stream(head, ((), ())))
 
 

@@ -35,6 +35,7 @@ from raftlog.admin.members import (
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import Demote, Describe, Remove
+from raftlog.core.placement import DEFAULT_REPLICAS
 from raftlog.machine.naming import MachineFlag
 
 MOVE_TIMEOUT = 120.0
@@ -142,7 +143,13 @@ class ProcessCluster(RaftlogCluster[Host]):
                 # A new cluster raises its feature level after its first election.
                 if (await members.view()).membership.versions.why_no_placement():
                     return False
-                await add_machine(members, flag, timeout=TIMEOUT, shards=shards, replicas=replicas)
+                await add_machine(
+                    members,
+                    flag,
+                    timeout=TIMEOUT,
+                    shards=shards,
+                    replicas=replicas or min(DEFAULT_REPLICAS, len(self.addresses)),
+                )
             except (ChangeUnknown, Unled, Unreachable):
                 return False
             except ChangeNotDone as problem:

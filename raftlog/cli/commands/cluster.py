@@ -232,9 +232,9 @@ def commands_to_try(cluster: LocalCluster, machines: Sequence[GroupView]) -> str
 def _examples(machines: Sequence[GroupView], dir_flag: str) -> Iterator[str]:
     """Yield example commands for the first state machine of each class in `_EXAMPLES`."""
     for kind, examples in _EXAMPLES.items():
-        if names := [
-            without_shard(view.name) for view in machines if view.machine == kind and not view.listed.shard
-        ]:
+        if names := list(
+            dict.fromkeys(without_shard(view.name) for view in machines if view.machine == kind)
+        ):
             flags = dir_flag if len(names) == 1 else f"--machine {names[0]} {dir_flag}"
             yield from (example.format(flags=flags) for example in examples)
     if len(machines) > 1:

@@ -19,6 +19,7 @@ advertise-front-end = "localhost:9092"
 machine-front-end = ["audit=127.0.0.1:9192"]
 advertise-machine-front-end = ["audit=localhost:9192"]
 name = "Zo\N{LATIN SMALL LETTER E WITH DIAERESIS}"
+zone = "rack-1"
 machine = "counter:Counter"
 join = ["127.0.0.1:7001", "127.0.0.1:7002"]
 learner = true
