@@ -25,20 +25,27 @@ class PlacementFollower(MembershipFollower):
         super().__init__(replica, first)
         self._latest_list = latest_list
         self._confirming = False
+        self._next_request: Micros = 0
         self.finished: FinishedMove | None = None
 
     def follow(self, now: Micros) -> None:
         """Start the next step of a move, or confirm that the move has finished."""
-        # With a hanging disk this node learns of no move, and the leader of an idle group has no write that fails.
-        if self._replica.raft.leads and self._meta_replica.raft.state.disk.stalled(now):
-            self._replica.transfer.request(None, lambda outcome: None, now)
-            self._replica.context.schedule_run()
         super().follow(now)
-        if not self._confirming and (placement := self._reached_placement()) is not None:
+        raft = self._replica.raft
+        if not raft.leads or now < self._next_request:
+            return
+        # With a hanging disk this node learns of no move, and the leader of an idle group has no write that fails.
+        if self._meta_replica.raft.state.disk.stalled(now):
+            self._replica.transfer.request(None, lambda outcome: None, now)
+        elif not self._confirming and (placement := self._reached_placement()) is not None:
             self._confirming = True
             on_read = partial(self._on_confirmed, placement, self._replica.raft.leadership)
             self._replica.read(Level.LINEARIZABLE, on_read)
-            self._replica.context.schedule_run()
+        else:
+            return
+        # Either request may be rejected at once, and with a full disk every run calls this method again.
+        self._next_request = now + raft.state.settings.heartbeat
+        self._replica.context.schedule_run()
 
     @property
     def _wanted(self) -> Membership:

@@ -3,7 +3,7 @@
 import asyncio
 
 from raftlog import command
-from raftlog.machine.result import Kind
+from raftlog.machine.result import Kind, refusal
 from tests.integration.placement.test_moves import increment
 from tests.support.cluster import additions, cluster_test, leader_of, submit
 from tests.support.placement import (
@@ -88,3 +88,22 @@ async def test_a_move_that_was_cancelled_too_late_goes_on_when_its_origin_dies(w
     world.network.heal()
     await until(lambda: hosts_of(world, group) == [placer], interval=0.2)
     assert await increment(world, group) == 1
+
+
+@cluster_test(nodes=2)
+async def test_a_leader_waits_before_it_repeats_a_rejected_confirmation(world):
+    [group] = await add_placed(world, "t", Tally, replicas=1)
+    [target] = set(world.hosts) - set(hosts_of(world, group))
+    await start_move(world, group, target)
+    replica, times = target.node.replica(group), []
+
+    def reject(level, done):
+        times.append(world.clock.monotonic())
+        done(refusal(Kind.FAILED, "the state machine is blocked"))
+        replica.context.schedule_full_run()  # as on a node with a full disk
+        if len(times) == 2:
+            del replica.read
+
+    replica.read = reject
+    await until(lambda: hosts_of(world, group) == [target], interval=0.1)
+    assert times[1] - times[0] >= world.settings.heartbeat
