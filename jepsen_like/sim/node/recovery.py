@@ -125,6 +125,8 @@ def _repair(world: World, random: Random) -> list[Host]:
             _abandon(world, host, healed, random)
     world.network.conditions = NetworkConditions(delay=world.plan.weather.delay)
     _upgrade(healed, world.needed_release)
+    if world.plan.placement is not None:  # a placed group may yet adopt the release of its own nodes
+        _upgrade(healed, max(host.release for host in healed))
     for host in healed:
         if host.node is not None and host.node.impairments:
             # After a failed read a node applies nothing until it is restarted, as its event log tells operators.
