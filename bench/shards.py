@@ -43,9 +43,10 @@ class Load(NamedTuple):
     name: str
     requests_per_second: int
     puts_per_request: int
+    value_bytes: int
 
 
-_LOADS = Load("single", 100, 1), Load("batched", 5, 600)
+_LOADS = Load("single", 100, 1, 1000), Load("batched", 5, 600, 1000), Load("bulk", 2, 4096, 100)
 
 
 class Share(msgspec.Struct):
@@ -82,7 +83,7 @@ async def _run_load(
     async with asyncio.TaskGroup() as tasks:
         for number in range(requests):
             await asyncio.sleep(begun + number / load.requests_per_second - time.monotonic())
-            puts = [(f"key {next(keys)}", _VALUE) for _ in range(load.puts_per_request)]
+            puts = [(f"key {next(keys)}", _VALUE[: load.value_bytes]) for _ in range(load.puts_per_request)]
             tasks.create_task(client.call_many(KeyValue.put, puts))
     busiest = max(after - used for used, after in zip(before, _processor_seconds(nodes), strict=True))
     return 1e6 * busiest / (requests * load.puts_per_request)
@@ -120,14 +121,15 @@ def _allocated_bytes(directory: pathlib.Path) -> int:
     "--nodes", "counts", type=click.IntRange(3, 32), multiple=True, default=[3, 6, 12], show_default=True
 )
 @click.option("--shards", type=click.IntRange(1, 256), default=12, show_default=True)
-@click.option("--rounds", type=click.IntRange(1), default=5, show_default=True)
+@click.option("--rounds", type=click.IntRange(1), default=3, show_default=True)
 @click.option(
     "--seconds",
     type=click.FloatRange(0.5),
-    default=8.0,
+    default=5.0,
     show_default=True,
     help="Duration of each load in a round.",
 )
+@click.option("--direct", is_flag=True, help="Give the nodes direct ports.")
 @directory_option
 @json_option
 def main(
@@ -135,19 +137,19 @@ def main(
     shards: int,
     rounds: int,
     seconds: float,
+    direct: bool,
     place: pathlib.Path | None,
     wants_json: bool,
 ) -> None:
     """Measure the busiest node's processor time and disk space, as a ratio to the first cluster size."""
     shares = [Share(nodes) for nodes in counts]
+    flags = ["--machine=locks", *(["--direct-port=0"] if direct else [])]
     with ExitStack() as stack, ProgressBar() as bar:
         directories = [stack.enter_context(scratch_directory(place)) for _ in counts]
         clusters = []
         for share, directory in zip(shares, directories, strict=True):
             bar.begin(f"starting {share.nodes} nodes")
-            clusters.append(
-                stack.enter_context(RaftlogNodes(directory, flags=["--machine=locks"], count=share.nodes))
-            )
+            clusters.append(stack.enter_context(RaftlogNodes(directory, flags=flags, count=share.nodes)))
             uvloop.run(_add_shards(clusters[-1], shards))
         uvloop.run(_measure(clusters, shares, rounds, seconds, bar))
         for share, directory in zip(shares, directories, strict=True):

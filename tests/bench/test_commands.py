@@ -60,7 +60,7 @@ def test_every_process_is_profiled(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_shards_are_measured(tmp_path: Path) -> None:
     (share,) = run_for_json(tmp_path, shards.main, "--nodes 3 --shards 2 --rounds 1 --seconds 0.5")
-    assert list(share["micros"]) == ["single", "batched"]
+    assert list(share["micros"]) == ["single", "batched", "bulk"]
     assert share["disk_bytes"] > 0
 
 

@@ -223,8 +223,11 @@ class Leader(Role):
         was_idle, self._idle = self._idle, self._is_idle()
         self._coalesced_heartbeats_left = MAX_COALESCED_HEARTBEATS if was_idle and self._idle else 0
         settings = state.settings
+        # Placed groups have different peers, so their heartbeats share few packets. Under load, appends carry the
+        # commit index instead.
+        is_slow = self._idle or (state.chosen_leader is not None and self._is_replicating())
         self._heartbeat_due = self._next_heartbeat_time(
-            settings.idle_heartbeat if self._idle else settings.heartbeat
+            settings.idle_heartbeat if is_slow else settings.heartbeat
         )
         self._read_index.begin_round(self._round)
         # Forget removed members, then choose the digests that followers should compare.
@@ -288,6 +291,12 @@ class Leader(Role):
     def _next_heartbeat_time(self, interval: Micros) -> Micros:
         now = self.state.now
         return now + interval if self.state.slot is None else next_aligned_heartbeat(now, interval)
+
+    def _is_replicating(self) -> bool:
+        """Return whether no probe, snapshot offer, transfer or read needs heartbeats for its retries."""
+        return not (self._transfer.pending or self._read_index.has_reads) and all(
+            progress.mode is Mode.REPLICATE for progress in self.progress.values()
+        )
 
     def _is_idle(self) -> bool:
         """Return whether heartbeats only maintain leadership, and all members support coalesced heartbeats."""

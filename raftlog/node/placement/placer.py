@@ -237,7 +237,10 @@ class Placer:
 
     async def _run_round(self) -> None:
         """Record finished moves, or else start the next moves."""
-        listed = await self._machines.changeable_list()
+        # Only the first round reads group 0, which costs a heartbeat to all voters. A stale list fails to commit.
+        listed = (
+            await self._machines.changeable_list() if self._status is None else self._machines.refresh_list()
+        )
         if finished := self._finished_moves(listed):
             await self._commit(listed, listed.policy, finished)
             listed = self._machines.listed
