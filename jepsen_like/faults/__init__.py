@@ -376,7 +376,7 @@ ScenarioName: TypeAlias = Literal[
 
 
 class MoveScenario(Fault, frozen=True, kw_only=True):
-    """A script of drains and faults (`jepsen_like.sim.node.placement.scenarios`), which is cut off after `span`."""
+    """A script of drains and faults (`jepsen_like.sim.node.nemesis.move_scenarios`), cut off after `span`."""
 
     how: ScenarioName
     span: Micros

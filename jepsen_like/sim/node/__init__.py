@@ -8,7 +8,7 @@
 - `operator`, `operator_calls`: a simulated operator and the admin API.
 - `recovery`, `restored_cluster`: liveness and restore checks after the faults.
 - `archiving`: real archivers and checks of the archive.
-- `placement`: moves of replicas, and their checks.
+- `placement`, `placement_convergence`: the checks of moving replicas, during the faults and after them.
 - `trace`: the digest, coverage counters and events of a run.
 - `blocking`: runs blocking code without threads.
 """

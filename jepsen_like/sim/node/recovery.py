@@ -18,8 +18,8 @@ from jepsen_like.sim.node.disks.images import examine_platter, snapshots_on
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.hosts.host import Host, describe_hosts
 from jepsen_like.sim.node.operator import REACTION_TIME
-from jepsen_like.sim.node.placement.convergence import placement_problems
 from jepsen_like.sim.node.placement.decisions import wanted_layout
+from jepsen_like.sim.node.placement_convergence import placement_problems
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId

@@ -54,6 +54,14 @@ class IncomingStream:
             if not self.is_writing:
                 self.task.cancel()
 
+    async def send_receipt(self, context: CallContext) -> None:
+        """Confirm a packet. Raises AbortStream if the stream was ended meanwhile."""
+        self.is_writing = True
+        await context.write(b"")
+        self.is_writing = False
+        if self.ended is not None:
+            raise self.ended
+
 
 @dataclass(slots=True, eq=False)
 class PeerService:
@@ -200,11 +208,7 @@ class PeerService:
                 raise BadFrame(f"node {stream.hello.sender:016x} said hello twice on one stream")
             self._deliver_frames(stream, frames)
             if packet.startswith(WANTS_RECEIPT) and stream.ended is None:
-                stream.is_writing = True
-                await context.write(b"")
-                stream.is_writing = False
-                if stream.ended is not None:
-                    return
+                await stream.send_receipt(context)
 
     async def _receive_directly(self, stream: IncomingStream, offer: Offer) -> None:
         """Deliver the frames of a stream's direct connection until the connection closes."""

@@ -3,5 +3,7 @@
 - `nemesis`: schedules the faults and dispatches each by type.
 - `hosts`, `links`: host faults and network faults.
 - `operator_actions`: membership changes, transfers, backups and group changes.
+- `placement_actions`: drains, pauses and changes of the number of replicas.
+- `move_scenarios`: scripted faults that depend on the progress of a move.
 - `active_faults`: ends faults that have a duration.
 """

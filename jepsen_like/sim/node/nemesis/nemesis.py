@@ -17,9 +17,9 @@ from jepsen_like.sim.node.clients.linked_table import LinkedTable
 from jepsen_like.sim.node.nemesis.active_faults import ActiveFaults
 from jepsen_like.sim.node.nemesis.hosts import HostFaults
 from jepsen_like.sim.node.nemesis.links import LinkFaults
+from jepsen_like.sim.node.nemesis.move_scenarios import Scenario
 from jepsen_like.sim.node.nemesis.operator_actions import Backups, GroupChanges, OperatorRequests
-from jepsen_like.sim.node.placement.operator import PlacementOperator
-from jepsen_like.sim.node.placement.scenarios import Scenario
+from jepsen_like.sim.node.nemesis.placement_actions import PlacementOperator
 from jepsen_like.sim.node.world import World
 
 

@@ -12,7 +12,7 @@ from jepsen_like.sim.machines.kv_v1 import Store
 from jepsen_like.sim.node.clients.callers import Caller, run_client_process
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.nemesis.active_faults import ActiveFaults
-from jepsen_like.sim.node.placement.operator import PlacementOperator
+from jepsen_like.sim.node.nemesis.placement_actions import PlacementOperator
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.message import Heartbeat
