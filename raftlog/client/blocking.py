@@ -367,6 +367,11 @@ class BlockingSubscription(BlockingStream[EventT]):
         """Whether the subscription has been closed."""
         return self._subscription.closed
 
+    @property
+    def unavailable_shards(self) -> tuple[int, ...]:
+        """The merged shards that have had no reachable replica with a leader for 10 s."""
+        return self._subscription.unavailable_shards
+
     def batch(self) -> Batch[EventT]:
         """Wait for the next batch of events, which may be empty. Raise `StopIteration` once closed."""
         try:

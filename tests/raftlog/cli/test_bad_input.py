@@ -67,7 +67,7 @@ DAMAGED, FAILED, USAGE, UNREACHABLE = 5, 1, 2, 4
             USAGE,
             "Unannotated.total is set but not annotated in the class body",
         ),
-        ("cluster --dir D --nodes 0", USAGE, "0 is not in the range 1<=x<=9"),
+        ("cluster --dir D --nodes 0", USAGE, "0 is not in the range 1<=x<=32"),
         ("kv get a --level", USAGE, "Option '--level' requires an argument"),
         ("kv put a --json", USAGE, "write -- before one that looks like a flag"),
         ("kv get a\udcff", USAGE, "keys are text, and b'a\\xff' is not UTF-8"),
