@@ -560,8 +560,9 @@ class _MergedShards(Generic[E]):
 
     @property
     def unavailable(self) -> tuple[int, ...]:
-        now = self._loop.time()
-        return tuple(sorted(takewhile(lambda shard: self._overdue_at[shard] <= now, self._overdue_at)))
+        # Copy first, because a blocking client asks from another thread.
+        now, overdue_at = self._loop.time(), self._overdue_at.copy()
+        return tuple(sorted(takewhile(lambda shard: overdue_at[shard] <= now, overdue_at)))
 
     async def receive(self) -> bool:
         """Wait for a frame of any shard, and make that shard `current`. Return False after `close`."""
