@@ -157,6 +157,8 @@ def _upgrade(hosts: Sequence[Host], needed: int) -> None:
 def _finish_upgrade(world: World, healed: Sequence[Host], random: Random) -> None:
     """Complete or roll back a state machine upgrade, restarting nodes so that all run the same class."""
     code = world.machines.allowed(random.choice(sorted({host.class_index for host in healed})))
+    # A placed group may have adopted a version ahead of the cluster, and can move to any node.
+    code = max([code, *(world.groups[group].machines.allowed(code) for group in world.listed.placements)])
     for host in healed:
         others = (group for group in world.live_groups if group.id in host.class_indexes)
         if host.class_index != code or any(
