@@ -309,7 +309,7 @@ def _read_histories(
 def _choose_groups(
     backup: Path, listed: GroupList, first: str, classes: Collection[str], name: str
 ) -> list[GroupId]:
-    """Return the groups called `name`, or else those of one of `classes`. `first` is group 0's class."""
+    """Return the groups called `name`, or else the groups that run any of `classes`. `first` is group 0's class."""
     names = {group: without_shard(full) for group, full in machine_names(listed, first).items()}
     class_of = {META_GROUP: first} | {listing.id: listing.machine for listing in listed.groups}
     if name:

@@ -43,7 +43,7 @@ class Target(NamedTuple):
     """The group or the shards that a name or a class stands for."""
 
     group: GroupId
-    """The only group, or that of shard 0."""
+    """The state machine's only group, or the group of its shard 0."""
     shards: int = 0
     name: str = ""
     """The name of a sharded state machine."""

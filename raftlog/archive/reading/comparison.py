@@ -77,7 +77,7 @@ class Differences(msgspec.Struct, kw_only=True):
             self.changed.append(changed)
 
     def include(self, shard: "Differences") -> None:
-        """Add the differences of one shard to those of its state machine."""
+        """Add one shard's differences to the totals of the state machine."""
         self.commands += shard.commands
         self.count += shard.count
         self.unapproved += shard.unapproved

@@ -26,7 +26,7 @@ _TIMEOUTS = (1.0, 30.0)
 _GAP_SECONDS = 5.0
 """How long to wait for an unreachable node before recording a gap, if the others have compacted the next entry."""
 _PLACED_GAP_SECONDS = 20.0
-"""The same wait for a placed group, whose old replica may be the only one with the entry. Below `ONCE_SECONDS`."""
+"""How long to wait for a placed group's unreachable old replica before recording a gap. Below `ONCE_SECONDS`."""
 _OVERLAP_BYTES = 4096
 """A last entry up to this size is read again and compared in every round."""
 _DRAIN_SECONDS = 5.0

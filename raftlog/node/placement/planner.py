@@ -63,6 +63,10 @@ class ClusterState(msgspec.Struct, frozen=True):
     def is_up(self, node: NodeId) -> bool:
         return node in self.nodes and self.nodes[node].health is Health.UP
 
+    def is_available(self, group: GroupId, placement: Placement) -> bool:
+        """Return whether a group has a leader, or a majority of its nodes responds."""
+        return group in self.led or 2 * sum(map(self.is_up, placement.nodes)) > len(placement.nodes)
+
     def holders_with(self, *healths: Health) -> list[NodeState]:
         """Return the members with such a health that should store a replica."""
         wanted = {node for placement in self.listed.placements.values() for node in placement.wanted}
@@ -109,7 +113,7 @@ def start_moves(cluster: ClusterState, plan: Sequence[Move]) -> dict[GroupId, se
     receiving = {
         node
         for group, placement in layout.placements.items()
-        if group in cluster.led or 2 * sum(map(cluster.is_up, placement.nodes)) > len(placement.nodes)
+        if cluster.is_available(group, placement)
         for node in placement.incoming
     }
     started: dict[GroupId, set[NodeId]] = {}

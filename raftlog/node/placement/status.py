@@ -80,7 +80,7 @@ class PlacementStatus(msgspec.Struct, frozen=True, kw_only=True):
     planned: tuple[MoveStatus, ...]
     short: tuple[ShortGroup, ...]
     warnings: tuple[str, ...]
-    """What keeps replicas from moving, one sentence each."""
+    """Obstacles to moves, and risks to availability, one sentence each."""
     outdated: bool = False
     """Whether the groups or members have changed since the plan was made."""
 
@@ -194,11 +194,7 @@ def _warnings(cluster: ClusterState, plan: Sequence[Move], silence: Mapping[Node
             "or remove the lost nodes with `raftlog member remove`"
         )
     placements, name_of = cluster.listed.placements, cluster.listed.name_of
-    lost = {
-        group
-        for group, placement in placements.items()
-        if group not in cluster.led and 2 * sum(map(cluster.is_up, placement.nodes)) <= len(placement.nodes)
-    }
+    lost = {group for group, placement in placements.items() if not cluster.is_available(group, placement)}
     if lost:
         yield (
             f"no majority of the replicas of {_abbreviated([name_of(group) for group in sorted(lost)])} responds, so "

@@ -25,7 +25,7 @@ from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, IsWanted
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.responses import pack_frames, too_large
-from raftlog.server.services.routing import name_of
+from raftlog.server.services.routing import is_placed, name_of
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import (
     MISROUTED,
@@ -173,8 +173,7 @@ class ClientStream:
                 [commands[position] for position in accepted],
             )
         if self._permit is not None:
-            is_placed = self._node.machines.listed.placement_of(received.group) is not None
-            commands = self._permit.authenticate(commands, is_placed=is_placed)
+            commands = self._permit.authenticate(commands, is_placed=is_placed(self._node, received.group))
         if commands:
             self._node.submit(
                 received.group, commands, partial(self._answer_commands, received, calls, commands)
@@ -239,7 +238,7 @@ class ClientStream:
     def _status_frame(self, group: GroupId) -> NodeFrame:
         """Build a response header for a group. Member addresses are left out if the client has them."""
         node = self._node
-        if group and node.machines.listed.placement_of(group):
+        if is_placed(node, group):
             status = self._placed_status_frame(group)
         elif not node.serves(group):  # send the members, since another node may serve it
             members = node.status_frame(META_GROUP).members

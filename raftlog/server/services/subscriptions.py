@@ -267,7 +267,7 @@ class _Subscriber:
     async def _send(self, frame: EventsFrame) -> None:
         self._sent_at, self._sent_position = self._loop.time(), frame.next
         node, group = self._node, self._request.group
-        if node.machines.listed.placement_of(group):  # the group may move to any node
+        if is_placed(node, group):  # the group may move to any node
             members = node.members(META_GROUP)
         else:
             members = node.members(group) if node.serves(group) else ()
