@@ -98,6 +98,11 @@ def test_an_update_without_where_is_found_and_undone_as_the_manual_says(tmp_path
                     if number == 80
                     else f"update orders set price = price + 1 where id = {number}"
                 )
+            # The archiver writes in intervals, and `find` searches only what the archive has.
+            wait_until(
+                lambda: "id = 200" in succeed("history", "list", "--in", place, "--grep", "id = 200"),
+                interval=0.2,
+            )
             found = ""
             for words in typed_in_the_manual("Undo one command")[:-1]:
                 given = {
