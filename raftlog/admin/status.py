@@ -17,6 +17,7 @@ from raftlog.admin.codec import ArchiveStatus, read_placement, read_start
 from raftlog.admin.group_view import GroupView, group_views, machines_suffix, merge_messages
 from raftlog.core.ids import META_GROUP
 from raftlog.node.placement.status import PlacementStatus
+from raftlog.util.text import natural_key
 from raftlog.util.timestamps import time_text
 
 MAX_ARCHIVE_LAG = 10.0
@@ -452,7 +453,7 @@ def _placement_value(view: GroupView, first: GroupView) -> dict[str, object]:
     listed = view.listed
 
     def names(nodes: Iterable[int]) -> list[str]:
-        return sorted(filter(None, map(first.name_of, nodes)), key=lambda name: (len(name), name))
+        return sorted(filter(None, map(first.name_of, nodes)), key=natural_key)
 
     return {
         "shard": listed.shard if listed.shards else None,

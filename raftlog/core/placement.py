@@ -50,6 +50,11 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
     """The `GroupList.changes` that last changed `wanted` or `holders`."""
     floor: EntryId = NOTHING
     """A committed entry that follows the removal of every deleted replica."""
+    is_moving: bool = False
+    """Whether the last change of `wanted` has yet to finish.
+
+    `wanted` may equal `nodes` meanwhile: a removal that was withdrawn can still commit, and must then be undone.
+    """
 
     @classmethod
     def on(cls, nodes: Collection[NodeId], *, replicas: int, leader: NodeId, epoch: int) -> "Placement":
@@ -57,10 +62,6 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
         ids = tuple(sorted(nodes))
         holders = tuple(Holder(node, epoch) for node in ids)
         return cls(replicas=replicas, nodes=ids, wanted=ids, holders=holders, leader=leader, epoch=epoch)
-
-    @property
-    def is_moving(self) -> bool:
-        return self.wanted != self.nodes or len(self.holders) > len(self.wanted)
 
     @property
     def incoming(self) -> tuple[NodeId, ...]:
@@ -80,12 +81,16 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
         """Return the placement with other wanted nodes. This also redirects or cancels a move in progress."""
         added = (Holder(node, epoch) for node in wanted if self.since(node) is None)
         holders = tuple(sorted((*self.holders, *added)))
-        return msgspec.structs.replace(self, wanted=tuple(sorted(wanted)), holders=holders, epoch=epoch)
+        return msgspec.structs.replace(
+            self, wanted=tuple(sorted(wanted)), holders=holders, epoch=epoch, is_moving=True
+        )
 
     def finished(self, floor: EntryId, epoch: int) -> "Placement":
         """Return the placement once the wanted nodes are the group's only members, as of the entry `floor`."""
         holders = tuple(holder for holder in self.holders if holder.node in self.wanted)
-        return msgspec.structs.replace(self, nodes=self.wanted, holders=holders, floor=floor, epoch=epoch)
+        return msgspec.structs.replace(
+            self, nodes=self.wanted, holders=holders, floor=floor, epoch=epoch, is_moving=False
+        )
 
 
 class PlacementPolicy(msgspec.Struct, frozen=True, kw_only=True):

@@ -9,6 +9,7 @@ import msgspec
 from raftlog.core.ids import GroupId, Micros, NodeId
 from raftlog.core.placement import NodeReport
 from raftlog.node.placement.planner import ClusterState, Health, Move
+from raftlog.util.text import natural_key
 from raftlog.util.units import format_size
 
 _MAX_LISTED = 5
@@ -36,7 +37,7 @@ class PlacedNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A running or planned move. `source` and `target` are node names, and either may be empty."""
+    """A running or planned move. `source` and `target` are node names, and may be empty."""
 
     name: str
     """The name of the state machine or shard."""
@@ -54,6 +55,8 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
         return min(100 * self.copied // self.size, 99) if self.size else 0
 
     def __str__(self) -> str:
+        if not (self.source or self.target):
+            return f"{self.name} is undoing a cancelled move"
         if not self.target:
             return f"{self.name} is leaving {self.source}"
         verb = f"moving from {self.source}" if self.source else "being copied"
@@ -166,12 +169,13 @@ def placement_status(
                 size=sum(sizes.get(node.id, {}).values()),
                 free_bytes=node.free_bytes,
             )
-            for node in sorted(cluster.nodes.values(), key=lambda node: (len(node.name), node.name))
+            for node in sorted(cluster.nodes.values(), key=lambda node: natural_key(node.name))
         ),
         moving=tuple(
             describe(group, source, target, HELD if group in held else "")
             for group, placement in placements.items()
-            for source, target in zip_longest(placement.outgoing, placement.incoming)
+            if placement.is_moving
+            for source, target in [*zip_longest(placement.outgoing, placement.incoming)] or [(None, None)]
         ),
         planned=tuple(describe(move.group, move.source, move.target, move.reason.value) for move in plan),
         short=tuple(

@@ -107,3 +107,16 @@ async def test_a_leader_waits_before_it_repeats_a_rejected_confirmation(world):
     replica.read = reject
     await until(lambda: hosts_of(world, group) == [target], interval=0.1)
     assert times[1] - times[0] >= world.settings.heartbeat
+
+
+@cluster_test()
+async def test_a_withdrawn_removal_is_a_move_until_the_voter_is_back(world):
+    [group] = await add_placed(world, "t", Tally)
+    await change_placement(world, machine="t", replicas=2)
+    await until(lambda: group_list(world).placement_of(group).outgoing, interval=0.002)
+    await change_placement(world, machine="t", replicas=3)
+    await until(lambda: len(group_list(world).placement_of(group).wanted) == 3, interval=0.002)
+    status = await change_placement(world, dry_run=True)
+    assert (status.is_settled, list(status.progress())) == (False, ["t is undoing a cancelled move"])
+    await until(lambda: not group_list(world).placement_of(group).is_moving, interval=0.002)
+    assert len(group_leader(world, group).node.status(group).membership.voters) == 3

@@ -252,7 +252,8 @@ async def call_repeatedly(
     due = loop.time()
     while True:
         due = max(due, loop.time() - 1.0) + random.expovariate(rate)
-        await asyncio.sleep(due - loop.time())
+        # A rare long pause must not outlast the time that the run allows its clients.
+        await asyncio.sleep(min(due, until + 2 * OUTCOME_GRACE) - loop.time())
         if caller.is_over(until):
             return
         await call(caller)
