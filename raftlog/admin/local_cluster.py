@@ -12,7 +12,6 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
-from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -455,9 +454,7 @@ class LocalCluster:
         """
         process = self._processes[node]
         members = Members(self._operator, self.addresses)
-
-        remove = partial(commands.remove, members, [process.entry.name], force=False, timeout=seconds)
-        await self._change(_retry_during_election(remove))
+        await self._change(commands.remove(members, [process.entry.name], force=False, timeout=seconds))
         self._mark_removed(process)
         process.send_signal(signal.SIGTERM)
         self._on_event(f"{process.entry.name} is removed")
@@ -484,14 +481,14 @@ class LocalCluster:
         while len(self._processes) < self._nodes:
             await self.add(seconds=_RESIZE_SECONDS)
         if leaving := self.names[self._nodes :]:
-            await self._change(_retry_during_election(partial(self._drain, leaving)))
+            await self._change(self._drain(leaving))
         for node in reversed(range(self._nodes, len(self._processes))):
             await self.remove(node)
 
     async def _drain(self, names: Sequence[str]) -> None:
         """Drain nodes together, so that no replica moves to a node that leaves next."""
         members = Members(self._operator, self.addresses)
-        view = await members.view()
+        view = await members.wait_for_leader()
         nodes = [member.id for member in view.membership.members if member.name in names]
         if view.has_placed_groups and nodes:
             self._on_event(f"moving the replicas off {', '.join(names)}")
@@ -648,16 +645,6 @@ def refuse_foreign_nodes(nodes: Mapping[str, StatusReply | None]) -> None:
         raise ClusterFailed(
             f"the nodes belong to different clusters, {listed}: put the directories back where they were"
         )
-
-
-async def _retry_during_election(change: Callable[[], Awaitable[object]]) -> None:
-    """Make an idempotent change. Leadership moves soon after a start or a removal, leaving a brief gap."""
-    for pause in _BACKOFFS[:-1]:
-        with suppress(Unled):
-            await change()
-            return
-        await asyncio.sleep(pause)
-    await change()
 
 
 def _environment() -> dict[str, str]:

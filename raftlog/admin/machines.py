@@ -42,7 +42,7 @@ class MachineRow:
 
 async def list_machines(members: Members) -> list[MachineRow]:
     """Return the state machines of a cluster. Raises like `Members.view`."""
-    view = await members.view()
+    view = await members.wait_for_leader()
     replies = await _replies(members)
     leading = next((reply for reply in replies if reply.node_id == view.leader), None)
     if leading is None:
@@ -87,7 +87,7 @@ async def add_machine(
         ChangeUnknown: the timeout expired. Repeat the call to finish.
         Unreachable, Unled, Forbidden: `Members.view` found no leader, or the caller lacks a role.
     """
-    view = await members.view()
+    view = await members.wait_for_leader()
     if reason := view.membership.versions.why_single_group():
         raise ChangeNotDone(reason)
     # An earlier release would ignore the two numbers, and add the state machine to all nodes.

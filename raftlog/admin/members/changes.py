@@ -20,6 +20,8 @@ from raftlog.util.picklable_error import Portable
 T = TypeVar("T")
 
 _POLL_SECONDS = 0.05
+_ELECTION_SECONDS = 5.0
+"""Seconds to wait for a leader: there is none for a moment after `raftlog init`, a failure or a transfer."""
 _FOLLOW_POLL_SECONDS = 0.2
 """The poll interval while other groups follow a change. Each poll asks every node about all its groups."""
 _TRANSIENT = frozenset({ChangeRefusal.TOO_EARLY, ChangeRefusal.UNDER_WAY})
@@ -42,6 +44,10 @@ class ChangeNotDone(Portable, Exception):
 
 class ChangeUnknown(Exception):
     """The outcome of a change is unknown: it may still happen. The message says how to find out."""
+
+
+class _NoCluster(Unled):
+    """No responding node is initialised, so no election is running."""
 
 
 class Members:
@@ -107,6 +113,17 @@ class Members:
         raise _no_leader_error(answers)
 
     look = view  # its name in earlier releases
+
+    async def wait_for_leader(self, group: GroupId = META_GROUP) -> MembersView:
+        """Return a group's `view`, waiting a few seconds for an election if there is no leader."""
+        deadline = asyncio.get_running_loop().time() + _ELECTION_SECONDS
+        while True:
+            try:
+                return await self.view(group)
+            except Unled as error:
+                if isinstance(error, _NoCluster) or asyncio.get_running_loop().time() >= deadline:
+                    raise
+            await asyncio.sleep(_POLL_SECONDS)
 
     async def groups(self) -> list[GroupView]:
         """Return a view of each group. If there are several groups, all members are asked.
@@ -350,7 +367,12 @@ def _no_leader_error(answers: dict[str, StatusReply | Unreachable | Refused]) ->
         silence = next((answer for answer in answers.values() if isinstance(answer, Unreachable)), None)
         return silence or Unled("; ".join(map(str, answers.values())))
     if not any(reply.cluster_id for reply in replies.values()):
-        return Unled(f"{', '.join(replies)} waits for `raftlog init` and belongs to no cluster")
+        state = (
+            "waits for `raftlog init` and belongs"
+            if len(replies) == 1
+            else "wait for `raftlog init` and belong"
+        )
+        return _NoCluster(f"{', '.join(replies)} {state} to no cluster")
     silent = [address for address in answers if address not in replies]
     suffix = f", and {', '.join(silent)} does not respond" if silent else ""
     return Unled(f"none of {', '.join(replies)} leads{suffix}")

@@ -12,13 +12,11 @@ import msgspec
 from raftlog.admin import Joining, NewLeader, StatusReply, Unreachable
 from raftlog.admin.members.changes import ChangeNotDone, ChangeUnknown, Members, is_done
 from raftlog.admin.members.placement import OnPlacement, drain
-from raftlog.admin.members.view import MembersView, NoSuchMember, Unled
+from raftlog.admin.members.view import MembersView, NoSuchMember
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import AddLearner, Change, Demote, Describe, Promote, Remove
 
-_ELECTION_SECONDS = 5.0
-"""Seconds to wait for a leader: there is none for a moment after `raftlog init`, or after a leader has failed."""
 _POLL_SECONDS = 0.1
 
 OnCatchUp = Callable[[Member, MembersView], None]
@@ -27,7 +25,7 @@ OnCatchUp = Callable[[Member, MembersView], None]
 
 async def demote(members: Members, names: Sequence[str], *, force: bool, timeout: float) -> MembersView:
     """Demote voters to learners. Raises NoSuchMember, and the errors of `Members.change`."""
-    view = await members.view()
+    view = await members.wait_for_leader()
     changes = list(dict.fromkeys(Demote(view.member(name).id) for name in names))  # some may be named twice
     return await _change(members, changes, force=force, timeout=timeout)
 
@@ -51,7 +49,7 @@ async def update(
         ChangeUnknown: the timeout expired, and the change may still happen.
         NoSuchMember: `key` matches no member, or several.
     """
-    member = (await members.view()).member(key)
+    member = (await members.wait_for_leader()).member(key)
     old_address, next_step = member.client_address, ""
     if address not in (None, old_address):
         at_new_address, at_old_address = (await members.operator.statuses([address, old_address])).values()
@@ -106,7 +104,7 @@ async def remove(
         NoSuchMember: a name matches several members. Nothing was changed.
         ChangeNotDone, ChangeUnknown: the change was rejected, or timed out.
     """
-    view = await members.view()
+    view = await members.wait_for_leader()
     changes: dict[Remove, None] = {}
     ignored: list[str] = []
     for name in dict.fromkeys(key):
@@ -139,7 +137,7 @@ async def promote(
 
     Raises NoSuchMember, and the errors of `Members.change`.
     """
-    view = await members.view()
+    view = await members.wait_for_leader()
     member = view.member(key)
     if force:
         return await _change(members, [Promote(member.id)], force=True, timeout=timeout)
@@ -175,7 +173,7 @@ async def add(
         ChangeUnknown: a timeout expired. The node may still join or become a voter.
         NoSuchMember: `replaces` matches no member. Nothing was changed.
     """
-    view = await members.view()
+    view = await members.wait_for_leader()
     new = await members.operator.status(address)
     node = NodeId(new.node_id)
     known = view.membership.member(node) is not None
@@ -201,7 +199,7 @@ async def add(
         )
         await members.change([AddLearner(returning)], patience=timeout, all_groups=False)
     if learner:
-        return await members.until_followed(await members.view(), patience=timeout)
+        return await members.until_followed(await members.wait_for_leader(), patience=timeout)
     return await _until_voter(members, node, catch_up, on_catch_up)
 
 
@@ -224,7 +222,7 @@ async def transfer(members: Members, key: str | None, group: GroupId = META_GROU
         ChangeUnknown: the leader's response was lost.
         Refused: the leader did not step down. The message says why.
     """
-    view = await _view_with_leader(members, group)
+    view = await members.wait_for_leader(group)
     target = None if key is None else view.member(key).id
     if target == view.leader:  # such as when the command is repeated
         return NewLeader(view.leader, view.term), view.member(f"{view.leader:016x}").name
@@ -246,7 +244,7 @@ async def _change(members: Members, changes: Sequence[Change], *, force: bool, t
     try:
         return await members.change(changes, force=force, patience=timeout)
     except ChangeNotDone:
-        view = await members.view()
+        view = await members.wait_for_leader()
         if view.settled and is_done(view.membership, changes):
             return await members.until_followed(view, patience=timeout)
         raise
@@ -256,7 +254,7 @@ async def _until_member(members: Members, address: str, node: NodeId, timeout: f
     """Wait until a joining node is a member. The node proposes the change itself, and its status reports failures."""
     deadline = asyncio.get_running_loop().time() + timeout
     reason = ""
-    while (await members.view()).membership.member(node) is None:
+    while (await members.wait_for_leader()).membership.member(node) is None:
         try:
             status = await members.operator.status(address)
             reason = next((impairment for impairment in status.impairments if "join" in impairment), reason)
@@ -275,14 +273,3 @@ async def _until_voter(members: Members, node: NodeId, timeout: float, on_catch_
             on_catch_up(member, view)
 
     return await members.until_voter(node, patience=timeout, on_view=show)
-
-
-async def _view_with_leader(members: Members, group: GroupId) -> MembersView:
-    """Return a group's membership, waiting a few seconds for an election if there is no leader."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(_ELECTION_SECONDS):
-            while True:
-                with suppress(Unled):
-                    return await members.view(group)
-                await asyncio.sleep(_POLL_SECONDS)
-    return await members.view(group)

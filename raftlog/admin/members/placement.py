@@ -25,7 +25,7 @@ async def change_placement(members: Members, change: PlacementChange, *, timeout
     Example:
         await change_placement(members, PlacementChange(paused=True), timeout=10)
     """
-    if reason := (await members.view()).membership.versions.why_no_placement():
+    if reason := (await members.wait_for_leader()).membership.versions.why_no_placement():
         raise ChangeNotDone(reason)
     return await members.request_from_leader(
         lambda address: members.operator.change_placement(address, change), timeout, check="raftlog placement"

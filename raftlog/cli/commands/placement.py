@@ -50,7 +50,7 @@ def plan(invocation: Invocation, wait: float | None) -> None:
     async def read(operator: Operator, addresses: list[str]) -> PlacementStatus:
         members = Members(operator, addresses)
         if wait is None:
-            await members.view()  # fails at once if no node responds
+            await members.wait_for_leader()  # fails at once if no node responds
             return await placement.wait_for_placement(
                 members, lambda status: True, patience=invocation.timeout
             )
@@ -121,7 +121,7 @@ def _change(
 ) -> None:
     async def send(operator: Operator, addresses: list[str]) -> PlacementStatus:
         members = Members(operator, addresses)
-        view = await members.view()
+        view = await members.wait_for_leader()
         request = replace(
             change,
             drain=tuple(view.member(name).id for name in drained),

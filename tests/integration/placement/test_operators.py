@@ -11,7 +11,7 @@ from raftlog.admin.status import cluster_problem, cluster_warnings, machine_valu
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import AddLearner
 from raftlog.machine.groups import MachineNotChanged
-from tests.support.cluster import cluster_test, wait_for_leader
+from tests.support.cluster import cluster_test, leader_of, wait_for_leader
 from tests.support.placement import (
     add_placed,
     change_placement,
@@ -156,3 +156,12 @@ async def test_a_rolling_restart_moves_nothing(world):
         await until(lambda host=host: host.node.serving)
     await wait_until_balanced(world)
     assert group_list(world) == before
+
+
+@cluster_test(nodes=4)
+async def test_a_member_can_be_removed_during_an_election(world):
+    await add_placed(world, "t", Tally, shards=2)
+    lost = leader_of(world)
+    await lost.crash()
+    await remove(world, lost)
+    assert lost.id not in leader_of(world).node.member_ids(0)
