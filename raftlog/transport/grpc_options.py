@@ -74,8 +74,12 @@ def channel_options(limits: TransportLimits) -> list[tuple[str, int]]:
     ]
 
 
-def open_channel(address: str, tls: DialerTls | None, limits: TransportLimits) -> grpc.aio.Channel:
+def open_channel(
+    address: str, tls: DialerTls | None, limits: TransportLimits, *, receives_data: bool = True
+) -> grpc.aio.Channel:
     """Create a gRPC channel to `host:port`. The channel connects on first use.
+
+    Set `receives_data` to False if all responses are tiny. gRPC then sends no pings to tune its receive window.
 
     Raises:
         BadTlsFiles: a TLS file is missing or invalid.
@@ -83,6 +87,8 @@ def open_channel(address: str, tls: DialerTls | None, limits: TransportLimits) -
     """
     check_grpc()
     options: list[tuple[str, int | str]] = [*channel_options(limits)]
+    if not receives_data:
+        options.append(("grpc.http2.bdp_probe", 0))
     if tls is None:
         return grpc.aio.insecure_channel(address, options=options)
     return grpc.aio.secure_channel(address, tls.credentials(), options=[*options, *tls.options])

@@ -24,6 +24,8 @@ class PlacementFollower(MembershipFollower):
     def __init__(self, replica: Replica, first: Replica, latest_list: Callable[[], GroupList]) -> None:
         super().__init__(replica, first)
         self._latest_list = latest_list
+        self._cached_wanted: tuple[object, Membership] = None, replica.membership
+        """The inputs and the value of `_wanted`, which every full run reads."""
         self._confirming = False
         self._next_request: Micros = 0
         self.finished: FinishedMove | None = None
@@ -52,11 +54,14 @@ class PlacementFollower(MembershipFollower):
         own, cluster = self._replica.membership, super()._wanted
         if (placement := self._latest_list().placement_of(self._replica.group)) is None:
             return own  # the group was removed
-        # A former member of the cluster stays until the placer has chosen its successor.
-        members = [
-            member for node in placement.wanted if (member := cluster.member(node) or own.member(node))
-        ]
-        return Membership.of_voters(members) if len(members) == len(placement.wanted) else own
+        if (inputs := (own, cluster, placement.wanted)) != self._cached_wanted[0]:
+            # A former member of the cluster stays until the placer has chosen its successor.
+            members = [
+                member for node in placement.wanted if (member := cluster.member(node) or own.member(node))
+            ]
+            is_complete = len(members) == len(placement.wanted)
+            self._cached_wanted = inputs, Membership.of_voters(members) if is_complete else own
+        return self._cached_wanted[1]
 
     @property
     def _may_skip_read(self) -> bool:

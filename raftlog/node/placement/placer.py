@@ -54,6 +54,8 @@ SETTLE_TIMEOUTS = 5
 
 Nodes often join together, and a replica should not move to the first of them and then on to the second.
 """
+IDLE_TIMEOUTS = 5
+"""Election timeouts between two polls of a cluster in which nothing changes. Heartbeats reveal failures meanwhile."""
 
 
 class Placer:
@@ -223,6 +225,9 @@ class Placer:
                     or (self._status.planned and not (self._status.paused or self._held))
                 )
                 pause = self._timeout // 5 if is_busy else self._timeout
+                if self._is_idle():
+                    await self._sleep_while_idle()
+                    pause = self._timeout // 5
                 # Count polls rather than elapsed time, or a leader that was suspended would declare all nodes dead.
                 self._silence = {
                     member.id: self._silence.get(member.id, 0) + pause for member in self._members
@@ -234,6 +239,28 @@ class Placer:
                 await asyncio.sleep(pause / 1e6)
         finally:
             self._is_running, self._status, self._held = False, None, {}
+
+    def _is_idle(self) -> bool:
+        """Return whether every replica is in place, and every member is responsive and up to date."""
+        status = self.status
+        if status is None or not status.is_settled or not self._raft.leads or self._node.disk.hangs:
+            return False
+        if any(self._silence.values()) or any(peer.silent for peer in self._raft.role.peers):
+            return False
+        has_archive = self._archives.knows_archive
+        return all(
+            report.list_changes == status.list_changes and report.knows_archive == has_archive
+            for report in self._reports.values()
+        )
+
+    async def _sleep_while_idle(self) -> None:
+        """Postpone the next poll, whose cost grows with the number of nodes and shards."""
+        for _ in range(IDLE_TIMEOUTS):
+            await asyncio.sleep(self._timeout / 1e6)
+            if not self._is_idle():
+                break
+        # A peer counts as silent in Raft only after it has missed the heartbeats of an election timeout.
+        self._silence |= {peer.id: self._timeout for peer in self._raft.role.peers if peer.silent}
 
     async def _run_round(self) -> None:
         """Record finished moves, or else start the next moves."""

@@ -11,7 +11,6 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from contextlib import closing, suppress
 from functools import partial
-from itertools import count
 from types import TracebackType
 from typing import Never, Self
 
@@ -45,6 +44,8 @@ DELIVER = "/raftlog.pb.Peer/Deliver"
 _DIRECT_RETRY_SECONDS = 10.0
 PACKETS_PER_RECEIPT = 6
 """How often a paced lane asks for a receipt. At most twice as many packets are unread."""
+_QUIET_SECONDS = 0.2
+"""A packet after such a pause does not count towards a receipt: even a busy receiver keeps up with that rate."""
 
 
 class GrpcTransport:
@@ -306,7 +307,7 @@ class Sender:
     async def run(self) -> None:
         """Connect, send frames, and reconnect with backoff, until cancelled."""
         while True:
-            channel = open_channel(self._address, self._tls, self._limits)
+            channel = open_channel(self._address, self._tls, self._limits, receives_data=False)
             try:
                 await self._run_stream(channel)
             finally:
@@ -403,19 +404,23 @@ class Sender:
 
     async def _send_frames(self, call: grpc.aio.StreamStreamCall[bytes, bytes]) -> None:
         """Write the queued frames to the gRPC stream. Return once the queue is finished and empty."""
+        clock, counted = asyncio.get_running_loop().time, 0
         try:
             async with asyncio.timeout(None) as stalled:
                 # The timer covers only the write, which blocks only while the peer's buffers are full.
                 with closing(LazyTimer(self._limits.stall_timeout, partial(stalled.reschedule, 0))) as stall:
-                    for number in count(1):
+                    while True:
                         raise_if_cancelled()
+                        idle_since = clock()
                         frames = await self.queue.next_batch(self._limits.packet_bytes)
                         if not frames:
                             return
                         stall.restart()
-                        if number % PACKETS_PER_RECEIPT or not self._is_paced():
+                        counted += clock() - idle_since < _QUIET_SECONDS
+                        if counted < PACKETS_PER_RECEIPT or not self._is_paced():
                             await call.write(encode_packet(frames))
                         else:
+                            counted = 0
                             await call.write(WANTS_RECEIPT + encode_packet(frames))
                             await self._wait_for_receipt()
                             self._receipt = asyncio.create_task(_read_receipt(call), name="receipt")

@@ -11,7 +11,7 @@ from raftlog.admin.status import cluster_problem, cluster_warnings, machine_valu
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import AddLearner
 from raftlog.machine.groups import MachineNotChanged
-from tests.support.cluster import cluster_test, leader_of, wait_for_leader
+from tests.support.cluster import cluster_test, follower_of, leader_of, wait_for_leader
 from tests.support.placement import (
     add_placed,
     change_placement,
@@ -165,3 +165,17 @@ async def test_a_member_can_be_removed_during_an_election(world):
     await lost.crash()
     await remove(world, lost)
     assert lost.id not in leader_of(world).node.member_ids(0)
+
+
+@cluster_test(nodes=4)
+async def test_an_idle_cluster_is_polled_rarely_and_a_failure_still_shows_soon(world):
+    await add_placed(world, "t", Tally, shards=4)
+    await wait_until_balanced(world)
+    placer, rounds = leader_of(world).node.placer, {}
+    for _ in range(100):
+        rounds[id(placer.status)] = placer.status
+        await asyncio.sleep(0.2)
+    assert 3 <= len(rounds) <= 6
+    await wait_until_balanced(world)
+    await follower_of(world).crash()
+    await until(lambda: placer.status.short, 5)

@@ -269,6 +269,7 @@ async def test_a_paced_lane_collects_frames_while_a_receipt_is_late(monkeypatch)
         await read_receipt(call)
 
     monkeypatch.setattr(grpc_transport, "_read_receipt", read_late)
+    monkeypatch.setattr(grpc_transport, "_QUIET_SECONDS", TIMEOUT)
     async with grpc_world() as world:
         one, two = await connected_pair(world)
         one.transport.is_paced = lambda: True
