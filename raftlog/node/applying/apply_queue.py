@@ -270,7 +270,7 @@ class ApplyQueue:
 
     def _interrupt(self) -> None:
         """Interrupt the work on a state that is about to be replaced, and drop the queued entries."""
-        self.queries.interrupt()
+        self.queries.cancel_running()
         if self._slice is not None and not self._slice.discarded:
             if self._slice.ended or self._runner.interrupt():
                 self._slice = None

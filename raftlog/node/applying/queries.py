@@ -43,6 +43,9 @@ IsWanted: TypeAlias = Callable[[], bool]
 """Returns whether a query's client is still connected. Thread-safe."""
 
 _ASK_AGAIN = refusal(Kind.FAILED, "this node has cancelled the waiting query: ask again", retry_after=100_000)
+_CANCELLED = refusal(
+    Kind.FAILED, "this node has replaced or closed the queried state: ask again", retry_after=100_000
+)
 
 
 def always_wanted() -> bool:
@@ -68,7 +71,16 @@ class LateResult(Result, frozen=True, array_like=True, gc=False):
 class _Query:
     """A batch of queries that has started to run."""
 
-    __slots__ = ("answers", "ask_again", "begun_at", "calls", "done", "interrupted_at", "is_wanted")
+    __slots__ = (
+        "answers",
+        "ask_again",
+        "begun_at",
+        "calls",
+        "done",
+        "interrupted_at",
+        "is_cancelled",
+        "is_wanted",
+    )
 
     def __init__(
         self, calls: Sequence[tuple[int, bytes]], begun_at: Micros, ask_again: Ask, is_wanted: IsWanted
@@ -78,6 +90,7 @@ class _Query:
         self.ask_again = ask_again
         self.begun_at = begun_at
         self.interrupted_at: Micros | None = None
+        self.is_cancelled = False
         self.answers: list[Result | AnswerBeside | AnswerLater] = []
         self.done: Callable[[list[Answer]], None] | None = None
         """The callback for the answers; None while the caller still waits for `ask` to return."""
@@ -205,6 +218,8 @@ class Queries:
         self.running = None
         if not query.answers:  # interrupted before the state machine's method began, or just after it
             query.answers.append(FAULT)
+        if query.is_cancelled:
+            query.answers = [_CANCELLED if answer == FAULT else answer for answer in query.answers]
         assert query.done is not None, "a query that ends late must have a callback"
         query.done(self._answers_of(query))
         self._on_end()
@@ -233,6 +248,12 @@ class Queries:
             if self._runner.interrupt():
                 self._end(query)
 
+    def cancel_running(self) -> None:
+        """Interrupt the running query, whose state is being replaced or closed, and let its client retry."""
+        if (query := self.running) is not None and query.interrupted_at is None:
+            query.is_cancelled = True
+            self.interrupt()
+
     def fail_running(self) -> None:
         """Answer the running query, if there is one, with a fault, without waiting for its thread."""
         if (query := self.running) is not None:
@@ -241,7 +262,7 @@ class Queries:
             failed.answers += [answer for answer in tuple(query.answers) if isinstance(answer, Result)]
             if len(failed.answers) < len(query.calls):
                 failed.answers.append(FAULT)
-            failed.done = query.done
+            failed.done, failed.is_cancelled = query.done, query.is_cancelled
             self._end(failed)
 
     def _answers_of(self, query: _Query) -> list[Answer]:

@@ -126,6 +126,10 @@ class Driver:
         return answer.result()
 
 
+def is_retried(result):
+    return result.kind is Kind.FAILED and msgspec.msgpack.decode(result.body, type=Refusal).retry_after > 0
+
+
 @pytest.fixture(autouse=True)
 def _closed_gate():
     GATE.__init__()
@@ -191,7 +195,16 @@ async def test_closing_answers_a_stuck_query(runner):
     driver = Driver(Counter, runner)
     answer = driver.queue.queries.ask(MACHINE, encode_call(Counter.block))
     driver.queue.close()
-    assert answer.result() == FAULT
+    assert is_retried(answer.result())
+
+
+async def test_a_query_that_a_snapshot_interrupts_is_retried(runner):
+    driver = Driver(Counter, runner)
+    answer = driver.queue.queries.ask(MACHINE, encode_call(Counter.block))
+    GATE.arrivals.get()
+    driver.queue.await_state(5)
+    GATE.open()
+    assert is_retried(await answer)
 
 
 async def test_commands_wait_for_a_running_query(runner):
