@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.core.placement import Placement, ReplicaReport
-from raftlog.node.placement.planner import ClusterState, Health
+from raftlog.node.placement.planner import ClusterState, NodeHealth
 from raftlog.storage import Wal
 
 
@@ -58,7 +58,7 @@ def needed_by_archive(
     estimate = min((index for index in current if index is not None), default=None)
 
     def is_needed(node: NodeId) -> bool:
-        if node not in cluster.nodes or cluster.nodes[node].health is Health.DEAD:
+        if node not in cluster.nodes or cluster.nodes[node].health is NodeHealth.DEAD:
             return False
         report = reports.get(node)
         # A silent node may be restarting, and a node with an earlier list does not describe its log yet.

@@ -34,8 +34,8 @@ from raftlog.node.placement.archive_hold import ArchiveNeeds, needed_by_archive
 from raftlog.node.placement.follower import PlacementFollower
 from raftlog.node.placement.planner import (
     ClusterState,
-    Health,
     Move,
+    NodeHealth,
     NodeState,
     Reason,
     choose_leaders,
@@ -100,7 +100,9 @@ class Placer:
             return None
         # A new member is neither up nor silent until it has had time to report.
         limit = SILENT_TIMEOUTS * self._timeout / 1e6
-        known = {node.id for node in status.nodes if node.health == Health.UP or node.silent_seconds > limit}
+        known = {
+            node.id for node in status.nodes if node.health == NodeHealth.UP or node.silent_seconds > limit
+        }
         is_current = status.list_changes == self._machines.listed.changes and known == set(
             self._raft.state.membership.ids
         )
@@ -181,7 +183,7 @@ class Placer:
         sizes: dict[GroupId, int] = {}
         led: set[GroupId] = set()
         for node in nodes.values():
-            for replica in self._reports[node.id].replicas if node.health is Health.UP else ():
+            for replica in self._reports[node.id].replicas if node.health is NodeHealth.UP else ():
                 sizes[replica.group] = max(replica.size, sizes.get(replica.group, 0))
                 if replica.has_leader:
                     led.add(replica.group)
@@ -190,9 +192,9 @@ class Placer:
     def _node_state(self, member: Member, policy: PlacementPolicy) -> NodeState:
         report, silence = self._reports.get(member.id), self._silence.get(member.id, 0)
         if silence > SILENT_TIMEOUTS * self._timeout:
-            health = Health.DEAD if silence >= policy.repair_after else Health.SILENT
+            health = NodeHealth.DEAD if silence >= policy.repair_after else NodeHealth.SILENT
         else:
-            health = Health.SILENT if report is None else Health.UP
+            health = NodeHealth.SILENT if report is None else NodeHealth.UP
         report = report or NodeReport(zone="", list_changes=0, can_receive=True)
         return NodeState(
             id=member.id,
@@ -275,7 +277,9 @@ class Placer:
         if (responsive := set(filter(cluster.is_up, cluster.nodes))) != self._responsive[0]:
             self._responsive = responsive, now
         self._archives.cluster_has_archive = any(
-            report.knows_archive and node in cluster.nodes and cluster.nodes[node].health is not Health.DEAD
+            report.knows_archive
+            and node in cluster.nodes
+            and cluster.nodes[node].health is not NodeHealth.DEAD
             for node, report in self._reports.items()
         )
         is_settled = now - self._responsive[1] >= SETTLE_TIMEOUTS * self._timeout
@@ -455,10 +459,13 @@ def _check_capacity(cluster: ClusterState, replicas: int, added: int = 0) -> Non
 
 
 def _check_drain(cluster: ClusterState) -> None:
-    usable = len(cluster.nodes.keys() - cluster.listed.policy.draining)
+    remaining = [node for node in cluster.nodes.values() if node.id not in cluster.listed.policy.draining]
+    dead = sorted(node.name for node in remaining if node.health is NodeHealth.DEAD)
+    usable, note = len(remaining) - len(dead), f" (dead: {', '.join(dead)})" if dead else ""
     for group in cluster.listed.groups:
         if group.placement is not None and group.placement.replicas > usable:
             raise MachineNotChanged(
-                f"{group.machine_name} has {group.placement.replicas} replicas, and only {usable} nodes would remain: "
-                f"add a node first, or lower the number with `raftlog placement replicas {group.machine_name} N`"
+                f"{group.machine_name} has {group.placement.replicas} replicas, and only {usable} nodes would remain"
+                f"{note}: add a node first, or lower the number with "
+                f"`raftlog placement replicas {group.machine_name} N`"
             )

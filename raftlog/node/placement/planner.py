@@ -19,7 +19,7 @@ MIN_FREE_BYTES = 256 << 20
 """The disk space that must remain on a node after it has received a replica and taken a snapshot of it."""
 
 
-class Health(StrEnum):
+class NodeHealth(StrEnum):
     UP = "up"
     SILENT = "silent"
     """The node does not respond, and may be restarting."""
@@ -44,7 +44,7 @@ class NodeState(msgspec.Struct, frozen=True, kw_only=True):
     id: NodeId
     name: str
     zone: str
-    health: Health = Health.UP
+    health: NodeHealth = NodeHealth.UP
     can_receive: bool = True
     free_bytes: int | None = None
     list_changes: int = 0
@@ -61,13 +61,13 @@ class ClusterState(msgspec.Struct, frozen=True):
     """The groups that are known to have a leader."""
 
     def is_up(self, node: NodeId) -> bool:
-        return node in self.nodes and self.nodes[node].health is Health.UP
+        return node in self.nodes and self.nodes[node].health is NodeHealth.UP
 
     def is_available(self, group: GroupId, placement: Placement) -> bool:
         """Return whether a group has a leader, or a majority of its nodes responds."""
         return group in self.led or 2 * sum(map(self.is_up, placement.nodes)) > len(placement.nodes)
 
-    def holders_with(self, *healths: Health) -> list[NodeState]:
+    def holders_with(self, *healths: NodeHealth) -> list[NodeState]:
         """Return the members with such a health that should store a replica."""
         wanted = {node for placement in self.listed.placements.values() for node in placement.wanted}
         return [node for node in self.nodes.values() if node.health in healths and node.id in wanted]
@@ -75,7 +75,7 @@ class ClusterState(msgspec.Struct, frozen=True):
     @property
     def has_mass_outage(self) -> bool:
         """Whether a third of the nodes, and at least two, are down. Repairs could then overload the other nodes."""
-        down = len(self.holders_with(Health.SILENT, Health.DEAD))
+        down = len(self.holders_with(NodeHealth.SILENT, NodeHealth.DEAD))
         return down >= 2 and 2 * down >= sum(map(self.is_up, self.nodes))
 
 
@@ -93,7 +93,7 @@ def plan_moves(cluster: ClusterState) -> list[Move]:
     layout = _Layout(cluster)
     phases = [layout.cancellations(), layout.repairs(), layout.drains()]
     # A silent node may be restarting, and an optional move might have to be undone when the node returns.
-    if not (cluster.holders_with(Health.SILENT) or cluster.has_mass_outage):
+    if not (cluster.holders_with(NodeHealth.SILENT) or cluster.has_mass_outage):
         phases += [layout.surplus(), layout.zone_moves(), layout.balancing_moves()]
     moves = []
     for phase in phases:
@@ -251,7 +251,7 @@ class _Layout:
 
     def repairs(self) -> Iterator[Move]:
         """Replace the replicas of former members and dead nodes, and add missing replicas."""
-        dead = {node.id for node in self._nodes.values() if node.health is Health.DEAD}
+        dead = {node.id for node in self._nodes.values() if node.health is NodeHealth.DEAD}
         if self.cluster.has_mass_outage:
             dead.clear()
         for group in self._movable:
@@ -372,7 +372,7 @@ class _Layout:
         state = self._nodes.get(node)
         return (
             state is not None
-            and state.health is not Health.DEAD
+            and state.health is not NodeHealth.DEAD
             and state.can_receive
             and node not in self._draining
         )
@@ -391,7 +391,7 @@ class _Layout:
 
 def _choose_leaders(layout: _Layout, balanced: Sequence[str]) -> dict[GroupId, NodeId]:
     """Return every group's preferred leader, evenly spread for the state machines in `balanced`."""
-    alive = {node.id for node in layout.cluster.nodes.values() if node.health is not Health.DEAD}
+    alive = {node.id for node in layout.cluster.nodes.values() if node.health is not NodeHealth.DEAD}
     candidates = {group: sorted(wanted & alive or wanted) for group, wanted in layout.wanted.items()}
     leaders = {
         group: placement.leader

@@ -8,7 +8,7 @@ import msgspec
 
 from raftlog.core.ids import GroupId, Micros, NodeId
 from raftlog.core.placement import NodeReport
-from raftlog.node.placement.planner import ClusterState, Health, Move
+from raftlog.node.placement.planner import ClusterState, Move, NodeHealth
 from raftlog.util.text import natural_key
 from raftlog.util.units import format_size
 
@@ -25,7 +25,7 @@ class PlacedNode(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     zone: str
     health: str
-    """A `Health` value."""
+    """A `NodeHealth` value."""
     silent_seconds: float
     draining: bool
     replicas: int
@@ -162,10 +162,10 @@ def placement_status(
                 name=node.name,
                 zone=node.zone,
                 health=node.health.value,
-                silent_seconds=0.0 if node.health is Health.UP else silence.get(node.id, 0) / 1e6,
+                silent_seconds=0.0 if node.health is NodeHealth.UP else silence.get(node.id, 0) / 1e6,
                 draining=node.id in listed.policy.draining,
                 replicas=replicas[node.id],
-                leaders=leaders[node.id] if node.health is Health.UP else 0,
+                leaders=leaders[node.id] if node.health is NodeHealth.UP else 0,
                 size=sum(sizes.get(node.id, {}).values()),
                 free_bytes=node.free_bytes,
             )
@@ -192,7 +192,9 @@ def _warnings(cluster: ClusterState, plan: Sequence[Move], silence: Mapping[Node
     if policy.paused:
         yield "placement is paused, so no move or repair starts: continue with `raftlog placement resume`"
     if mass_outage := cluster.has_mass_outage:
-        names = ", ".join(sorted(node.name for node in cluster.holders_with(Health.SILENT, Health.DEAD)))
+        names = ", ".join(
+            sorted(node.name for node in cluster.holders_with(NodeHealth.SILENT, NodeHealth.DEAD))
+        )
         yield (
             f"repairs are suspended, because a third of the nodes or more do not respond ({names}): bring them back, "
             "or remove the lost nodes with `raftlog member remove`"
@@ -207,7 +209,7 @@ def _warnings(cluster: ClusterState, plan: Sequence[Move], silence: Mapping[Node
     if exposed := [name_of(group) for group in _in_one_zone(cluster, plan)]:
         yield f"the loss of one zone would stop {_abbreviated(exposed)}: spread the nodes over three zones or more"
     awaited = {node for placement in placements.values() if placement.is_moving for node in placement.wanted}
-    if silent := [node.name for node in cluster.holders_with(Health.SILENT) if node.id in awaited]:
+    if silent := [node.name for node in cluster.holders_with(NodeHealth.SILENT) if node.id in awaited]:
         yield f"moves may have to wait until these nodes return or count as dead: {_abbreviated(sorted(silent))}"
     planned = {(move.group, move.source) for move in plan}
     remaining = Counter(
@@ -219,12 +221,12 @@ def _warnings(cluster: ClusterState, plan: Sequence[Move], silence: Mapping[Node
     for node in cluster.nodes.values():
         if not remaining[node.id]:
             continue
-        if node.id in policy.draining or (node.health is Health.DEAD and not mass_outage):
+        if node.id in policy.draining or (node.health is NodeHealth.DEAD and not mass_outage):
             yield (
                 f"{remaining[node.id]} of the replicas on {node.name} cannot move: each needs a majority of its "
                 "group, and another responsive node with free disk space"
             )
-        elif node.health is Health.SILENT and not (mass_outage or policy.paused):
+        elif node.health is NodeHealth.SILENT and not (mass_outage or policy.paused):
             seconds = max(policy.repair_after - silence.get(node.id, 0), 0) / 1e6
             yield f"unless {node.name} returns, the repair of its replicas begins in {seconds:,.0f} s"
 
@@ -232,7 +234,7 @@ def _warnings(cluster: ClusterState, plan: Sequence[Move], silence: Mapping[Node
 def _in_one_zone(cluster: ClusterState, plan: Sequence[Move]) -> Iterator[GroupId]:
     """Yield the groups of three or more replicas that depend on one of several zones, once the plan has run."""
     zones: dict[NodeId | None, str] = {
-        node.id: node.zone for node in cluster.nodes.values() if node.health is Health.UP
+        node.id: node.zone for node in cluster.nodes.values() if node.health is NodeHealth.UP
     }
     if len(set(zones.values())) < 2:
         return

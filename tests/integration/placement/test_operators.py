@@ -179,3 +179,13 @@ async def test_an_idle_cluster_is_polled_rarely_and_a_failure_still_shows_soon(w
     await wait_until_balanced(world)
     await follower_of(world).crash()
     await until(lambda: placer.status.short, 5)
+
+
+@cluster_test(nodes=4)
+async def test_a_drain_does_not_count_on_a_dead_node(world):
+    await add_placed(world, "t", Tally)
+    await change_placement(world, repair_after=4_000_000)
+    dead = follower_of(world)
+    await crash(world, dead)
+    with pytest.raises(MachineNotChanged, match=rf"only 2 nodes would remain \(dead: {dead.name}\)"):
+        await change_placement(world, drain=(leader_of(world).id,))

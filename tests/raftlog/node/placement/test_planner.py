@@ -13,8 +13,8 @@ from raftlog.core.placement import Placement, PlacementPolicy
 from raftlog.node.placement.planner import (
     MIN_FREE_BYTES,
     ClusterState,
-    Health,
     Move,
+    NodeHealth,
     NodeState,
     Reason,
     choose_leaders,
@@ -108,7 +108,7 @@ def test_growing_losing_a_node_and_shrinking_copy_little_more_than_necessary(see
     model = Model(3, seed=seed)
     model.grow(6)
     assert 18 <= model.converge() <= 20
-    model.update(1 + seed % 5, health=Health.DEAD)
+    model.update(1 + seed % 5, health=NodeHealth.DEAD)
     assert 6 <= model.converge() <= 8
     model.drain(6)
     necessary = model.counts[6]
@@ -139,13 +139,13 @@ def test_any_cluster_ends_up_spread_over_zones_and_even_within_each(seed):
 def test_nothing_moves_while_a_node_may_be_restarting():
     model = Model(4)
     model.grow(5)
-    model.update(1, health=Health.SILENT)
+    model.update(1, health=NodeHealth.SILENT)
     assert not plan_moves(model.state)
 
 
 def test_repairs_stop_when_a_third_of_the_nodes_is_down_unless_they_are_removed():
     model = Model(6)
-    model.update(1, 2, health=Health.DEAD)
+    model.update(1, 2, health=NodeHealth.DEAD)
     assert not plan_moves(model.state)
     del model.nodes[1]
     assert {move.source for move in plan_moves(model.state) if move.reason is Reason.REPAIR} == {1, 2}
@@ -173,6 +173,6 @@ def test_a_move_to_a_node_that_dies_is_undone():
     model = Model(3)
     model.grow(4)
     [(group, placement)] = model.start().items()
-    model.update(4, health=Health.DEAD)
+    model.update(4, health=NodeHealth.DEAD)
     assert plan_moves(model.state) == [Move(group, 4, *placement.outgoing, Reason.CANCEL)]
     assert model.converge() == 0
