@@ -13,11 +13,10 @@ from jepsen_like.check import EventType, History, Verdict
 from jepsen_like.check.history import pair_events
 from jepsen_like.workloads.workload import CheckerVerdict, Request
 from raftlog.core.entry import Entry, EntryKind, decode_commands
-from raftlog.core.group_list import NO_GROUPS
-from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
+from raftlog.core.ids import META_GROUP, GroupId, Index
 from raftlog.storage.local_disk import LocalDisk
-from raftlog.storage.segments.records import EntryRecord, GroupListRecord
-from raftlog.storage.wal.inspection import BatchRow, ListRow, SegmentRow, dump
+from raftlog.storage.segments.records import EntryRecord
+from raftlog.storage.wal.inspection import BatchRow, DumpPosition, dump
 
 USER_MACHINE = 1
 MAX_MESSAGES = 20
@@ -31,22 +30,16 @@ async def read_log(directory: Path, group: GroupId = META_GROUP) -> Mapping[Inde
 async def read_logs(directory: Path) -> Mapping[GroupId, Mapping[Index, Entry]]:
     """Read the logs of all replicas of a stopped node, like `read_log`."""
     logs: dict[GroupId, dict[Index, Entry]] = {}
-    listed, node, list_changes = NO_GROUPS, NodeId(0), 0
+    position = DumpPosition()
     disk = LocalDisk(directory)
     try:
         async for row in dump(disk):
-            if isinstance(row, ListRow):
-                listed = row.listed
-            elif isinstance(row, SegmentRow):
-                node = row.header.node
+            position.advance(row)
             for record in row.records if isinstance(row, BatchRow) else ():
-                if isinstance(record, GroupListRecord):
-                    list_changes = record.changes
-                elif isinstance(record, EntryRecord):
-                    # A deleted replica may have left uncommitted entries, which no leader will overwrite.
-                    since = listed.stored_since(record.entry.group, node)
-                    if since is not None and since <= list_changes:
-                        _append(logs.setdefault(record.entry.group, {}), record.entry)
+                position.advance(record)
+                # A deleted replica may have left uncommitted entries, which no leader will overwrite.
+                if isinstance(record, EntryRecord) and not position.is_obsolete(record.entry.group):
+                    _append(logs.setdefault(record.entry.group, {}), record.entry)
     finally:
         await disk.close()
     return logs
