@@ -86,7 +86,7 @@ class _PipelineRoute:
         self._running: tuple[OrderedEngine, asyncio.Task[None]] | None = None
         self._targets: dict[tuple[str, Call | None], bytes] = {}
         """The first command for each (state machine name, method) pair that the pipeline has addressed."""
-        self._sharded: tuple[Target, GroupId] | None = None
+        self._sharded: tuple[Target, GroupId | None] | None = None
         """The pipeline's state machine and shard, if the commands are routed by key."""
         self._stop_reason = ""
         """Why a command was not for the pipeline's shard. Later commands must not run without that command."""
@@ -146,6 +146,8 @@ class _PipelineRoute:
         for (name, method), body in calls:
             try:
                 target = self._router().target_of(name, method.owner if method else "")
+                if target.shards and self._sharded is None:
+                    self._sharded = target, None  # a first command without a shard stops the pipeline too
                 if (group := target.group_for(method, body)) is None:
                     return target.no_key_reason
             except (NoSuchMachine, NotShardable) as error:

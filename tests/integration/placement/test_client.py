@@ -140,6 +140,11 @@ async def test_a_pipeline_stops_at_a_command_for_another_shard(world):
                 outcomes = await pipeline.call_many(Carts.add, [(own,), (own,), (IN_SHARD[0],), (own,)])
             assert outcomes[:2] == [Ok(1), Ok(2)]
             assert all(isinstance(outcome, CallFailed) for outcome in outcomes[2:])
+        async with client.pipeline() as pipeline:
+            with pytest.raises(CallFailed, match="no shard key"):
+                await pipeline.call(Carts.clear)
+            with pytest.raises(CallFailed, match="has stopped"):
+                await pipeline.call(Carts.add, IN_SHARD[0])
         assert await client.call_all_shards(Carts.total) == [0, 2, 2]
 
 
