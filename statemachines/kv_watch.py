@@ -105,6 +105,12 @@ class Watch:
         changes = self._changes if self._has_position else None
         return changes.position if changes is not None and self._initial.passed(changes.position) else None
 
+    @property
+    def unavailable_shards(self) -> tuple[int, ...]:
+        """The shards whose changes are delayed by an outage, like `Subscription.unavailable_shards`."""
+        changes = self._in_batches or self._changes
+        return () if changes is None else changes.unavailable_shards
+
     def __aiter__(self) -> Self:
         return self
 
@@ -228,12 +234,14 @@ def _subscribe(client: Client, prefix: str, start: Position | Now) -> Subscripti
 async def _replay(
     changes: Subscription[Changed | BulkDeleted], items: dict[str, Item], end: Position
 ) -> bool:
-    """Apply changes to `items` until `end` is passed. Return False after a bulk deletion of unknown keys."""
+    """Apply changes to `items` until `end` is passed. Return False if the keys must be read again."""
     while not changes.position.has_reached(end):
+        if changes.unavailable_shards:
+            return False  # a scan reports the outage, whereas a subscription has no deadline
         for event in store_wide((await changes.batch()).events, end):
             if isinstance(event, BulkDeleted):
                 if not event.whole:
-                    return False
+                    return False  # the event does not say which keys were deleted
                 for key in [key for key in items if key.startswith(event.prefix)]:
                     del items[key]
             elif event.value is None:

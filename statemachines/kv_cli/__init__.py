@@ -8,8 +8,9 @@ prints errors as one sentence, and maps them to exit codes.
 - `transfer_commands`, `transfer`, `export_file`: `kv export` and `kv import`, their work, and their file formats.
 """
 
+import asyncio
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
 from typing import BinaryIO
 
@@ -40,6 +41,7 @@ from statemachines.cli_arguments import (
 from statemachines.kv import (
     MAX_OPERATIONS,
     MAX_TTL,
+    Changed,
     Condition,
     Deleted,
     Entry,
@@ -412,9 +414,9 @@ def watch(raftlog: Invocation, prefix: str, start: Position | Now | None) -> Non
     """
     watches: list[Watch] = []
 
-    def watch(client: Client) -> Watch:
+    def watch(client: Client) -> AsyncIterator[Changed]:
         watches.append(Watch(client, prefix, start=start))
-        return watches[0]
+        return _warn_of_outages(watches[0])
 
     with raftlog.connect(KeyValue) as client:
         for change in client.follow(watch):
@@ -438,6 +440,28 @@ def count(raftlog: Invocation, prefix: str, level: Level) -> None:
 
 kv.add_command(export)
 kv.add_command(import_)
+
+
+async def _warn_of_outages(watch: Watch) -> AsyncIterator[Changed]:
+    """Yield a watch's changes, and say on standard error when shards become unavailable or recover."""
+    timer: asyncio.TimerHandle
+
+    def check(reported: tuple[int, ...]) -> None:
+        nonlocal timer
+        if (shards := watch.unavailable_shards) != reported:
+            warning = (
+                f"warning: the changes of these unavailable shards are delayed: {', '.join(map(str, shards))}"
+            )
+            click.echo(warning if shards else "all shards are available again", err=True)
+        timer = loop.call_later(1, check, shards)
+
+    loop = asyncio.get_running_loop()
+    timer = loop.call_later(1, check, ())
+    try:
+        async for change in watch:
+            yield change
+    finally:
+        timer.cancel()
 
 
 @contextmanager

@@ -40,6 +40,7 @@ BATCH_KEYS = 1000
 _BATCH_BYTES = 256 << 10
 _COMMAND_BYTES = 1 << 20
 _EXPORT_ATTEMPTS = 3
+_REPLACED = "the store was restored or replaced during the export: export again"
 
 
 class ExportFailed(Portable, Exception):
@@ -92,6 +93,10 @@ class StoreExport:
             self.unknown_ttls += part.unknown_ttls
         positions = [part.position for part in self._parts]
         self.position = positions[0] if shards[0] is client else Position.of_shards(positions)
+        if self.position.shards:  # the later shards' names may have passed to a new store
+            _, now = await client.call_with_position(KeyValue.store_version, self._prefix)
+            if now.history != self.position.history:
+                raise ExportFailed(_REPLACED)
 
     def records(self) -> Iterator[Record]:
         """Yield the keys in order."""
@@ -187,9 +192,7 @@ class Export:
                         KeyValue.list_keys, self._prefix, after=after, limit=BATCH_KEYS
                     )
                     if self.position.history != history:
-                        raise ExportFailed(
-                            "the store was restored or replaced during the export: export again"
-                        )
+                        raise ExportFailed(_REPLACED)
                     self._pages.append(page.entries)
                     self._apply_pending()
                     after = page.after

@@ -7,15 +7,17 @@ from random import Random
 
 import pytest
 
-from raftlog import CallFailed, Context, decode_result, encode_call, shard_of_key
+from raftlog import CallFailed, Context, Position, decode_result, encode_call, shard_of_key
+from raftlog.client.methods import Calls
 from raftlog.machine.sharding import merge_results
 from statemachines import kv, kv_watch
 from statemachines.kv import DeletePrefix, IfVersion, KeyValue, Put, Scan
-from statemachines.kv_cli.transfer import StoreExport
+from statemachines.kv_cli import _warn_of_outages
+from statemachines.kv_cli.transfer import ExportFailed, StoreExport
 from statemachines.kv_copy import LiveCopy
-from statemachines.kv_watch import Watch
-from tests.support.cluster import client_of, cluster_test
-from tests.support.placement import add_placed
+from statemachines.kv_watch import Watch, load_prefix
+from tests.support.cluster import SMALL, client_of, cluster_test, leader_of
+from tests.support.placement import add_placed, change_placement, group_leader, hosts_of, wait_until_balanced
 from tests.support.polling import until
 
 KEYS = [f"k/{number:02}" for number in range(20)]
@@ -118,3 +120,123 @@ async def test_a_live_copy_keeps_the_other_shards_keys_after_a_bulk_deletion(wor
         await until(lambda: len(copy) < 20, interval=0.1)
         assert sorted(copy) == [key for key in KEYS if shard_of_key(key, 3)]
         assert copy.staleness < 3
+
+
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.medium)])
+@cluster_test(nodes=4, retention=SMALL)
+async def test_watches_have_each_change_once_under_moves_and_crashes(world, monkeypatch, seed):
+    monkeypatch.setattr(kv_watch, "PAGE_KEYS", 2)
+    groups = await add_placed(world, "kv", KeyValue, shards=3)
+    random, values, stop = Random(seed), dict.fromkeys(KEYS[:6], 1), asyncio.Event()
+
+    async def write(key):
+        while not stop.is_set():
+            values[key] = await client.call(KeyValue.increment, key)
+            await asyncio.sleep(random.uniform(0, 2))
+
+    async def follow(seen, in_batches, resume_chance):
+        start = None
+        while True:
+            watch = Watch(client, start=start)
+            async for item in watch.batches() if in_batches else watch:
+                for change in item if in_batches else [item]:
+                    assert change.key not in seen or int(change.value) == seen[change.key] + 1
+                    seen[change.key] = int(change.value)
+                await asyncio.sleep(random.choice((0, 0, 0.2)))  # lets frames pile up
+                if watch.position and random.random() < resume_chance:
+                    break
+            start = Position.parse(str(watch.position))
+            await watch.close()
+
+    async with client_of(world, "c", deadline=60) as client, asyncio.TaskGroup() as tasks:
+        await client.call_many(KeyValue.increment, [*zip(values)])
+        writers = [tasks.create_task(write(key)) for key in values]
+        seen = {mode: {} for mode in product((False, True), (0, 0.1))}
+        watchers = [tasks.create_task(follow(seen[mode], *mode)) for mode in seen]
+        drained = ()
+        for group in groups[:2]:
+            source = random.choice(hosts_of(world, group))
+            await change_placement(world, drain=(source.id,), undrain=drained)
+            drained = (source.id,)
+            await asyncio.sleep(random.uniform(0, 1.5))
+            await (victim := random.choice(world.hosts)).crash()
+            await asyncio.sleep(random.uniform(0, 5))
+            await victim.start()
+            await wait_until_balanced(world)
+            await until(lambda node=source.node: node.groups() == (0,), interval=0.1)
+        stop.set()
+        await asyncio.gather(*writers)
+        await until(lambda: all(each == values for each in seen.values()), interval=0.1)
+        for watcher in watchers:
+            watcher.cancel()
+
+
+@cluster_test()
+async def test_watches_report_a_shard_that_is_down(world, capsys):
+    groups = await add_placed(world, "kv", KeyValue, shards=3, replicas=1)
+    key, victim = next(key for key in KEYS if shard_of_key(key, 3) == 1), group_leader(world, groups[1])
+    async with client_of(world, "c") as client:
+        single, batched = Watch(client), Watch(client)
+        changes, batches = _warn_of_outages(single), batched.batches()
+        await anext(batches)
+        first = asyncio.gather(anext(changes), anext(batches))
+        assert single.unavailable_shards == ()
+        await asyncio.sleep(1)
+        await victim.crash()
+        await asyncio.sleep(15)
+        assert single.unavailable_shards == batched.unavailable_shards == (1,)
+        await victim.start()
+        await until(lambda: not (single.unavailable_shards or batched.unavailable_shards), interval=0.1)
+        change = kv.Changed(key, b"", await client.call(KeyValue.put, key, b""))
+        assert await first == [change, (change,)]
+        await asyncio.sleep(2)
+        await asyncio.gather(changes.aclose(), batches.aclose())
+    assert capsys.readouterr().err.splitlines() == [
+        "warning: the changes of these unavailable shards are delayed: 1",
+        "all shards are available again",
+    ]
+
+
+def after_first_page(monkeypatch, action):
+    """Await `action` once, between the first page of a scan and the next request."""
+    read = Calls.call_with_position
+
+    async def read_and_act(*args, **kwargs):
+        monkeypatch.setattr(Calls, "call_with_position", read)
+        page = await read(*args, **kwargs)
+        await action()
+        return page
+
+    monkeypatch.setattr(Calls, "call_with_position", read_and_act)
+
+
+@cluster_test()
+async def test_a_load_fails_if_a_shard_dies_after_the_last_page(world, monkeypatch):
+    monkeypatch.setattr(kv_watch, "PAGE_KEYS", 10)
+    groups, replay = await add_placed(world, "kv", KeyValue, shards=3, replicas=1), kv_watch._replay
+
+    async def crash_and_replay(*args):
+        await group_leader(world, groups[0]).crash()
+        return await replay(*args)
+
+    async with client_of(world, "c") as client:
+        await client.call_many(KeyValue.increment, [*zip(KEYS)])
+        after_first_page(monkeypatch, lambda: client.call_many(KeyValue.increment, [*zip(KEYS)]))
+        monkeypatch.setattr(kv_watch, "_replay", crash_and_replay)
+        with pytest.raises(CallFailed):
+            async with asyncio.timeout(60):
+                await load_prefix(client, "")
+
+
+@cluster_test()
+async def test_an_export_fails_if_the_store_is_replaced_between_two_shards(world, monkeypatch):
+    async def replace_store():
+        await leader_of(world).node.machines.remove("kv")
+        await add_placed(world, "kv", KeyValue, shards=3)
+
+    await add_placed(world, "kv", KeyValue, shards=2)
+    async with client_of(world, "c") as client:
+        await client.call_many(KeyValue.increment, [*zip(KEYS)])
+        after_first_page(monkeypatch, replace_store)
+        with pytest.raises(ExportFailed, match="replaced"):
+            await StoreExport("", io.BytesIO()).read(client, lambda keys: None)
