@@ -414,16 +414,17 @@ class Calls:
     ) -> list[Result]:
         """Send one batch to each shard, and return the results in the order of `bodies`."""
         results, batches, routes = [MISROUTED] * len(bodies), dict[Engine, list[int]](), self._routes()
+        merged: list[int] = []
         for position, body in enumerate(bodies):
             found = routes.engine(self._name, method, body) or await self._find_engines(
                 method, body, expires_at
             )
             if isinstance(found, Engine):
                 batches.setdefault(found, []).append(position)
+            elif isinstance(found, Result):
+                results[position] = found
             else:
-                results[position] = (
-                    found if isinstance(found, Result) else await self._run(body, level, method, expires_at)
-                )
+                merged.append(position)
         pending = {
             engine: engine.queue_bulk(
                 [bodies[at] for at in positions], level, expires_at, self._machine, method
@@ -431,6 +432,8 @@ class Calls:
             for engine, positions in batches.items()
         }
         try:
+            for position in merged:  # only now, because a shard that is down uses up the deadline
+                results[position] = await self._run(bodies[position], level, method, expires_at)
             for engine, positions in batches.items():
                 for position, result in zip(positions, await pending[engine].answer, strict=True):
                     results[position] = result

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog import CallFailed, CallUnknown, Compacted, HistoryChanged, Position
+from raftlog import CallFailed, CallUnknown, Compacted, HistoryChanged, Ok, Position
 from raftlog.core.membership import Membership
 from raftlog.machine.calls import call_error
 from raftlog.node.calls.error_replies import ErrorReplies
@@ -85,6 +85,16 @@ async def test_errors_name_the_dead_node_and_admit_a_partly_applied_command(worl
         ) as partly:
             await client.call_all_shards(Carts.clear)
         assert "has not happened" not in str(partly.value)
+
+
+@cluster_test()
+async def test_a_merged_query_does_not_fail_its_batch_in_the_healthy_shards(world):
+    await add_placed(world, "store", KeyValue, shards=3, replicas=1)
+    await group_leader(world, 1).stop()
+    async with client_of(world, "c") as client:
+        healthy, merged = await client.call_many(KeyValue.count, [(f"{{{IN_SHARD[1]}}}",), ("",)])
+        assert healthy == Ok(0)
+        assert isinstance(merged, CallFailed)
 
 
 @pytest.mark.parametrize("group, scope", [(0, "the cluster"), (1, "this state machine's group")])
