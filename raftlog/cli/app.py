@@ -18,6 +18,7 @@ from raftlog.cli.invocation import DEFAULT_ADDRESS, NODES_VARIABLE, Invocation
 from raftlog.cli.output import print_json
 from raftlog.cli.plugins import ENTRY_POINT_GROUP as ENTRY_POINT_GROUP
 from raftlog.cli.plugins import plugin_command, plugins
+from raftlog.cli.termination import clean_up_on_sigterm
 from raftlog.machine.errors import MachineError
 from raftlog.util.text import printable
 
@@ -109,6 +110,8 @@ def app(ctx: click.Context, debug: bool) -> None:
     """Run and manage a replicated, durable log and the state machines that read it."""
     invocation = ctx.ensure_object(Invocation)
     invocation.debug = invocation.debug or debug
+    if ctx.invoked_subcommand in ("backup", "restore", "salvage"):
+        ctx.with_resource(clean_up_on_sigterm())
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

@@ -1,0 +1,34 @@
+"""SIGTERM during a command that writes a file."""
+
+import signal
+import subprocess
+import sys
+
+import pytest
+
+PROGRAM = """
+import asyncio, signal, sys
+from raftlog.admin.backup.format import Header
+from raftlog.admin.backup.writer import BackupWriter
+from raftlog.cli import main
+from raftlog.cli.commands import backup
+
+async def back_up(operator, addresses, file, **options):
+    with BackupWriter(file, Header(cluster=1, taken_at=1, release="1", groups=(0,))):
+        asyncio.get_running_loop().call_soon(signal.raise_signal, signal.SIGTERM)
+        await asyncio.Event().wait()
+
+backup.back_up = back_up
+signal.signal(signal.SIGINT, getattr(signal, sys.argv[1]))
+main(["backup", "--to", sys.argv[2]])
+"""
+
+
+@pytest.mark.medium
+@pytest.mark.real
+@pytest.mark.parametrize("on_sigint", ["default_int_handler", "SIG_IGN"])
+def test_a_terminated_backup_leaves_no_file(tmp_path, on_sigint):
+    command = [sys.executable, "-c", PROGRAM, on_sigint, tmp_path / "b"]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr) == (-signal.SIGTERM, "")
+    assert not list(tmp_path.iterdir())
