@@ -430,6 +430,8 @@ class Archive:
             is_own = moment.command is not None and moment.command.machine in ("", history.name)
             time = None if is_own or not (clamp and spans) else self.history.as_time(moment).time
             if time is not None and not spans[0].start <= time <= spans[-1].end:
+                if time > spans[-1].end:
+                    history.warn_if_behind(spans[-1].end)
                 return Position(spans[0].first + 1 if time < spans[0].start else spans[-1].last + 1)
             return history.locate(moment)
 

@@ -13,6 +13,7 @@ from raftlog.archive.files.catalog import GroupCatalog
 from raftlog.archive.files.format import (
     FOREVER,
     MARKS,
+    PLACED_FORMAT,
     Batch,
     Gap,
     GroupMark,
@@ -30,6 +31,8 @@ from raftlog.machine.event import Position
 from raftlog.machine.naming import default_name
 
 _SHOWN_SPANS = 3
+_MAX_SKEW: Micros = 10_000_000
+"""How far a group's archived log may trail the other groups without a warning."""
 
 
 class History:
@@ -321,7 +324,21 @@ class MachineHistory:
             self.archive.warn_once(
                 f"{self.name} is left out of the archive: its latest moment is {time_text(spans[-1].end)}"
             )
+        else:
+            self.warn_if_behind(spans[-1].end)
         return Position(spans[-1].last + 1)
+
+    def warn_if_behind(self, end: Micros) -> None:
+        """Warn if the group's history ends well before the archive does, as when only this group's nodes were down."""
+        mark, own = self.archive.mark, self.catalog.mark
+        if mark.identity is None or mark.identity.format != PLACED_FORMAT or own.ended or own.left_out:
+            return
+        newest = max((group.complete_until for group in mark.groups.values()), default=0)
+        if newest - end > _MAX_SKEW:
+            self.archive.warn_once(
+                f"{self.name} is archived only up to {time_text(end)}, although the archive reaches "
+                f"{time_text(newest)}: any later writes to {self.name} are missing"
+            )
 
     def time_at(self, position: Position) -> Micros:
         """Return the log time of the state at a position, without a replay."""

@@ -230,3 +230,23 @@ async def test_retention_and_leaving_out_apply_to_all_shards(world, tmp_path):
     assert [group for group in sorted(mark.groups) if mark.groups[group].left_out] == groups
     with pytest.raises(ArchiveError, match=r"to leave out; it has: tally, carts$"):
         await run_once(world, tmp_path, leave_out=frozenset({"carts.0"}))
+
+
+@cluster_test()
+async def test_a_shard_whose_archived_log_ends_early_is_named(world, tmp_path):
+    groups = await add_placed(world, "carts", Carts, shards=SHARDS, replicas=1)
+    await put_all(world, groups, b"old")
+    archiver = Archiver(world, tmp_path / "a").start()
+    await asyncio.sleep(5)
+    await group_leader(world, groups[1]).crash()
+    await asyncio.sleep(25)
+    await archiver.kill()
+    for read in (
+        lambda archive: list(archive.commands(machine="carts")),
+        lambda archive: list(archive.commands(until=now(world), machine="carts")),
+        lambda archive: archive.write_backup(tmp_path / "b"),
+    ):
+        notes = []
+        read(Archive(tmp_path / "a", on_note=notes.append))
+        [note] = notes
+        assert note.startswith("carts.1 is archived only up to ")
