@@ -342,6 +342,8 @@ class Operator:
             reason = await end_reason(error, call)
             if connection_lost(error) and (channel := self._channels.pop(address, None)) is not None:
                 await channel.close()  # the next connection may need newer certificates
+            if isinstance(error, asyncio.CancelledError):  # a concurrent request has closed the channel
+                raise Unreachable(address, "the connection was lost") from None
             if isinstance(error, grpc.aio.AioRpcError) and error.code() in _NO_ANSWER_CODES:
                 raise Unreachable(address, reason) from None
             if isinstance(error, grpc.aio.AioRpcError) and error.code() is grpc.StatusCode.NOT_FOUND:

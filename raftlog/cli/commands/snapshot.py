@@ -59,9 +59,7 @@ def command(invocation: Invocation, stall_timeout: float, machine: str | None) -
     taken = [answer for answer in answers if isinstance(answer, dict)]
     errors = [answer for answer in answers if isinstance(answer, Exception)]
     if not answers:
-        errors.append(
-            NoSnapshot(f"none of these nodes stores {machine}: `raftlog placement` shows its nodes")
-        )
+        errors.append(NoSnapshot(f"none of these nodes stores {machine}: `raftlog status` shows its nodes"))
     failed = None
     if errors:
         silent = not taken and all(isinstance(error, Unreachable) for error in errors)

@@ -58,7 +58,7 @@ _IF_UNREACHABLE = (
     ". If it was started, its log says why it ended: a changed class may have been rejected (`raftlog docs "
     "class-upgrades`)"
 )
-_GRPC_TIMEOUTS = ("timed out", "Deadline Exceeded")
+_GRPC_TIMEOUTS = ("timed out", "Deadline Exceeded", "handshaker shutdown")
 _NODE_COLUMNS = ("node", "id", "role", "leads", "lag", "level", "pid", "address")
 """The columns of the node table in a cluster with several state machines."""
 _MACHINE_COLUMNS = ("machine", "group", "class", "leader", "preferred", "term", "committed")

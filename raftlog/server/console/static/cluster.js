@@ -59,7 +59,7 @@ function showMembers(state) {
     const groups = node.groups;
     const leads = groups?.filter((group) => group.role === "leader").length;
     const [role, ...indexes] = groups
-      ? [node.voter ? `leads ${leads} of ${groups.length}` : node.role, sum(groups, "lag"), sum(groups, "applied"), sum(groups, "snapshot")]
+      ? [node.voter || leads ? `leads ${leads} of ${groups.length}` : node.role, sum(groups, "lag"), sum(groups, "applied"), sum(groups, "snapshot")]
       : [node.role, node.lag, node.applied, node.snapshot];
     const made = row(`node-${node.id ?? node.address}`, MEMBER_CELLS, [
       node.node ?? node.address, role, ...indexes.map(count),

@@ -43,6 +43,7 @@ def test_problems_of_nodes_stand_below_the_table() -> None:
     [
         (3, [3], "Connection refused", "Connection refused. If it was started", "No more nodes may fail"),
         (5, [5], "connection attempt timed out before receiving SETTINGS frame", "timed out.", "1 more node"),
+        (3, [3], "tcp handshaker shutdown", "timed out.", "No more nodes may fail"),
         (3, [2, 3], "Deadline Exceeded", "timed out.", "Start those nodes again"),
     ],
 )
