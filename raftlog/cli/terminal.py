@@ -58,10 +58,11 @@ def read_reporter(bar: Progress, description: str, file: Path) -> Callable[[int]
     return lambda offset: bar.update(task, completed=offset)
 
 
-def print_note(text: str) -> None:
-    """Print a dimmed note to standard error, ignoring write errors."""
+def print_note(text: str, above: Progress | None = None) -> None:
+    """Print a dimmed note to standard error, ignoring write errors. `above` is the running progress display."""
+    console = _error_console() if above is None else above.console
     with suppress(OSError):
-        _error_console().print(printable(text), style="dim", soft_wrap=True)
+        console.print(printable(text), style="dim", soft_wrap=True)
 
 
 def spinner(text: str) -> AbstractContextManager[object]:

@@ -109,6 +109,7 @@ async def back_up(
     clock: Clock,
     options: BackupOptions,
     on_progress: Callable[[BackupProgress], None] = lambda step: None,
+    on_note: Callable[[str], None] = lambda text: None,
     failpoints: Failpoints = INERT,
 ) -> Backup:
     """Write the state of every group of the cluster at `addresses` to `file`.
@@ -117,7 +118,8 @@ async def back_up(
     memory at a time.
 
     Group 0 comes first, and the list in its snapshot determines which groups follow. If one of those groups is
-    removed before it is copied, the backup starts over.
+    removed before it is copied, the backup starts over. `on_note` receives the reason when the backup begins to
+    wait for a placed group.
 
     Raises:
         CannotBackUp: no node can provide some group's state.
@@ -127,7 +129,7 @@ async def back_up(
     await cluster.refresh()
     header = Header(cluster=cluster.id, taken_at=clock.wall(), release=__version__, groups=(META_GROUP,))
     with BackupWriter(file, header, replace=options.replace, failpoints=failpoints) as writer:
-        copy = partial(_GroupCopy, operator, cluster, writer, options, on_progress)
+        copy = partial(_GroupCopy, operator, cluster, writer, options, on_progress, on_note)
         for attempt in range(_MAX_ATTEMPTS):
             try:
                 first = await copy(META_GROUP).run(renew=attempt > 0)
@@ -189,6 +191,8 @@ class _Cluster:
         self.listed = NO_GROUPS
         """The list of groups in the snapshot of group 0 that is being backed up."""
         self.listed_at: Index = 0
+        self.failed: set[str] = set()
+        """The addresses of the members that have stopped responding, or could not write a snapshot."""
 
     def groups(self) -> tuple[GroupId, ...]:
         """Return the sorted groups to back up.
@@ -213,6 +217,13 @@ class _Cluster:
         machines = max(self.members.values(), key=_meta_group_applied).machines
         return next((machine for machine in machines if machine.group == group and machine.replicas), None)
 
+    def unreachable_nodes(self, placed: ListedMachine) -> list[str]:
+        """Return the names of a placed group's nodes that did not report their status."""
+        statuses = self.members.values()
+        names = {member.id: member.name for status in statuses for member in status.groups[0].members}
+        missing = set(placed.nodes) - {status.node_id for status in statuses}
+        return sorted(names.get(node, f"{node:016x}") for node in missing)
+
     def has_removed(self, group: GroupId) -> bool:
         """Return whether a group was removed after the snapshot of group 0 that is in the backup."""
         is_later = any(_meta_group_applied(status) > self.listed_at for status in self.members.values())
@@ -236,6 +247,7 @@ class _GroupCopy:
         writer: BackupWriter,
         options: BackupOptions,
         on_progress: Callable[[BackupProgress], None],
+        on_note: Callable[[str], None],
         group: GroupId,
     ) -> None:
         self._operator = operator
@@ -244,6 +256,7 @@ class _GroupCopy:
         self._writer = writer
         self._options = options
         self._on_progress = on_progress
+        self._on_note = on_note
         self._loop = asyncio.get_running_loop()
         self._progress_at = self._loop.time()
         self._broken_transfers = 0
@@ -255,6 +268,7 @@ class _GroupCopy:
         """Copy the group. `renew` forces a new snapshot. Raises CannotBackUp, CannotWrite or _MachinesChanged."""
         self._takes_snapshot |= renew
         start = self._writer.position()
+        is_announced = False
         while True:
             denied = False
             self._takes_snapshot |= self._lacks_snapshot()  # the only snapshot may leave with its replica
@@ -265,6 +279,8 @@ class _GroupCopy:
                     self._errors[address] = error
                     self._broken_transfers += isinstance(error, NoSnapshot | BadResponse)
                     denied |= isinstance(error, Forbidden)
+                    if isinstance(error, Unreachable | NoSnapshot):
+                        self._cluster.failed.add(address)
                     if self._group != META_GROUP:  # copying group 0 restarts the file anyway
                         self._writer.rewind(start)
             if self._cluster.has_removed(self._group):
@@ -272,6 +288,9 @@ class _GroupCopy:
             stalled = self._loop.time() - self._progress_at > self._options.stall_timeout
             if stalled or denied or self._broken_transfers > _MAX_BROKEN_TRANSFERS:
                 raise self._failure()
+            if not is_announced and self._cluster.placed(self._group) is not None:
+                is_announced = True
+                self._on_note(f"waiting for {self._cluster.listed.name_of(self._group)}: {self._reasons()}")
             await asyncio.sleep(_RETRY_SECONDS)
             await self._cluster.refresh()
 
@@ -292,13 +311,17 @@ class _GroupCopy:
     def _failure(self) -> CannotBackUp:
         name = self._cluster.listed.name_of(self._group)
         label = f"the state machine {name} (group {self._group})" if name else f"group {self._group}"
-        reasons = (
-            "; ".join(map(str, self._errors.values()))
-            or "no member runs this state machine; `raftlog status` says why"
-        )
+        reasons = self._reasons()
         if self._cluster.placed(self._group) is not None:
             reasons += ". If most of its nodes are gone for good, see `raftlog docs lost-quorum`"
         return CannotBackUp(f"{label} could not be fetched from any node: {reasons}")
+
+    def _reasons(self) -> str:
+        reasons = list(map(str, self._errors.values()))
+        placed = self._cluster.placed(self._group)
+        if placed is not None and (names := self._cluster.unreachable_nodes(placed)):
+            reasons.insert(0, f"no response from {', '.join(names)}")
+        return "; ".join(reasons) or "no member runs this state machine; `raftlog status` says why"
 
     def _candidates(self) -> list[tuple[str, StatusReply, GroupStatus]]:
         """Return the nodes in the order to try.
@@ -306,13 +329,23 @@ class _GroupCopy:
         The leader comes first or last, as `from_leader` says. Healthy nodes come before others, then the most
         advanced. Replicas that are arriving or have left come after all others.
         """
+        # A frozen node or a full disk would otherwise cost a timeout for each of its shards.
+        avoids_failed = self._takes_snapshot and self._cluster.placed(self._group) is not None
 
-        def rank(replica: tuple[str, StatusReply, GroupStatus]) -> tuple[bool, bool, bool, int, str]:
+        def rank(replica: tuple[str, StatusReply, GroupStatus]) -> tuple[bool, bool, bool, bool, int, str]:
             address, status, group = replica
             healthy = status.serving and not status.impairments
             index = group.applied if self._takes_snapshot else group.snapshot
             has_other_role = (group.role == "leader") != self._options.from_leader
-            return not self._is_established(status, group), has_other_role, not healthy, -index, address
+            failed = avoids_failed and address in self._cluster.failed
+            return (
+                not self._is_established(status, group),
+                failed,
+                has_other_role,
+                not healthy,
+                -index,
+                address,
+            )
 
         replicas = [
             (address, status, group)

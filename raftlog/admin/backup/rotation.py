@@ -63,6 +63,7 @@ class BackupFolder:
         clock: Clock,
         options: BackupOptions,
         on_progress: Callable[[BackupProgress], None] = lambda step: None,
+        on_note: Callable[[str], None] = lambda text: None,
         failpoints: Failpoints = INERT,
     ) -> AddedBackup:
         """Take a backup, verify it, and remove the oldest backups beyond the number to keep.
@@ -79,6 +80,7 @@ class BackupFolder:
             clock=clock,
             options=msgspec.structs.replace(options, replace=True),
             on_progress=on_progress,
+            on_note=on_note,
             failpoints=failpoints,
         )
         check_backup(unchecked)  # blocks, but nothing else runs on this event loop

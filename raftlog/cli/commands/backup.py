@@ -76,7 +76,7 @@ def take_command(invocation: Invocation, /, file: Path, **options: Any) -> None:
     """Write the state of the cluster at ADDR... (one address is enough) to a file.
 
     The backup contains every write that was acknowledged before this command started, unless you pass --latest. The
-    file appears only once it is complete and durable. An interrupted backup leaves FILE.new, which the next
+    file appears only once it is complete and durable. SIGKILL or a crash leaves FILE.new, which the next
     backup overwrites.
 
     If a node fails, the backup continues with another node, and gives up after ten broken transfers. A node sends
@@ -93,6 +93,7 @@ def take_command(invocation: Invocation, /, file: Path, **options: Any) -> None:
                 clock=SystemClock(),
                 options=BackupOptions(**options),
                 on_progress=_progress_reporter(bar),
+                on_note=lambda text: print_note(text, bar),
                 failpoints=failpoints_from_environment(),
             )
         )
@@ -239,13 +240,20 @@ async def _run_schedule(
             await asyncio.sleep(min(every - age, _REFRESH_SECONDS))
             await _refresh_members(members)
         try:
-            report(await folder.add(operator, members.known, clock=clock, options=options))
+            report(
+                await folder.add(operator, members.known, clock=clock, options=options, on_note=print_note)
+            )
         except (CannotBackUp, CannotWrite, BackupDamaged) as error:
             print_note(f"{utc_date(clock.wall())} {error}")
             await asyncio.sleep(min(every, _RETRY_SECONDS))
     report(
         await folder.add(
-            operator, members.known, clock=clock, options=options, failpoints=failpoints_from_environment()
+            operator,
+            members.known,
+            clock=clock,
+            options=options,
+            on_note=print_note,
+            failpoints=failpoints_from_environment(),
         )
     )
 

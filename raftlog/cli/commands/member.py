@@ -248,6 +248,7 @@ def _progress_bar() -> Iterator[tuple[OnCatchUp, OnFollowing, MoveProgress]]:
     counted = TextColumn("{task.completed:.0f} of {task.total:.0f} {task.fields[unit]}")
     with progress(counted, TimeElapsedColumn()) as bar:
         task = bar.add_task("", total=1, visible=False, unit="")
+        moves = MoveProgress(bar)
 
         def show(text: str, done: int, total: int, unit: str) -> None:
             bar.update(task, description=text, completed=done, total=total, unit=unit, visible=True)
@@ -256,9 +257,11 @@ def _progress_bar() -> Iterator[tuple[OnCatchUp, OnFollowing, MoveProgress]]:
             show(f"{member.name} catches up", _last_index(view, member), max(view.last, 1), "entries")
 
         def on_following(lagging: Mapping[str, str], machines: int) -> None:
-            show(f"waiting for {next(iter(lagging))}", machines - len(lagging), machines, "machines")
+            name, reason = next(iter(lagging.items()))
+            show(f"waiting for {name}", machines - len(lagging), machines, "machines")
+            moves.explain_wait(f"{reason} (state machine {name})")
 
-        yield on_catch_up, on_following, MoveProgress(bar)
+        yield on_catch_up, on_following, moves
 
 
 def _members_json(view: MembersView) -> dict[str, object]:

@@ -4,11 +4,13 @@ import asyncio
 
 import pytest
 
+from raftlog.admin import Unreachable
 from raftlog.admin.backup.format import BackupRefused
 from raftlog.admin.backup.online import BackupOptions, CannotBackUp
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.members import commands
 from raftlog.core.versions import PLACES_GROUPS
+from statemachines.kv import KeyValue
 from tests.integration.placement.test_moves import increment
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.support.cluster import cluster_test
@@ -77,6 +79,8 @@ async def test_only_latest_copies_a_group_without_a_majority(world, tmp_path):
     nodes, asked = SimNodes(world), survivor.id - 1
     with pytest.raises(CannotBackUp, match="the state machine t "):
         await back_up_to(nodes, tmp_path / "b", BackupOptions(stall_timeout=2), asked=asked)
+    [note] = nodes.notes
+    assert note.startswith(f"waiting for t: no response from {lost[0].name}, {lost[1].name}; ")
     backup = await back_up_to(nodes, tmp_path / "b", LATEST, asked=asked)
     assert backup.groups[1].last.index == survivor.node.applied(group)
 
@@ -92,3 +96,20 @@ async def test_a_state_machine_without_a_majority_can_be_replaced(world):
     await commands.remove(members_of(world), [host.name for host in lost], force=False, timeout=20)
     [group] = await add_placed(world, "t", Tally)
     assert await increment(world, group) == 1
+
+
+@cluster_test()
+async def test_a_failing_node_is_not_asked_for_every_shard(world, tmp_path):
+    await add_placed(world, "kv", KeyValue, shards=6)
+    await wait_until_balanced(world)
+    failures = []
+
+    class Nodes(SimNodes):
+        async def snapshot(self, address, group, **options):
+            if address == "h1:2":
+                failures.append(group)
+                raise Unreachable(address, "no response in time")
+            return await super().snapshot(address, group, **options)
+
+    await back_up_to(Nodes(world), tmp_path / "b")
+    assert len(failures) == 1

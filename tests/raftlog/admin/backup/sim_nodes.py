@@ -32,6 +32,7 @@ class SimNodes:
         """Called before a piece is read."""
         self.spoil: Callable[[Host, bytes], bytes] = lambda host, content: content
         """Changes the content of pieces on the way; tests damage them with it."""
+        self.notes: list[str] = []
         self.asked: list[tuple[str, str]] = []
         """Address and call of everything but status and pieces."""
 
@@ -124,7 +125,9 @@ async def back_up_to(
 ) -> Backup:
     """Take a backup through one node."""
     clock, options = nodes.world.clock, options or BackupOptions()
-    return await back_up(nodes, [f"h{asked + 1}:2"], file, clock=clock, options=options)
+    return await back_up(
+        nodes, [f"h{asked + 1}:2"], file, clock=clock, options=options, on_note=nodes.notes.append
+    )
 
 
 def run_scenario(
