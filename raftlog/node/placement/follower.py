@@ -71,7 +71,11 @@ class PlacementFollower(MembershipFollower):
     def _reached_placement(self) -> Placement | None:
         """Return the placement if this leader has committed its membership, and has not confirmed that yet."""
         raft, group = self._replica.raft, self._replica.group
-        placement = self._replica.context.wal.listed.placement_of(group) if raft.leads else None
+        placement = self._latest_list().placement_of(group) if raft.leads else None
+        # An only voter may act without reading group 0, so it must still know the placement after a restart. Other
+        # leaders do not wait for the stored list, which a full disk would block.
+        if placement is not None and self._may_skip_read:
+            placement = self._replica.context.wal.listed.placement_of(group)
         if (
             placement is None
             or not placement.is_moving

@@ -128,7 +128,7 @@ class Placer:
         stored, reports = self._node.wal.listed, []
         for group, follower in self._followers.items():
             if isinstance(follower, PlacementFollower):
-                replica, placement = self._replicas[group], stored.placement_of(group)
+                replica, placement = self._replicas[group], self._machines.listed.placement_of(group)
                 report = ReplicaReport(group, replica.size, replica.raft.leader is not None)
                 if placement is not None and placement.is_moving:
                     report = replace(
@@ -204,6 +204,7 @@ class Placer:
             # A node that awaits promotion may have the address of the member that it replaces.
             can_receive=report.can_receive and member.replaces is None,
             free_bytes=report.free_bytes,
+            sizes={replica.group: replica.size for replica in report.replicas},
             list_changes=report.list_changes,
         )
 
@@ -284,7 +285,7 @@ class Placer:
         )
         is_settled = now - self._responsive[1] >= SETTLE_TIMEOUTS * self._timeout
         plan, placements = await self._node.offload.run(partial(_decide, cluster, is_settled=is_settled))
-        self._status = placement_status(cluster, plan, self._reports, self._silence, self._held)
+        self._status = placement_status(cluster, plan, self._silence, self._held)
         draining = tuple(node for node in listed.policy.draining if node in cluster.nodes)
         if placements or draining != listed.policy.draining:
             await self._commit(listed, replace(listed.policy, draining=draining), placements)
@@ -409,7 +410,7 @@ class Placer:
         if (placements or policy != listed.policy) and not change.dry_run:
             await self._commit(listed, policy, placements)
         plan = await self._node.offload.run(partial(plan_moves, cluster))
-        status = placement_status(cluster, plan, self._reports, self._silence, self._held)
+        status = placement_status(cluster, plan, self._silence, self._held)
         if self._status is not None and not change.dry_run:
             self._status = status
         return status

@@ -47,6 +47,8 @@ class NodeState(msgspec.Struct, frozen=True, kw_only=True):
     health: NodeHealth = NodeHealth.UP
     can_receive: bool = True
     free_bytes: int | None = None
+    sizes: Mapping[GroupId, int] = {}
+    """The bytes of each replica on this node."""
     list_changes: int = 0
 
 
@@ -242,7 +244,7 @@ class _Layout:
         """Undo each move whose target cannot keep its replica."""
         for group, placement in self.placements.items():
             for node in placement.incoming:
-                if not self._can_keep(node):
+                if not (self._can_keep(node) and self._can_complete(node, group)):
                     origin = min(set(placement.nodes) - self.wanted[group], default=None)
                     # An added replica may be a voter already, so replace it if possible.
                     if origin is None and len(self.wanted[group]) <= placement.replicas:
@@ -376,6 +378,12 @@ class _Layout:
             and state.can_receive
             and node not in self._draining
         )
+
+    def _can_complete(self, node: NodeId, group: GroupId) -> bool:
+        """Return whether the rest of an incoming replica still fits on a node, whose disk may have filled up."""
+        state = self._nodes[node]
+        missing = self.cluster.sizes.get(group, 0) - state.sizes.get(group, 0)
+        return state.free_bytes is None or state.free_bytes >= missing + MIN_FREE_BYTES // 4
 
     def _has_room(self, node: NodeId, group: GroupId) -> bool:
         """Return whether a node can store two snapshots of a group, besides the replicas that it is yet to receive."""

@@ -7,7 +7,6 @@ from itertools import zip_longest
 import msgspec
 
 from raftlog.core.ids import GroupId, Micros, NodeId
-from raftlog.core.placement import NodeReport
 from raftlog.node.placement.planner import ClusterState, Move, NodeHealth
 from raftlog.util.text import natural_key
 from raftlog.util.units import format_size
@@ -119,14 +118,13 @@ class PlacementStatus(msgspec.Struct, frozen=True, kw_only=True):
 def placement_status(
     cluster: ClusterState,
     plan: Sequence[Move],
-    reports: Mapping[NodeId, NodeReport],
     silence: Mapping[NodeId, Micros],
     held: Mapping[GroupId, Sequence[NodeId]] = {},
 ) -> PlacementStatus:
     """Summarize the planner's input and its plan. `held` has the old replicas that stay for an archive."""
     listed, placements = cluster.listed, cluster.listed.placements
-    sizes: dict[NodeId | None, dict[GroupId, int]] = {
-        node: {replica.group: replica.size for replica in report.replicas} for node, report in reports.items()
+    sizes: dict[NodeId | None, Mapping[GroupId, int]] = {
+        node.id: node.sizes for node in cluster.nodes.values()
     }
     replicas = Counter(holder.node for placement in placements.values() for holder in placement.holders)
     leaders = Counter(placement.leader for placement in placements.values())
@@ -166,7 +164,7 @@ def placement_status(
                 draining=node.id in listed.policy.draining,
                 replicas=replicas[node.id],
                 leaders=leaders[node.id] if node.health is NodeHealth.UP else 0,
-                size=sum(sizes.get(node.id, {}).values()),
+                size=sum(node.sizes.values()),
                 free_bytes=node.free_bytes,
             )
             for node in sorted(cluster.nodes.values(), key=lambda node: natural_key(node.name))

@@ -39,8 +39,8 @@ _LEADER_TIMEOUT = 10.0
 """Seconds without a response after which a transfer from the leader, the last resort, is abandoned."""
 _PAUSE = 0.5
 """Seconds before a request is repeated."""
-
-
+_WARNING_INTERVAL: Micros = 60_000_000
+"""The min time between two warnings of a disk error, since each heartbeat starts another transfer."""
 _MANIFEST_TIMEOUT = 0.5
 """Seconds that a follower gets to send its manifest. Short, since the group may lack a quorum without this node."""
 
@@ -67,6 +67,7 @@ class SnapshotFetcher:
         self._source: NodeId | None = None
         """The peer that `_receiving` comes from; None if that peer no longer has the snapshot."""
         self._kept_until: Micros = 0
+        self._next_disk_warning: Micros = 0
         self._first_offer: Fetch | None = None
         """The leader's first offer since the last successful fetch. The leader keeps the log after that offer."""
         self._parts = PartsReceiver(context, group, raft, on_event)
@@ -135,7 +136,9 @@ class SnapshotFetcher:
                         self._first_offer = None
                         break
         except DiskError as problem:
-            self._on_event(f"a snapshot could not be received: {problem}", {"group": self._group})
+            if (now := self._context.clock.monotonic()) >= self._next_disk_warning:
+                self._next_disk_warning = now + _WARNING_INTERVAL
+                self._on_event(f"a snapshot could not be received: {problem}", {"group": self._group})
             await self.drop_incomplete()
         self._report_end(fetched)
 

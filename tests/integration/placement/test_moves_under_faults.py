@@ -4,8 +4,8 @@ import asyncio
 
 from raftlog import command
 from raftlog.machine.result import Kind, refusal
-from tests.integration.placement.test_moves import increment
-from tests.support.cluster import additions, cluster_test, leader_of, submit
+from tests.integration.placement.test_moves import add_tallies, increment
+from tests.support.cluster import SMALL, additions, cluster_test, leader_of, submit
 from tests.support.placement import (
     add_placed,
     change_placement,
@@ -13,6 +13,7 @@ from tests.support.placement import (
     group_list,
     hosts_of,
     replica_counts,
+    wait_until_balanced,
 )
 from tests.support.polling import until
 from tests.support.tally import Tally
@@ -120,3 +121,31 @@ async def test_a_withdrawn_removal_is_a_move_until_the_voter_is_back(world):
     assert (status.is_settled, list(status.progress())) == (False, ["t is undoing a cancelled move"])
     await until(lambda: not group_list(world).placement_of(group).is_moving, interval=0.002)
     assert len(group_leader(world, group).node.status(group).membership.voters) == 3
+
+
+@cluster_test(nodes=4)
+async def test_a_move_finishes_although_its_leader_cannot_store_the_list(world):
+    [group] = await add_placed(world, "t", Tally)
+    await wait_until_balanced(world)
+    leader = group_leader(world, group)
+    leaving = next(host for host in hosts_of(world, group) if host is not leader)
+    leader.disk.capacity = 0  # the preallocated log still has room
+    await move(world, group, *(host for host in world.hosts if host is not leaving))
+    assert leader.node.wal.listed.changes < group_list(world).changes
+
+
+@cluster_test(retention=SMALL)
+async def test_a_move_goes_elsewhere_if_its_target_fills_up(world):
+    [group] = await add_tallies(world, 1, replicas=1)
+    count = 60
+    while group_leader(world, group).node.replica(group).raft.state.log.first <= 2:
+        count = await increment(world, group)
+    full, spare = (host for host in world.hosts if host not in hosts_of(world, group))
+    await start_move(world, group, full)
+    full.disk.capacity = 0
+    await asyncio.sleep(5)
+    assert sum("a snapshot could not be received" in line for line in world.log) == 1
+    full.free_bytes = 0
+    await change_placement(world, undrain=(spare.id,))
+    await until(lambda: hosts_of(world, group) == [spare], interval=0.2)
+    assert await increment(world, group) == count + 1
