@@ -367,17 +367,29 @@ class SnapshotWatch:
         self._platter = platter
         self._changed = changed
         self._touched = False
-        changed(snapshots_on(platter))
+        self._update(snapshots_on(platter))
 
     def disk_event(self, event: DiskEvent) -> None:
         """Rescan the snapshots when a directory sync follows a change to a manifest."""
         match event:
             case Renamed(old=old, new=new):
                 self._touched |= is_manifest(old) or is_manifest(new)
+                self._forget(old)
             case NameRemoved(name=name):
                 self._touched |= is_manifest(name)
+                self._forget(name)
             case NamesSynced() if self._touched:
                 self._touched = False
-                self._changed(snapshots_on(self._platter))
+                self._update(snapshots_on(self._platter))
             case _:
                 pass
+
+    def _forget(self, name: str) -> None:
+        """Stop counting on a removed snapshot at once: the removal may survive a crash without a directory sync."""
+        remaining = [stored for stored in self._durable if stored.manifest.name != name]
+        if len(remaining) < len(self._durable):
+            self._update(remaining)
+
+    def _update(self, snapshots: Sequence[StoredSnapshot]) -> None:
+        self._durable = snapshots
+        self._changed(snapshots)

@@ -149,9 +149,7 @@ class Scenario:
 
     async def _outage(self, leader: Host, follower: Host, other: Host, spare: Host) -> None:
         """Kill two nodes for longer than the repair delay. Each has a replica of a group that keeps its quorum."""
-        await self._undrain()
         world = self._world
-        await self._until(lambda: len(self._holders) == len(world.hosts))
         epoch, down = await self._undrain(), world.listed.policy.repair_after + 5 * self._timeout
         inside = next(host for host in world.hosts[1:] if host.id in self._placement.nodes)
         outside = next(host for host in world.hosts[1:] if host.id not in self._placement.nodes)
@@ -187,10 +185,6 @@ class Scenario:
         return placement
 
     @property
-    def _holders(self) -> set[int]:
-        return {node for placement in self._world.listed.placements.values() for node in placement.nodes}
-
-    @property
     def _leader(self) -> Host | None:
         return self._world.leader(self._group)
 
@@ -209,9 +203,17 @@ class Scenario:
         )
 
     async def _undrain(self) -> int:
-        """End all drains, wait until the group does not move, and return its epoch."""
+        """End all drains, wait until no move is running or planned, and return the group's epoch."""
+
+        def is_settled() -> bool:
+            listed, leader = self._world.listed, self._world.leader()
+            status = leader.node.placer.status if leader and leader.node else None
+            if status is None or listed.policy.draining:
+                return False
+            return status.is_settled and status.list_changes == listed.changes
+
         self._drained.clear()
-        await self._until(lambda: not (self._world.listed.policy.draining or self._placement.is_moving))
+        await self._until(is_settled)
         return self._placement.epoch
 
     def _check_unmoved(self, epoch: int, cause: str) -> None:
