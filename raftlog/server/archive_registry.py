@@ -162,7 +162,9 @@ class ArchiveRegistry:
 
     def needed_after(self, group: GroupId) -> Index | None:
         """Return the index after which archives still need a group's log, or None if no archive needs it."""
-        indexes = (record.needed_after(group) for record in self._records.values())
+        indexes = (
+            0 if self._is_starting(id) else record.needed_after(group) for id, record in self._records.items()
+        )
         # The archive's last entry stays too: the next archiver compares it, to recognize a clone.
         return min((max(index - 1, 0) for index in indexes if index is not None), default=None)
 
@@ -193,6 +195,12 @@ class ArchiveRegistry:
                 gaps=record.gaps,
                 last_host=record.last_host,
             )
+
+    def _is_starting(self, archive: int) -> bool:
+        """Return whether an archiver is already copying the log, but has not reported any progress yet."""
+        return not self._records[archive].archived and any(
+            archiver.runs or archiver.single_run for archiver in self._archivers(archive)
+        )
 
     def _archivers(self, archive: int) -> list[ArchiveReport]:
         """Return the reports of an archive's live archivers, starting with the archiver that should run.

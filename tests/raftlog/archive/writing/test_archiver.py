@@ -7,7 +7,7 @@ import pytest
 
 from raftlog import Archive, ArchiveError
 from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.values import ArchiveReport
+from raftlog.admin.values import ArchivedGroup, ArchiveReport
 from raftlog.archive import NotArchived
 from raftlog.archive.writing import entries
 from raftlog.archive.writing.context import HistoryRewritten
@@ -303,3 +303,10 @@ def test_an_unfinished_single_run_counts_as_another_writer() -> None:
     assert archives.has_other_writer(first)
     archives.record_report(ArchiveReport(cluster=1, archive=7, archiver=2))
     assert not archives.has_other_writer(first)
+
+
+def test_nodes_keep_the_log_for_an_archiver_that_has_not_reported_progress_yet() -> None:
+    archives = ArchiveRegistry(SimDisk(Random(1)), FixedClock(Random(1)))
+    for runs, groups, needed in ((False, (), None), (True, (), 0), (True, (ArchivedGroup(0, 9),), 8)):
+        archives.record_report(ArchiveReport(cluster=1, archive=7, archiver=1, runs=runs, groups=groups))
+        assert archives.needed_after(0) == needed
