@@ -4,9 +4,9 @@ A plan lists these actions among its faults, and `Nemesis` dispatches them here.
 """
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
@@ -160,6 +160,8 @@ class GroupChanges:
     def __init__(self, world: World) -> None:
         self._world = world
         self._waiting: dict[str, deque[AddGroup | RemoveGroup]] = {}
+        self._placing: Counter[str] = Counter()
+        """The number of running requests to add a placed group, by name."""
 
     def request(self, fault: AddGroup | RemoveGroup) -> str:
         """Queue a request to add or remove a group, and return the group's name."""
@@ -193,6 +195,9 @@ class GroupChanges:
             and not world.claim_replicas(fault.name, fault.replicas)
         ):
             return
+        # A duplicate that still waits for the nodes' reports would add the name again, while the name has callers.
+        if isinstance(fault, RemoveGroup) and self._placing[fault.name]:
+            return
         if isinstance(fault, RemoveGroup) or not any(map(self._is_still_in_use, self._named(fault.name))):
             host.run_in_background(partial(self._send_request, host, host.node, fault))
 
@@ -217,8 +222,11 @@ class GroupChanges:
     async def _send_request(self, host: Host, node: ObservedNode, fault: AddGroup | RemoveGroup) -> None:
         world = self._world
         node.group_requests += 1
-        with suppress(CallFailed, CallUnknown, MachineNotChanged):
+        with suppress(CallFailed, CallUnknown, MachineNotChanged), ExitStack() as stack:
             if isinstance(fault, AddGroup):
+                if fault.replicas:
+                    self._placing[fault.name] += 1
+                    stack.callback(self._placing.subtract, [fault.name])
                 classes = CLASSES[fault.machine]
                 is_reused = bool(self._named(fault.name))
                 add = partial(node.placer.add, shards=fault.shards, replicas=fault.replicas)
