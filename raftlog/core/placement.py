@@ -154,7 +154,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     list_changes: int
     """The `GroupList.changes` of the list that the node has stored."""
     can_receive: bool
-    """False if the node's disk is full, or if it cannot run a state machine."""
+    """False if the node's disk is full, or if it cannot run a state machine or apply group 0."""
     free_bytes: int | None = None
     replicas: tuple[ReplicaReport, ...] = ()
     knows_archive: bool = False

@@ -141,10 +141,12 @@ class Placer:
                     # An idle leader would take its next step only with its next full heartbeat.
                     replica.context.schedule_full_run()
                 reports.append(report)
+        # A node that cannot apply group 0 would never learn of a new replica.
+        is_stuck = self._raft.state.unsupported_reason or self._replicas[META_GROUP].apply_queue.stopped
         return NodeReport(
             zone=self._zone,
             list_changes=stored.changes,
-            can_receive=not self._node.wal.full and self._machines.can_run_placed,
+            can_receive=not (is_stuck or self._node.wal.full) and self._machines.can_run_placed,
             free_bytes=self._free_bytes(),
             replicas=tuple(reports),
             knows_archive=self._archives.knows_archive,

@@ -2,6 +2,8 @@
 
 import asyncio
 
+from msgspec.structs import replace
+
 from raftlog import command
 from raftlog.machine.result import Kind, refusal
 from tests.integration.placement.test_moves import add_tallies, increment
@@ -149,3 +151,16 @@ async def test_a_move_goes_elsewhere_if_its_target_fills_up(world):
     await change_placement(world, undrain=(spare.id,))
     await until(lambda: hosts_of(world, group) == [spare], interval=0.2)
     assert await increment(world, group) == count + 1
+
+
+@cluster_test()
+async def test_no_replica_moves_to_a_node_whose_release_cannot_follow_the_list(world):
+    [group] = await add_placed(world, "t", Tally, replicas=2)
+    [outdated] = set(world.hosts) - set(hosts_of(world, group))
+    state = outdated.node.replica(0).raft.state
+    assert not state.supports(replace(state.versions, level=state.versions.level + 1), state.committed + 1)
+    for _ in range(2):  # the first round may use an earlier report
+        await wait_until_balanced(world)
+    status = await change_placement(world, drain=(group_leader(world, group).id,))
+    assert not status.planned
+    assert "cannot move" in status.warnings[0]
