@@ -36,8 +36,7 @@ _CLUSTER = ClusterId(1)
 _VOTERS = 5
 _SEGMENT_BYTES = 2 << 20
 _IDLE_SECONDS = 10
-"""Long enough for two polls of the placer."""
-"""One cycle of coalesced and full heartbeats."""
+"""Long enough for two polls of the placer, and for whole cycles of coalesced and full heartbeats."""
 _REPAIR_AFTER = 4_000_000
 
 

@@ -3,7 +3,7 @@
 - `app`: the top-level command group and error output. `commands/`: one module per subcommand. `plugins`:
   subcommands from other packages.
 - `invocation`: the flags that all commands share. `parameters`: click parameter types. `exit_codes`: exit codes and
-  `CommandFailed`. `termination`: cleanup on SIGTERM.
+  `CommandFailed`.
 - `output`, `terminal`: text, JSON, tables and progress bars.
 - `machines`: importing state machine classes and selecting one of a cluster's state machines.
 - `archive_options`, `past_queries`, `history_format`: support for the commands that read an archive.

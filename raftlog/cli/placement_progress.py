@@ -25,7 +25,7 @@ class MoveProgress:
         self._total = max(self._total, outstanding)
         done = self._total - outstanding + sum(move.percent for move in status.moving) / 100
         self._bar.update(self._task, completed=done, total=self._total, visible=bool(outstanding))
-        self.explain_wait("; ".join([*status.problems(), *status.progress()]))
+        self.explain_wait(status.summary())
 
     def explain_wait(self, reason: str) -> None:
         """Print the reason for a long wait once a minute, also without a terminal."""

@@ -60,11 +60,7 @@ async def wait_for_placement(
                 on_status(status)
                 if is_done(status):
                     return status
-            reason = (
-                "the leader is still polling the nodes"
-                if status is None
-                else "; ".join([*status.problems(), *status.progress()])
-            )
+            reason = "the leader is still polling the nodes" if status is None else status.summary()
         if asyncio.get_running_loop().time() >= deadline:
             reason = reason or "the plan is being updated"
             raise ChangeUnknown(

@@ -110,6 +110,10 @@ class PlacementStatus(msgspec.Struct, frozen=True, kw_only=True):
         if others := len(self.moving[_MAX_LISTED:]) + len(self.planned):
             yield f"further moves: {others:,}; `raftlog placement` lists them"
 
+    def summary(self) -> str:
+        """Return the problems and the running moves in one line, which explains a wait."""
+        return "; ".join([*self.problems(), *self.progress()])
+
     def as_json(self) -> dict[str, object]:
         nodes = [{**msgspec.structs.asdict(node), "id": f"{node.id:016x}"} for node in self.nodes]
         return {"settled": self.is_settled, **msgspec.to_builtins(self), "nodes": nodes}

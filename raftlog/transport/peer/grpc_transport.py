@@ -43,7 +43,7 @@ from raftlog.util.event_loop import LazyTimer
 DELIVER = "/raftlog.pb.Peer/Deliver"
 _DIRECT_RETRY_SECONDS = 10.0
 PACKETS_PER_RECEIPT = 6
-"""How often a paced lane asks for a receipt. At most twice as many packets are unread."""
+"""How often a paced lane asks for a receipt. At most twice as many counted packets are unread."""
 _QUIET_SECONDS = 0.2
 """A packet after such a pause does not count towards a receipt: even a busy receiver keeps up with that rate."""
 

@@ -1,4 +1,4 @@
-"""What commands print while they wait for replicas to move."""
+"""`MoveProgress` prints the reason for a long wait on standard error."""
 
 from raftlog.cli.placement_progress import MoveProgress
 from raftlog.cli.terminal import progress
