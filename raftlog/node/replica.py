@@ -195,8 +195,8 @@ class Replica:
         """Whether the replica has given up leading because it cannot apply entries."""
         self._origin: Origin | None = None
         """The code that produced the state, as last reported to the core."""
-        self._has_ended = False
-        """Whether the group was removed. A write in flight may still finish, but must not start another write."""
+        self.has_ended = False
+        """Whether the replica was removed or has failed. Queued writes may finish, but no new effect is performed."""
         self._restoring = False
         """Whether the core was told that the state has not caught up yet."""
         self._leadership = self.raft.leadership
@@ -215,7 +215,7 @@ class Replica:
         self, reason: str = "its state machine was removed from the cluster", retry_after: Micros = 0
     ) -> None:
         """Shut down a removed replica: answer all callers, and wait until the replica no longer uses any file."""
-        self._has_ended = True
+        self.has_ended = True
         self.close(reason, retry_after)
         self.context.writer.discard(self.group)
         await self.snapshot_schedule.end()
@@ -233,7 +233,11 @@ class Replica:
             return False
         clock = self.context.clock
         wall = clock.wall() if type(message) is Heartbeat or type(message) is VoteRequest else None
-        self.raft.step(message, clock.monotonic(), wall)
+        try:
+            self.raft.step(message, clock.monotonic(), wall)
+        except BaseException:
+            self.has_ended = True  # the core may have handled half of the message
+            raise
         if self.apply_queue.unreadable_index is not None and self.raft.state.hole is None:
             # A leader has replaced the unreadable entry.
             self.apply_queue.on_entry_readable(self.apply_queue.unreadable_index)
@@ -438,8 +442,15 @@ class Replica:
     # -- performing effects
 
     def _perform_ready(self, now: Micros) -> None:
-        if self.raft.has_ready and not self._has_ended:
+        if self.has_ended or not self.raft.has_ready:
+            return
+        try:
             self._perform(self.raft.ready(), now)
+        except BaseException:
+            # The error stops the node, but messages arrive until then. The core assumes that this `Ready` is being
+            # written, so a later `Ready` could confirm a vote that is not on disk, or leave a gap in the log.
+            self.has_ended = True
+            raise
 
     def _perform(self, ready: Ready, now: Micros) -> None:
         """Perform the effects of a `Ready`, in the order that `raftlog.core.ready` specifies."""

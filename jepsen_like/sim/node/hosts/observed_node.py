@@ -131,6 +131,7 @@ class ObservedNode(Node):
 
     async def close_group(self, group: GroupId) -> None:
         observer = self._observers[group]
+        observer.has_failed = self._replicas[group].has_ended
         observer.observe()
         await super().close_group(group)
         observer.observe()  # a write that ends meanwhile may commit entries, which an archiver then copies
@@ -194,7 +195,8 @@ class ObservedNode(Node):
         super()._run_round(longest)
         if self._silent:
             return
-        for group in self._replicas:
+        for group, replica in self._replicas.items():
+            self._observers[group].has_failed = replica.has_ended
             self._observers[group].observe()
         self._report_lists(self.machines.listed)
 
@@ -224,6 +226,8 @@ class GroupObserver:
         self._expected: ExpectedDisk
         self.silent = False
         """Whether reporting has stopped, because the process is dead or the run has failed."""
+        self.has_failed = False
+        """Whether an error has discarded the core's output. The replica's messages and writes are still checked."""
         self._at_next_level = False
         """Whether the replica has reached the next release's feature level."""
         self._at_current_level = False
@@ -269,7 +273,7 @@ class GroupObserver:
         elif level == LEVEL and self._context.plan.last_release and not self._at_current_level:
             self._at_current_level = True
             self._context.trace.count("event/last-release-left")
-        if not self._core.has_ready:
+        if not self._core.has_ready and not self.has_failed:
             self._checker.wrote_everything(self._id)
         # The origin is unknown while a state is being restored.
         if state.origin != UNKNOWN_ORIGIN and not self._context.diverged:
