@@ -112,12 +112,19 @@ class MessageRefused(msgspec.Struct, frozen=True):
 
 
 class Forgot(msgspec.Struct, frozen=True):
-    """Event: this node runs on an older copy of its data directory. It neither votes nor campaigns until `Healed`."""
+    """Event: this node lacks an entry that it has acknowledged. It neither votes nor campaigns until `Healed`."""
 
     last: EntryId
     """The last entry of the node's log."""
     acknowledged: EntryId
     """An entry that the node acknowledged and no longer has."""
+    group_has_moved: bool = False
+
+    @property
+    def cause(self) -> str:
+        """The possible causes, for an operator."""
+        late = "a message about a deleted replica arrived late, or " if self.group_has_moved else ""
+        return f"{late}an older copy of its data directory was put back"
 
 
 class Healed(msgspec.Struct, frozen=True):

@@ -44,8 +44,8 @@ def log_event(event: Event, group: GroupId, on_event: OnEvent) -> None:
             on_event(f"rejected a message: {event.reason}", fields)
         case Forgot():
             text = (
-                f"an older copy of its data directory was put back: its log ended with {event.last}, and it had "
-                f"acknowledged {event.acknowledged}; it does not vote until it has all entries again"
+                f"{event.cause}: its log ended with {event.last}, and it had acknowledged {event.acknowledged}; "
+                "it does not vote until it has all entries again"
             )
             on_event(text, {"group": group})
         case Healed():

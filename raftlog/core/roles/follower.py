@@ -385,14 +385,17 @@ def mark_impaired(state: State, heartbeat: Heartbeat) -> None:
     This happens when an older copy of the data directory is put back. The node moves to the next term, whose leader
     counts none of its old acknowledgements. The copy may also lack votes. Votes in this and earlier terms no longer
     matter, and `heal` prevents a second vote in the term in which the node resumes voting.
+
+    A group that returns to this node within one term can look the same, through a late heartbeat or acknowledgement
+    for the deleted replica. The remedy is the same too, since only a new term lowers the leader's match index.
     """
     lost = heartbeat.match or EntryId(heartbeat.term, heartbeat.commit)
+    event = Forgot(state.log.last, lost, group_has_moved=state.floor.index > 0)
     state.impaired = True
     state.outbox.impaired = (
-        f"the log ended with {state.log.last}, and this node had acknowledged {lost}: an older copy of its data "
-        "directory was put back"
+        f"the log ended with {event.last}, and this node had acknowledged {lost}: {event.cause}"
     )
-    state.outbox.events.append(Forgot(state.log.last, lost))
+    state.outbox.events.append(event)
     state.adopt_term(state.term + 1)
 
 

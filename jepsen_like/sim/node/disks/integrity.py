@@ -85,7 +85,8 @@ class ExpectedDisk:
                 "I11",
                 f"{name} reported a snapshot at {durable_index} durable, but recovers one at {snapshot}",
             )
-        if image.impaired and not self.durable.impaired:
+        # A queued mark may survive a crash without a sync. W19 has checked that the node had reason to write the mark.
+        if image.impaired and not (self.durable.impaired or self.written.impaired):
             raise Violation("D10", f"{name} reports lost entries, but its disk was not damaged")
         if self._contains(image.base.last):
             self._check_entries(name, image)
