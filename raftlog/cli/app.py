@@ -4,13 +4,10 @@ import errno
 import importlib
 import io
 import os
-import signal
 import sys
-import threading
 import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from types import FrameType
 from typing import Any
 
 import click
@@ -112,8 +109,8 @@ def app(ctx: click.Context, debug: bool) -> None:
     """Run and manage a replicated, durable log and the state machines that read it."""
     invocation = ctx.ensure_object(Invocation)
     invocation.debug = invocation.debug or debug
-    if ctx.invoked_subcommand in ("backup", "restore", "salvage"):
-        ctx.with_resource(_clean_up_on_sigterm())
+    if ctx.invoked_subcommand in ("backup", "restore", "salvage", "at", "history"):
+        ctx.with_resource(invocation.clean_up_on_sigterm())
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -189,29 +186,3 @@ def _error_message(error: Exception) -> str:
     if is_raftlog_error and text:
         return text
     return f"{type(error).__name__}: {text} (this is a bug; --debug shows the traceback)"
-
-
-@contextmanager
-def _clean_up_on_sigterm() -> Iterator[None]:
-    """Unwind the block on SIGTERM as on Ctrl-C, and then let the signal end the process.
-
-    A second SIGTERM ends the process at once.
-    """
-    is_main_thread = threading.current_thread() is threading.main_thread()
-    if not is_main_thread or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
-        yield
-        return
-
-    def interrupt(number: int, frame: FrameType | None) -> None:
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        # The handler of `asyncio.run` cancels the main task. A shell's background job has no handler.
-        if not callable(handler := signal.getsignal(signal.SIGINT)):
-            raise KeyboardInterrupt
-        handler(signal.SIGINT, frame)
-
-    signal.signal(signal.SIGTERM, interrupt)
-    try:
-        yield
-    finally:
-        if signal.signal(signal.SIGTERM, signal.SIG_DFL) is not interrupt:
-            signal.raise_signal(signal.SIGTERM)

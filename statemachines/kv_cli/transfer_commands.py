@@ -169,7 +169,10 @@ def _output(raftlog: Invocation, name: str) -> Iterator[BinaryIO]:
     path = path.resolve()
     if not path.parent.is_dir():
         raise raftlog.refuse(f"there is no directory {path.parent}; nothing was written")
-    with NamedTemporaryFile(dir=path.parent, prefix=".raftlog-export-", delete=False) as temporary:
+    with (
+        raftlog.clean_up_on_sigterm(),
+        NamedTemporaryFile(dir=path.parent, prefix=".raftlog-export-", delete=False) as temporary,
+    ):
         try:
             file: Any = temporary.file
             if name.endswith(".gz"):

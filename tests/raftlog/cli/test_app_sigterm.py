@@ -32,3 +32,22 @@ def test_a_terminated_backup_leaves_no_file(tmp_path, on_sigint):
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (result.returncode, result.stderr) == (-signal.SIGTERM, "")
     assert not list(tmp_path.iterdir())
+
+
+EXPORT_PROGRAM = """
+import signal, sys
+from raftlog import Invocation
+from raftlog.cli import main
+
+Invocation.connect = lambda *args: signal.raise_signal(signal.SIGTERM)
+main(["kv", "export", "--output", sys.argv[1]])
+"""
+
+
+@pytest.mark.medium
+@pytest.mark.real
+def test_a_terminated_export_leaves_no_file(tmp_path):
+    command = [sys.executable, "-c", EXPORT_PROGRAM, tmp_path / "keys"]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr) == (-signal.SIGTERM, "")
+    assert not list(tmp_path.iterdir())
