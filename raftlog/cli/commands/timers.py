@@ -8,13 +8,13 @@ import click
 from rich.table import Table
 from rich.text import Text
 
-from raftlog.cli.exit_codes import CommandFailed
+from raftlog.cli.exit_codes import CommandFailed, Exit, exit_code_of
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.machines import choose_machine, read_directory
 from raftlog.cli.output import utc_date
 from raftlog.client.blocking import BlockingCalls, BlockingClient
 from raftlog.core.ids import Micros
-from raftlog.machine.calls import BadCommand
+from raftlog.machine.calls import BadCommand, CallError, CallForbidden
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.state_machine import TIMERS
 from raftlog.machine.timer_table import Timers
@@ -39,7 +39,7 @@ def command() -> None:
 @click.pass_obj
 def list_(invocation: Invocation, limit: int) -> None:
     """Show the number of pending timers and the next ones due, for all state machines or one --machine."""
-    pending = _call_each(invocation, lambda calls: calls.call(Timers.pending, limit))
+    pending, failed = _call_each(invocation, lambda calls: calls.call(Timers.pending, limit))
     count = sum(count for count, _ in pending.values())
     timers = [(name, timer) for name, (_, first) in pending.items() for timer in first]
     rows = [
@@ -49,7 +49,9 @@ def list_(invocation: Invocation, limit: int) -> None:
     table = Table("due", "machine", "command", "name", box=None, pad_edge=False)
     for row in rows:
         table.add_row(*(Text(printable(value or "")) for value in row.values()))
-    invocation.report({"pending": count, "first": rows}, *([table] if rows else []), _pending(count))
+    invocation.report(
+        {"pending": count, "first": rows}, *([table] if rows else []), _pending(count), failed=failed
+    )
 
 
 @command.command()
@@ -63,20 +65,38 @@ def resume(invocation: Invocation) -> None:
     The time between the backup and the start of the restored cluster does not count towards a timer, unless the timer
     was set with trust_clock. The command needs the write role for the whole cluster.
     """
-    count = sum(_call_each(invocation, lambda calls: calls.call(Timers.resume)).values())
-    invocation.report({"pending": count}, f"timers run; {_pending(count)}")
+    pending, failed = _call_each(invocation, lambda calls: calls.call(Timers.resume))
+    count = sum(pending.values())
+    invocation.report({"pending": count}, f"timers run; {_pending(count)}", failed=failed)
 
 
-def _call_each(invocation: Invocation, call: Callable[[BlockingCalls], T]) -> dict[str, T]:
-    """Run `call` on the timer table of each selected state machine, and return the results by machine name."""
+def _call_each(
+    invocation: Invocation, call: Callable[[BlockingCalls], T]
+) -> tuple[dict[str, T], CommandFailed | None]:
+    """Run `call` on the timer table of each selected group.
+
+    Return the results by name, and the error to report afterwards if only some of the groups responded.
+    """
+    results: dict[str, T] = {}
+    errors: dict[str, CallError] = {}
     with BlockingClient(invocation.addresses(), tls=invocation.tls(), deadline=invocation.timeout) as client:
         names = _selected_groups(client, invocation.machine)
-        try:
-            if len(names) == 1 and not invocation.machine:  # nodes of an earlier release refuse a name
-                return {names[0]: call(client.options(machine=TIMERS))}
-            return {name: call(client.machine(name).options(machine=TIMERS)) for name in names}
-        except BadCommand as error:
-            raise CommandFailed("the cluster has no timers until all its members are upgraded") from error
+        omit_name = len(names) == 1 and not invocation.machine  # nodes of an earlier release reject a name
+        for name in names:
+            try:
+                results[name] = call((client if omit_name else client.machine(name)).options(machine=TIMERS))
+            except BadCommand as error:
+                raise CommandFailed("the cluster has no timers until all its members are upgraded") from error
+            except CallForbidden:
+                raise
+            except CallError as error:
+                errors[name] = error
+    if not errors:
+        return results, None
+    worst = max(errors.values(), key=exit_code_of)
+    if not results:
+        raise worst
+    return results, CommandFailed(f"no response from {', '.join(errors)}: {worst}", Exit(exit_code_of(worst)))
 
 
 def _selected_groups(client: BlockingCalls, name: str) -> list[str]:

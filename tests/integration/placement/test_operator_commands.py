@@ -109,3 +109,22 @@ async def test_commands_select_shards_and_shards_follow_new_addresses(tmp_path, 
             }
 
         await until(lambda: addresses() == set(new.items()), 60)
+
+
+async def test_timers_cover_the_other_shards_while_one_is_down(tmp_path, monkeypatch):
+    addresses = [f"127.0.0.1:{port}" for port in reserve_ports(3)]
+    monkeypatch.setenv("RAFTLOG_NODES", addresses[0])
+    async with running(tmp_path, addresses) as nodes:
+        await output_of("machine", "add", "carts=kv", "--shards", 3, "--replicas", 1)
+        for key in "abcdefgh":
+            await output_of("kv", "put", key, "", "--ttl", "1d", "--machine", "carts")
+        [down] = [group.name for group in nodes[2].machines.own_groups]
+        others = [row for row in (await output_of("timers", "list"))["first"] if row["machine"] != down]
+        assert 0 < len(others) < 8
+
+    async with running(tmp_path, addresses[:2]):
+        for action in ("list", "resume"):
+            result = await asyncio.to_thread(raftlog, "timers", action, "--timeout", 5, "--json")
+            assert result.code != 0
+            assert json.loads(result.out)["pending"] == len(others)
+            assert f"no response from {down}:" in result.out
