@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator
 from itertools import groupby
 from typing import Self
 
-from raftlog import Client, Level, Now, Position, Subscription
+from raftlog import Client, Level, Now, Position, Subscription, has_shard_tag
 from statemachines.kv import BulkDeleted, Changed, Item, KeyValue, Page
 
 PAGE_KEYS = 1_000
@@ -115,6 +115,10 @@ class Watch:
         return self
 
     async def __anext__(self) -> Changed:
+        if not self._has_position and isinstance(self._start, Now) and self._is_open():
+            self._start = await self._narrow_to_shard(self._start)
+            if isinstance(self._start, Position) and self._is_open():
+                self._changes = self._client.subscribe(Changed, start=self._start, prefix=self._prefix)
         # Initial scan: yield the current values page by page, then subscribe.
         while self._changes is None:
             if self._ready:
@@ -149,7 +153,7 @@ class Watch:
         if start is None:
             items, changes = await load_prefix(self._client, self._prefix)
         else:
-            changes = _subscribe(self._client, self._prefix, start)
+            changes = _subscribe(self._client, self._prefix, await self._narrow_to_shard(start))
         self._in_batches = changes
         async with changes:
             self._after_batch = changes.position
@@ -177,6 +181,17 @@ class Watch:
             await self._in_batches.close()
         if self._changes is not None:
             await self._changes.close()
+
+    def _is_open(self) -> bool:
+        return self._changes is not None and not self._changes.closed
+
+    async def _narrow_to_shard(self, start: Position | Now) -> Position | Now:
+        """Resolve `NOW` in the only shard of a prefix with a `{tag}`, so that the other shards may be down."""
+        if isinstance(start, Position) or not has_shard_tag(self._prefix):
+            return start
+        linearizable = self._client.at(Level.LINEARIZABLE)
+        _, position = await linearizable.call_with_position(KeyValue.scan, self._prefix, limit=1)
+        return position
 
 
 async def load_prefix(

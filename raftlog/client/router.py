@@ -37,6 +37,8 @@ _read_directory = msgspec.msgpack.Decoder(MachineDirectory).decode
 _NO_NAMES = refusal(Kind.FAILED, "the cluster's release supports only one state machine: omit the name")
 _MAX_BLOCKING_SHARDS = 16
 """The max number of shards that get blocking links, each of which costs two sockets."""
+_RECHECK_SECONDS = 1.0
+"""The min interval at which calls that cannot be sharded make the router fetch the directory again."""
 
 
 class Target(NamedTuple):
@@ -118,6 +120,7 @@ class Router:
         self._routes: dict[tuple[str, str], Engine] = {}
         self._sharded: dict[tuple[str, str], Target] = {}
         """The routes to sharded state machines. Like `_routes`, keyed by name and class, and read by any thread."""
+        self._recheck_at = 0.0
         self._blocking_shards = 0
         self._lookup: asyncio.Future[None] | None = None
         """Completes with the lookup that is fetching the directory, if there is one."""
@@ -146,6 +149,19 @@ class Router:
 
     async def find(
         self, name: str, method: Call | None, body: bytes, timeout: float, *, all_shards: bool
+    ) -> Engine | list[Engine] | Result:
+        deadline, was_cached = self.first.time + timeout, self.directory is not None
+        found = await self._find_engines(name, method, body, timeout, all_shards)
+        # A rejected call reaches no node, so no node would report that the state machine has been replaced.
+        is_rejected = isinstance(found, Result) and (name, method.owner if method else "") in self._sharded
+        if is_rejected and was_cached and self.first.time >= self._recheck_at:
+            self._recheck_at = self.first.time + _RECHECK_SECONDS
+            await self.refresh(Level.LOCAL, min(deadline - self.first.time, _RECHECK_SECONDS / 2))
+            return await self._find_engines(name, method, body, deadline - self.first.time, all_shards)
+        return found
+
+    async def _find_engines(
+        self, name: str, method: Call | None, body: bytes, timeout: float, all_shards: bool
     ) -> Engine | list[Engine] | Result:
         route = name, method.owner if method else ""
         target = self._sharded.get(route) or await self._find_target(lambda: self.target_of(*route), timeout)

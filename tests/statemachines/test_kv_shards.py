@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from raftlog import CallFailed, Context, Position, decode_result, encode_call, shard_of_key
+from raftlog import NOW, CallFailed, Context, Position, decode_result, encode_call, shard_of_key
 from raftlog.client.methods import Calls
 from raftlog.machine.sharding import merge_results
 from statemachines import kv, kv_watch
@@ -240,3 +240,31 @@ async def test_an_export_fails_if_the_store_is_replaced_between_two_shards(world
         after_first_page(monkeypatch, replace_store)
         with pytest.raises(ExportFailed, match="replaced"):
             await StoreExport("", io.BytesIO()).read(client, lambda keys: None)
+
+
+@cluster_test()
+async def test_a_tagged_watch_from_now_needs_only_its_own_shard(world):
+    groups = await add_placed(world, "kv", KeyValue, shards=3, replicas=1)
+    async with client_of(world, "c") as client:
+        await client.call(KeyValue.put, "{a}/old", b"")
+        await group_leader(world, groups[shard_of_key("{a}", 3) - 1]).crash()
+        single, batched = Watch(client, "{a}/", start=NOW), Watch(client, "{a}/", start=NOW).batches()
+        first = asyncio.gather(anext(single), anext(batched))
+        await asyncio.sleep(5)
+        change = kv.Changed("{a}/new", b"", await client.call(KeyValue.put, "{a}/new", b""))
+        assert await first == [change, (change,)]
+        await batched.aclose()
+
+
+@cluster_test()
+async def test_a_client_stops_rejecting_calls_once_the_store_is_no_longer_sharded(world):
+    await add_placed(world, "kv", KeyValue, shards=3)
+    puts = [Put(key, b"") for key in KEYS]
+    async with client_of(world, "c") as client:
+        with pytest.raises(CallFailed, match="shard"):
+            await client.call(KeyValue.txn, [], puts)
+        await leader_of(world).node.machines.remove("kv")
+        await add_placed(world, "kv", KeyValue)
+        await asyncio.sleep(1)
+        await client.call(KeyValue.txn, [], puts)
+        assert await client.call(KeyValue.count) == len(KEYS)
