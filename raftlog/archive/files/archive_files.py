@@ -209,26 +209,29 @@ class ArchiveFiles:
 
     # -- writing
 
-    def write(self, name: str, frames: bytes) -> None:
-        """Write compressed frames, and read them back. An existing file of that name stays unless it is damaged."""
+    def write(self, name: str, frames: bytes) -> bool:
+        """Write compressed frames, and read them back.
+
+        Return False if an intact file of that name exists. That file stays, whatever its content.
+        """
         content = self.keys.encrypt(frames) if name.endswith(".age") else frames
         is_new = self.store.create(name, content)
         if not is_new:
             with suppress(FileMissing):
                 if self.is_intact(name, self.store.read(name)):
-                    return  # from another archiver, or from a write whose response was lost
+                    return False  # from another archiver, or from a write whose response was lost
                 self.store.remove([name])
             is_new = self.store.create(name, content)
         with suppress(FileMissing):
             if self.store.read(name) == content:
-                return
+                return True
             if is_new:
                 self.store.remove([name])
         raise StoreFailed(f"{self.store.place}/{name} did not read back as it was written")
 
-    def write_json(self, name: str, value: msgspec.Struct) -> None:
-        """Write a value as compressed JSON. JSON files are never encrypted."""
-        self.write(name, compress(msgspec.json.encode(value)))
+    def write_json(self, name: str, value: msgspec.Struct) -> bool:
+        """Write a value as compressed JSON, with the result of `write`. JSON files are never encrypted."""
+        return self.write(name, compress(msgspec.json.encode(value)))
 
     # -- reading
 

@@ -7,7 +7,7 @@ import msgspec
 
 from raftlog.admin.snapshots import fetch_manifest, fetch_parts, take_snapshot
 from raftlog.admin.values import LogResponse, RunningClass
-from raftlog.archive.errors import StoreFailed
+from raftlog.archive.errors import ArchiveDamaged, StoreFailed
 from raftlog.archive.files.archive_files import compress
 from raftlog.archive.files.catalog import GroupCatalog
 from raftlog.archive.files.format import SnapshotFile, SnapshotInfo, folder
@@ -129,7 +129,7 @@ class SnapshotArchiver:
             manifest, parts = await self._copy_snapshot(address)
             file = SnapshotFile(manifest.meta.last.index, manifest.meta.log_time, response.current_at)
             info = self._info(running, response, parts, manifest.size)
-        await self._publish(file, info)
+        info = await self._publish(file, info)
         self._has_copied = True
         self._newest = file if file.last else file._replace(taken=response.current_at), info
         self._written = written
@@ -211,16 +211,23 @@ class SnapshotArchiver:
             shards=running.shards,
         )
 
-    async def _publish(self, file: SnapshotFile, info: SnapshotInfo) -> None:
-        """Publish a snapshot by writing its description.
+    async def _publish(self, file: SnapshotFile, info: SnapshotInfo) -> SnapshotInfo:
+        """Publish a snapshot by writing its description, and return the description that the archive has.
 
         Then check that no other process has removed the snapshot's files as orphans in the meantime.
         """
         files, offload = self._context.files, self._context.offload
         name = files.snapshot_name(self._group, file)
-        await offload(files.write_json, name, info)
+        if not await offload(files.write_json, name, info):
+            # Another archiver, or an earlier attempt, copied this entry's snapshot from another node. Its parts have
+            # other names, and would be removed as orphans if our description were cached.
+            try:
+                info = await offload(files.read_json, name, SnapshotInfo)
+            except ArchiveDamaged as error:
+                raise StoreFailed(str(error)) from error
         existing = set(await offload(files.store.names, folder(self._group, "parts")))
         if any(files.part_name(self._group, part) not in existing for part in info.parts):
             await offload(files.store.remove, [name])
             raise StoreFailed(f"parts of {name} were removed while it was written")
         self.newest_name, self._context.infos[name] = name, info
+        return info
