@@ -229,6 +229,8 @@ class Simulation:
     # -- the outcome
 
     def _failed_result(self, oracle: str, problem: BaseException) -> Run:
+        while isinstance(problem, BaseExceptionGroup):
+            problem = problem.exceptions[0]
         text = problem.problem if isinstance(problem, Violation) else f"{type(problem).__name__}: {problem}"
         return self._result("failed", oracle=oracle, problem=text)
 

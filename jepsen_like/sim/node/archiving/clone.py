@@ -16,6 +16,7 @@ from jepsen_like.sim.node.world import World
 from raftlog.core.entry import Command
 from raftlog.core.group_list import ListedGroup
 from raftlog.core.ids import META_GROUP, Boot, NodeId
+from raftlog.core.state.state import State
 from raftlog.machine.state_machine import MACHINE, StateMachine
 from raftlog.node import Node
 from raftlog.node.snapshots.retention import Retention
@@ -59,6 +60,8 @@ class Clone:
             host.integrity.damaged or host.class_index or not host.node for host in members
         ):
             raise Skipped("the cluster is in the middle of an operator's work")
+        if any(_is_removing_member(node.core.state) for host in members if (node := host.node)):
+            raise Skipped("the clone would finish the removal of a member, which then stops")
         self._world = world
         self._hosts = [self._copy(host) for host in members]
         self.addresses = [host.client_address for host in self._hosts]
@@ -130,3 +133,12 @@ class Clone:
 
     def _load_machine(self, listed: ListedGroup) -> Callable[[], StateMachine]:
         return self._world.groups[listed.id].machines.classes[0]
+
+
+def _is_removing_member(state: State) -> bool:
+    newest = state.membership
+    return (
+        len({at.membership.ids for at in state.possible_memberships}) > 1
+        or bool(newest.outgoing)
+        or any(member.replaces is not None for member in newest.members)
+    )
