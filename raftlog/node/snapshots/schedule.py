@@ -124,6 +124,8 @@ class SnapshotSchedule:
         self._next_check: Micros = now
         self._busy = False
         self._overtaken = asyncio.Event()
+        self._has_leftovers = False
+        """Whether the last removal of old snapshots did not finish."""
         self._requested = False
         self._aborted = False
         """Whether the snapshot in progress is of a state that has been discarded since."""
@@ -228,7 +230,7 @@ class SnapshotSchedule:
             self._overtaken.set()
         if self._busy or now < self._not_before:
             return False
-        if self._requested and self._beyond_newest:
+        if self._has_leftovers or (self._requested and self._beyond_newest):
             return True
         if self._applier.dropped_bytes - self._dropped[0] >= self._retention.bytes:
             return now >= self._cooldown_until
@@ -278,8 +280,9 @@ class SnapshotSchedule:
         wal, index = self._context.wal, applier.applied.index
         self._dropped.append(applier.dropped_bytes)
         snapshots = wal.snapshots.all(self._group)
-        # All retained snapshots are at this index already, so only the compaction is left to do.
-        if len(snapshots) >= KEPT_SNAPSHOTS and snapshots[-KEPT_SNAPSHOTS].meta.last.index == index:
+        # Only the compaction is left to do if all retained snapshots are at this index, or a removal has failed.
+        all_current = len(snapshots) >= KEPT_SNAPSHOTS and snapshots[-KEPT_SNAPSHOTS].meta.last.index == index
+        if all_current or (self._has_leftovers and not self._beyond_newest):
             self._since, self._busy = SinceSnapshot(index, now), True
             return self._clean_up()
         meta = SnapshotMeta(applier.applied, self._raft.state.membership_at(index), applier.log_time)
@@ -435,7 +438,9 @@ class SnapshotSchedule:
         keep_count = self._keep_count
         # On a full disk, do not wait for peers that still read an old snapshot.
         now = self._context.clock.monotonic() if keep_count == KEPT_SNAPSHOTS else None
+        self._has_leftovers = True
         await self._context.wal.snapshots.keep_newest(self._group, keep_count, now=now)
+        self._has_leftovers = False
         try:
             index = await self._last_droppable()
             if index is None:

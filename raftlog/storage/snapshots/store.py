@@ -76,6 +76,8 @@ class Snapshots:
         self._read_errors: dict[str, DiskError] = {}
         self._half_removed: dict[SnapshotId, Manifest] = {}
         """Dropped snapshots whose manifests may still be on disk, where the next start would find them."""
+        self._failed_removals: dict[SnapshotId, Manifest] = {}
+        """The half-removed snapshots whose removal `keep_newest` retries."""
         self._sent_at: dict[SnapshotId, Micros] = {}
         """When a piece of each snapshot was last sent to another node."""
 
@@ -316,6 +318,9 @@ class Snapshots:
         assert self.find(manifest.id) is None, (
             f"{manifest} is here: to receive it again would remove it first"
         )
+        self._failed_removals.pop(
+            manifest.id, None
+        )  # a retry would remove the new files, which have the same names
         return SnapshotReceiver(self._disk, self.add, manifest, self._shared)
 
     async def adopt(self, manifest: Manifest) -> None:
@@ -366,7 +371,7 @@ class Snapshots:
         `MAX_HELD` sent most recently. Otherwise a transfer that outlasts the snapshot interval would never finish.
 
         Raises:
-            DiskError: a removal failed. The next start removes the leftovers.
+            DiskError: a removal failed. The next call removes the leftovers.
         """
         assert count >= 1, "the newest snapshot is what the log relies on"
         older = self.all(group)[:-count]
@@ -376,6 +381,8 @@ class Snapshots:
                 continue
             self._sent_at.pop(manifest.id, None)
             await self._discard(manifest)
+        while failed := [manifest for manifest in self._failed_removals.values() if manifest.group == group]:
+            await self._discard(failed[0])
         await self._remove_unlisted()
 
     def _held(self, older: Iterable[Manifest], now: Micros) -> list[Manifest]:
@@ -416,7 +423,12 @@ class Snapshots:
         if manifest in self._groups[manifest.group]:
             self._groups[manifest.group].remove(manifest)
         self._half_removed[manifest.id] = manifest
-        await discard_snapshot(self._disk, manifest.name, manifest.own_names)
+        self._failed_removals.pop(manifest.id, None)
+        try:
+            await discard_snapshot(self._disk, manifest.name, manifest.own_names)
+        except DiskError:
+            self._failed_removals[manifest.id] = manifest
+            raise
         self._half_removed.pop(manifest.id, None)
 
     async def quarantine(self, manifest: Manifest, reason: str = "") -> None:

@@ -210,3 +210,30 @@ async def test_a_manifest_lists_shared_parts_last_and_with_full_checksums():
     for parts in ((three, one, two), (one, two, msgspec.structs.replace(three, checksum=b"short"))):
         with pytest.raises(LogDamaged, match="shared parts"):
             decode_manifest(encode_manifest(msgspec.structs.replace(made, parts=parts)), made.name)
+
+
+@pytest.mark.parametrize("is_received_again", [False, True])
+async def test_a_failed_removal_is_retried_unless_the_snapshot_has_come_back(is_received_again, monkeypatch):
+    async def fail(name):
+        raise DiskError("on purpose")
+
+    disk = SimDisk(Random(1))
+    snapshots = await open_snapshots(disk)
+    old = await write_snapshot(snapshots, 1, files_in_memory(1))
+    parts = [await snapshots.part(old, number + 1) for number in range(len(old.parts))]
+    new = await write_snapshot(snapshots, 2, files_in_memory(2))
+    with monkeypatch.context() as patch:
+        patch.setattr(disk, "remove", fail)
+        with pytest.raises(DiskError):
+            await snapshots.keep_newest(G0, 1)
+    if is_received_again:
+        receiver = snapshots.receive(old)
+        for number in receiver.missing:
+            await receiver.store_part(number, parts[number - 1])
+        await receiver.commit()
+
+    await snapshots.keep_newest(G0, 2)
+    kept = (old, new) if is_received_again else (new,)
+    assert set(await disk.names()) == {
+        name for manifest in kept for name in (manifest.name, *manifest.part_names)
+    }
