@@ -136,6 +136,8 @@ class Mark(msgspec.Struct, frozen=True, kw_only=True):
     """The time before which retention has removed all moments except those in `kept`."""
     kept: tuple[Micros, ...] = ()
     """The moments before `thinned_until` that retention has kept."""
+    missed: tuple[Micros, ...] = ()
+    """The moments that a retention rule asks for, but that were in a gap when retention reached them."""
     witnesses: dict[int, int] = {}
     """The number of a progress mark that each node has saved, by node id. A cloned node has an older number."""
     single_run: bool = False

@@ -407,7 +407,7 @@ class ActiveArchiver:
             if groups.keys() >= {META_GROUP, *self._cluster_groups(), *self._unseen_groups()}:
                 mark = replace(mark, last_group=self._context.last_group)
             if self._retention_plan is not None:
-                mark = replace(mark, thinned_until=self._retention_plan.until, kept=self._retention_plan.kept)
+                mark = self._retention_plan.record_in(mark)
             # Write the new mark before deleting the older ones, so that the archive always has one.
             if mark != self.mark or not has_identity:
                 self._highest_number += 1
@@ -594,7 +594,7 @@ class ActiveArchiver:
         """The last mark, updated with the last retention plan, which a full store may not have accepted yet."""
         if self._retention_plan is None:
             return self.mark
-        return replace(self.mark, thinned_until=self._retention_plan.until, kept=self._retention_plan.kept)
+        return self._retention_plan.record_in(self.mark)
 
     def _plan_retention(self, groups: list[GroupCatalog]) -> retention.RetentionPlan | None:
         """Plan which moments to keep, or return None if there are no rules or no groups yet.

@@ -102,18 +102,24 @@ def find_gaps(
     if group.ended_at and not usable.snapshots:
         start = min(start, end)  # however short its life was, the whole state machine is missing
     ranges = [
-        (moment, moment) for moment in mark.kept if start <= moment <= end and usable.chain(moment) is None
+        (moment, moment)
+        for moment in sorted((*mark.kept, *mark.missed))
+        if start <= moment <= end and moment < mark.thinned_until and usable.chain(moment) is None
     ]
     ranges += _uncovered(usable, max(start, mark.thinned_until), end)
 
-    # Forgetting also costs the moments up to the next snapshot.
+    # Forgetting also costs the moments up to the next snapshot, so a single lost moment may lie outside the range.
     margin = snapshot_every + _MERGED_SPAN
     for time_range in forgotten:
         ranges = [
             (first, last)
             for first, last in ranges
             if not (
-                time_range.overlaps(group.name, first, last)
+                (
+                    time_range.applies_to(group.name)
+                    if first == last
+                    else time_range.overlaps(group.name, first, last)
+                )
                 and time_range.start - margin <= first <= last <= time_range.end + margin
             )
         ]

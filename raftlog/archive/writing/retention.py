@@ -109,6 +109,12 @@ class RetentionPlan(NamedTuple):
     """Every moment after this time is kept."""
     kept: tuple[Micros, ...]
     """The individual earlier moments that are kept."""
+    missed: tuple[Micros, ...] = ()
+    """The start of each step of a rule in which no moment could be kept."""
+
+    def record_in(self, mark: Mark) -> Mark:
+        """Return a copy of `mark` that has this plan."""
+        return msgspec.structs.replace(mark, thinned_until=self.until, kept=self.kept, missed=self.missed)
 
 
 def plan_retention(
@@ -120,11 +126,17 @@ def plan_retention(
     """
     until = max(now - max((rule.span for rule in rules if not rule.step), default=0), mark.thinned_until)
     candidates = sorted({until, *mark.kept, *(span.start for group in groups for span in group.spans())})
+    was_kept, was_missed = set(mark.kept), set(mark.missed)
+
+    def is_available(moment: Micros) -> bool:
+        return mark.thinned_until < moment <= until or moment in was_kept or moment in was_missed
 
     def can_keep(moment: Micros, group: GroupCatalog) -> bool:
-        is_available = mark.thinned_until < moment <= until or moment in mark.kept
-        return is_available and groups[0].chain(moment) is not None and group.chain(moment) is not None
+        return (
+            is_available(moment) and groups[0].chain(moment) is not None and group.chain(moment) is not None
+        )
 
+    missed: set[Micros] = set()
     kept: set[Micros] = set()
     for rule in (rule for rule in rules if rule.step):
         for start in range(until // rule.step * rule.step, max(now - rule.span - 1, 0), -rule.step):
@@ -132,9 +144,18 @@ def plan_retention(
             later = candidates[
                 bisect_right(candidates, start) : bisect_right(candidates, start + rule.step - 1)
             ]
+            chosen: set[Micros] = set()
             for group in groups:
-                kept.update(islice((moment for moment in (start, *later) if can_keep(moment, group)), 1))
-    return RetentionPlan(until, tuple(sorted(kept)))
+                chosen.update(islice((moment for moment in (start, *later) if can_keep(moment, group)), 1))
+            # A step without a restorable moment stays in the plan. Otherwise `find_gaps` would take the step for
+            # expired, and the other groups would lose their files for that step as well.
+            chosen = chosen or {
+                moment for moment in (start, *later) if moment in was_kept and moment >= mark.since
+            }
+            if not chosen and 0 < mark.since <= start and is_available(start):
+                missed.add(start)
+            kept |= chosen
+    return RetentionPlan(until, tuple(sorted(kept)), tuple(sorted(missed)))
 
 
 def apply_retention(
@@ -300,7 +321,7 @@ def _needed_files(catalog: GroupCatalog, plan: RetentionPlan) -> set[SnapshotFil
     needed: set[SnapshotFile | EntriesFile] = {
         snapshot for snapshot in catalog.snapshots if max(snapshot.time, snapshot.taken) >= plan.until
     }
-    for moment in (plan.until, *plan.kept):
+    for moment in (plan.until, *plan.kept, *plan.missed):
         if (chain := catalog.chain(moment)) is not None:
             needed.update((chain.snapshot, *chain.entries))
     # Keep the snapshot that the recent entries are replayed from, the newest snapshot, and the entries after both.

@@ -318,9 +318,8 @@ class Snapshots:
         assert self.find(manifest.id) is None, (
             f"{manifest} is here: to receive it again would remove it first"
         )
-        self._failed_removals.pop(
-            manifest.id, None
-        )  # a retry would remove the new files, which have the same names
+        # A retry would remove the new files, which have the same names.
+        self._failed_removals.pop(manifest.id, None)
         return SnapshotReceiver(self._disk, self.add, manifest, self._shared)
 
     async def adopt(self, manifest: Manifest) -> None:

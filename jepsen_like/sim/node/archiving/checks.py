@@ -312,7 +312,7 @@ class _Checker:
             since = self._record.pruned_from - self._options.keep[0][0] - _SLACK
             old = [snapshot for snapshot in catalog.snapshots if max(snapshot.time, snapshot.taken) < since]
             # One old snapshot is the base of the oldest recent moment, and each kept moment has a base of its own.
-            if len(old) > 1 + len(history.mark.kept):
+            if len(old) > 1 + len(history.mark.kept) + len(history.mark.missed):
                 raise self._violation(
                     copy, f"{len(old)} snapshots of {machine.name} are older than the rules allow"
                 )

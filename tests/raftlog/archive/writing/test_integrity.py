@@ -112,6 +112,54 @@ async def test_a_gap_is_reported_until_the_rules_exclude_it(world: SimulatedClus
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("was_kept", [False, True])
+@pytest.mark.parametrize("remedy", ["wait", "put back", "forget"])
+@cluster_test()
+async def test_a_lost_step_of_a_rule_is_a_gap(world: SimulatedCluster, tmp_path, was_kept, remedy) -> None:
+    """The files are lost before or after retention has reduced their time to one moment per step."""
+    place, copy = tmp_path / "archive", tmp_path / "copy"
+    rules = KeepRule(SECOND if was_kept else 15 * SECOND), KeepRule(40 * SECOND, 2 * SECOND)
+    archiver = Archiver(world, place, once=True, keep=rules, snapshot_every=SECOND)
+
+    async def run_after(seconds: float) -> None:
+        await asyncio.sleep(seconds)
+        await add(world, 1)
+        await archiver.start().task
+
+    for _ in range(4):
+        await run_after(2)
+    mark = Archive(place).history.mark
+    assert (max(mark.kept) >= mark.since, status(world).gaps) == (was_kept, ())
+    shutil.copytree(place, copy)
+    lose(place, "groups/0/*/*")
+    for pause in (0, 16, 1):
+        await run_after(pause)
+        assert status(world).gaps
+    assert any("kept moment" in problem for problem in damage_in(place)) == was_kept
+
+    gaps = status(world).gaps
+    if remedy == "put back":
+        shutil.copytree(copy / "groups", place / "groups", dirs_exist_ok=True)
+    elif remedy == "forget":
+        archiver.store.create(ForgottenRange(gaps[0].start, gaps[-1].end, "").file, b"")
+    await run_after(30 if remedy == "wait" else 0)
+    assert status(world).gaps == ()
+    if remedy == "put back":
+        for moment in (Moment(gap.start) for gap in gaps):
+            assert counted(Archive(place), moment) == counted(Archive(copy), moment)
+
+
+@pytest.mark.medium
+@cluster_test()
+async def test_a_new_rule_has_no_gaps_in_expired_history(world: SimulatedCluster, tmp_path) -> None:
+    rules = KeepRule(SECOND), KeepRule(40 * SECOND, SECOND)
+    for keep in [rules[:1]] * 4 + [rules] * 2:
+        await count(world, 2)
+        await Archiver(world, tmp_path, once=True, keep=keep, snapshot_every=SECOND).start().task
+        assert status(world).gaps == ()
+
+
+@pytest.mark.medium
 @cluster_test()
 async def test_an_emptied_archive_still_forgets(world: SimulatedCluster, tmp_path) -> None:
     async with archiving(world, tmp_path) as archiver:

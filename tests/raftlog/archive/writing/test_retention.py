@@ -165,6 +165,19 @@ def test_a_gap_at_the_start_of_a_step_does_not_cost_the_whole_step() -> None:
     assert plan_retention(rules, 201 * MINUTE, mark, groups).kept == thinning.kept
 
 
+@pytest.mark.parametrize("was_kept", [False, True])
+def test_a_step_that_group_0_has_lost_stays_in_the_other_groups(sample, was_kept) -> None:
+    history = Archive(sample).history
+    intact = history.machines[0].catalog
+    moment = intact.spans()[0].start
+    now = intact.spans()[-1].end + MINUTE
+    mark = Mark(since=moment, thinned_until=now, kept=(moment,)) if was_kept else Mark(since=moment)
+    groups = [GroupCatalog(0, intact.mark, []), intact]
+    plan = plan_retention([KeepRule(span=now, step=moment)], now, mark, groups)
+    apply_retention(history.files, intact, plan)
+    assert GroupCatalog.load(history.files, 0, intact.mark).chain(moment) is not None
+
+
 @pytest.fixture
 def sample(tmp_path) -> Path:
     """An archive with five entries, and snapshots at entries 0, 4 and 5."""
