@@ -12,6 +12,9 @@ from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.storage import DiskError, NoMoreFiles
 from raftlog.transport.peer.connection_log import OnEvent
 
+FULL_HANG_TIMEOUTS = 10
+"""Election timeouts after which an operation on a full disk hangs. Allocations and removals take longer than writes."""
+
 
 class MonitoredReplica(Protocol):
     """The part of a replica that `DiskMonitor` uses."""
@@ -27,7 +30,8 @@ class DiskMonitor:
     - *full*: there is no space for the next log segment. Commands are rejected, and the rest of the current segment
       is reserved for in-flight entries, votes and memberships. Meanwhile the node tries to free space.
     - *slow*: a write took an election timeout or longer, and no write has been fast since.
-    - *hanging*: a write has been in flight for an election timeout, so nothing new can be applied here.
+    - *hanging*: a write has been in flight for an election timeout, so nothing new can be applied here. Waiting for
+      space does not count, but a single disk operation that lasts `FULL_HANG_TIMEOUTS` does.
 
     A failed sync is not a state: it stops the node.
 
@@ -41,6 +45,9 @@ class DiskMonitor:
         self._replicas = replicas
         self._on_event = on_event
         self._full = self._slow = self._searching = False
+        self._loop_time = asyncio.get_running_loop().time
+        self._search_step_at = 0.0
+        """The event loop's time at the start of the current step of `_find_space`."""
 
     def check_disk(self, now: Micros) -> None:
         """Check the disk, report its free space to the cores, and log changes."""
@@ -49,7 +56,7 @@ class DiskMonitor:
             if room is not None or replica.raft.state.disk.room is not None:
                 replica.raft.disk_room(room, now)
         if wal.full and not self._searching:
-            self._searching = True
+            self._searching, self._search_step_at = True, self._loop_time()
             self._context.start_background(self._find_space())
         if wal.full is not self._full:
             self._full = wal.full
@@ -77,9 +84,16 @@ class DiskMonitor:
 
     @property
     def hangs(self) -> bool:
-        """Whether a write has been in flight for an election timeout, so that new commits are not applied here."""
-        return not self._context.wal.full and any(
-            replica.raft.state.disk.stalled(replica.raft.state.now) for replica in self._replicas.values()
+        """Whether the disk has stopped responding, so that new commits are not applied here."""
+        states = [replica.raft.state for replica in self._replicas.values()]
+        is_stalled = any(state.disk.stalled(state.now) for state in states)
+        if not (self._context.wal.full and states):
+            return is_stalled
+        # A hanging disk never reports that it has space again, so it would count as merely full forever.
+        limit = FULL_RETRY + FULL_HANG_TIMEOUTS * states[0].settings.election_timeout / 1e6
+        overdue = self._loop_time() - limit
+        return (is_stalled and self._context.writer.attempted_at < overdue) or (
+            self._searching and self._search_step_at < overdue
         )
 
     @property
@@ -103,7 +117,7 @@ class DiskMonitor:
                 f"{self._full_message}: {wal.allocation_error}. The node accepts no commands and leads only "
                 "if no node with space can; this ends by itself once there is space"
             )
-        if self.slow:
+        if self.slow or self.hangs:
             yield (
                 f"{self._slow_message(hangs=self.hangs)}: a write takes longer than an election timeout. "
                 "The node leads only if no other node can; this ends with the first fast write"
@@ -117,6 +131,7 @@ class DiskMonitor:
             while self._context.wal.full:
                 for replica in list(self._replicas.values()):
                     await replica.snapshot_schedule.free_space()
+                    self._search_step_at = self._loop_time()
                 if self._context.failpoints.armed:
                     await self._context.failpoints.hit("writer.before_retry", DiskError)
                 if not await self._context.wal.make_room():

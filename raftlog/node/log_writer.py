@@ -84,6 +84,8 @@ class LogWriter:
         """An upper bound on the disk space that queued and in-flight writes need."""
         self.syncs = Histogram()
         """The durations of writes, including their syncs."""
+        self.attempted_at = 0.0
+        """The event loop's time at the start of the last write. A write that waits for space restarts regularly."""
         self._wake = asyncio.Event()
         self._closing = False
         self._unwritten: Counter[GroupId] = Counter()
@@ -208,9 +210,9 @@ class LogWriter:
         time = asyncio.get_running_loop().time
         while writes := self._writes(batch):
             try:
-                begun = time()
+                self.attempted_at = time()
                 await self._wal.append(writes)
-                self.syncs.observe(time() - begun)
+                self.syncs.observe(time() - self.attempted_at)
                 return True
             except DiskFull as full:
                 if self._closing:

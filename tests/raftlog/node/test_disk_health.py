@@ -6,6 +6,7 @@ from contextlib import suppress
 import msgspec
 import pytest
 
+from raftlog.core.raft import Raft
 from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.node.snapshots.retention import Retention
 from raftlog.storage import DiskError
@@ -207,6 +208,32 @@ async def test_node_with_a_hanging_disk_does_not_serve(world: SimulatedCluster) 
         == count_log_lines(world, stuck, "its disk is back to normal speed")
         == 1
     )
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("hangs_in", ["allocation", "write"])
+@cluster_test(nodes=1)
+async def test_a_full_disk_can_hang_too(world: SimulatedCluster, hangs_in: str) -> None:
+    host = leader_of(world)
+    node, capacity = node_of(host), host.disk.capacity
+    host.disk.capacity = 0
+    await fill_disk(host)
+    await asyncio.sleep(15)
+    assert (node.wal.full, node.disk.hangs) == (True, False)
+    host.disk.hold("sync")
+    try:
+        if hangs_in == "allocation":
+            host.disk.capacity = capacity
+        else:
+            _ = node.request(0, Raft.compare_states)  # an entry without commands fits into the reserved space
+        await asyncio.sleep(15)
+        assert (node.wal.full, node.disk.hangs, node.serving) == (True, True, False)
+        assert any("its disk hangs" in each for each in node.impairments)
+    finally:
+        host.disk.release("sync")
+    host.disk.capacity = capacity
+    await until(lambda: node.serving and not node.wal.full)
+    assert (await write(host)).kind is Kind.OK
 
 
 def slow_down_syncs(host: Host, seconds: float) -> None:
