@@ -285,7 +285,9 @@ class Placer:
             and cluster.nodes[node].health is not NodeHealth.DEAD
             for node, report in self._reports.items()
         )
-        is_settled = now - self._responsive[1] >= SETTLE_TIMEOUTS * self._timeout
+        # A node that has begun to miss polls has probably failed, and a move to that node would wait for the repair.
+        has_late_node = any(self._silence.get(node, 0) > self._timeout for node in responsive)
+        is_settled = now - self._responsive[1] >= SETTLE_TIMEOUTS * self._timeout and not has_late_node
         plan, placements = await self._node.offload.run(partial(_decide, cluster, is_settled=is_settled))
         self._status = placement_status(cluster, plan, self._silence, self._held)
         draining = tuple(node for node in listed.policy.draining if node in cluster.nodes)

@@ -57,6 +57,27 @@ async def test_the_replicas_on_a_hanging_disk_are_repaired(world):
         broken.disk.release("sync")
 
 
+@cluster_test()
+async def test_no_replica_is_balanced_onto_a_node_that_has_begun_to_miss_polls(world):
+    target = next(host for host in world.hosts if host is not leader_of(world))
+    await add_placed(world, "t", Tally, shards=3, replicas=1)
+    await change_placement(world, drain=(target.id,))
+    await until(lambda: not replica_counts(world)[target.id], interval=0.2)
+    await change_placement(world, undrain=(target.id,), paused=True)
+    await asyncio.sleep(6)
+    timeout = target.node.replica(0).raft.state.settings.election_timeout
+    target.disk.hold("sync")
+    try:
+        await submit(leader_of(world).node, additions()).wait()
+        await until(lambda: leader_of(world).node.placer._silence[target.id] > timeout)
+        await change_placement(world, paused=False)
+        await asyncio.sleep(3)
+        assert not any(target.id in placement.wanted for placement in group_list(world).placements.values())
+    finally:
+        target.disk.release("sync")
+    await until(lambda: replica_counts(world)[target.id], interval=0.2)
+
+
 @cluster_test(nodes=2)
 async def test_the_only_replica_stays_until_the_new_replica_can_apply_the_log(world):
     [group] = await add_placed(world, "t", Tally, replicas=1)
