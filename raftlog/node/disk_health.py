@@ -45,9 +45,8 @@ class DiskMonitor:
         self._replicas = replicas
         self._on_event = on_event
         self._full = self._slow = self._searching = False
-        self._loop_time = asyncio.get_running_loop().time
-        self._search_step_at = 0.0
-        """The event loop's time at the start of the current step of `_find_space`."""
+        self._search_step_at: Micros = 0
+        """When the current step of `_find_space` began."""
 
     def check_disk(self, now: Micros) -> None:
         """Check the disk, report its free space to the cores, and log changes."""
@@ -56,7 +55,7 @@ class DiskMonitor:
             if room is not None or replica.raft.state.disk.room is not None:
                 replica.raft.disk_room(room, now)
         if wal.full and not self._searching:
-            self._searching, self._search_step_at = True, self._loop_time()
+            self._searching, self._search_step_at = True, now
             self._context.start_background(self._find_space())
         if wal.full is not self._full:
             self._full = wal.full
@@ -91,10 +90,9 @@ class DiskMonitor:
             return is_stalled
         # A hanging disk never reports that it has space again, so it would count as merely full forever.
         limit = FULL_RETRY + FULL_HANG_TIMEOUTS * states[0].settings.election_timeout / 1e6
-        overdue = self._loop_time() - limit
-        return (is_stalled and self._context.writer.attempted_at < overdue) or (
-            self._searching and self._search_step_at < overdue
-        )
+        if self._searching and (self._context.clock.monotonic() - self._search_step_at) / 1e6 > limit:
+            return True
+        return is_stalled and self._context.writer.seconds_since_attempt > limit
 
     @property
     def slow(self) -> bool:
@@ -131,7 +129,7 @@ class DiskMonitor:
             while self._context.wal.full:
                 for replica in list(self._replicas.values()):
                     await replica.snapshot_schedule.free_space()
-                    self._search_step_at = self._loop_time()
+                    self._search_step_at = self._context.clock.monotonic()
                 if self._context.failpoints.armed:
                     await self._context.failpoints.hit("writer.before_retry", DiskError)
                 if not await self._context.wal.make_room():

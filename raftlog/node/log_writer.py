@@ -84,8 +84,8 @@ class LogWriter:
         """An upper bound on the disk space that queued and in-flight writes need."""
         self.syncs = Histogram()
         """The durations of writes, including their syncs."""
-        self.attempted_at = 0.0
-        """The event loop's time at the start of the last write. A write that waits for space restarts regularly."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._attempted_at = 0.0
         self._wake = asyncio.Event()
         self._closing = False
         self._unwritten: Counter[GroupId] = Counter()
@@ -93,6 +93,11 @@ class LogWriter:
         self._side_jobs: deque[tuple[Callable[[], Awaitable[None]], asyncio.Future[DiskFull | None]]] = (
             deque()
         )
+
+    @property
+    def seconds_since_attempt(self) -> float:
+        """The time since the last write began. A write that waits for space begins again every `FULL_RETRY`."""
+        return 0.0 if self._loop is None else self._loop.time() - self._attempted_at
 
     def is_writing(self, group: GroupId) -> bool:
         """Return whether the group has a queued or in-flight write, whose end will be reported to its replica."""
@@ -133,6 +138,7 @@ class LogWriter:
         If the writer is closed while the disk is full, some Readies stay unwritten; their entries were not
         acknowledged.
         """
+        self._loop = asyncio.get_running_loop()
         with closing(LazyTimer(IDLE_BEFORE_MARK, self._wake.set)) as pause:
             await self._run(pause)
 
@@ -210,9 +216,9 @@ class LogWriter:
         time = asyncio.get_running_loop().time
         while writes := self._writes(batch):
             try:
-                self.attempted_at = time()
+                self._attempted_at = time()
                 await self._wal.append(writes)
-                self.syncs.observe(time() - self.attempted_at)
+                self.syncs.observe(time() - self._attempted_at)
                 return True
             except DiskFull as full:
                 if self._closing:
