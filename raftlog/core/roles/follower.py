@@ -218,6 +218,9 @@ class Follower(Role):
             state.send(HeartbeatAck(**envelope, round=message.round, applied=0, digest=0, for_reads=True))
             return
         state.record_clock(message.sender, message.wall, asked=state.now)
+        # A placed group does not promote a slow replica, and an idle group has no write that would end that state.
+        if state.chosen_leader is not None:
+            state.disk.probe_if_lagging(state.now)
         # After an upgrade both nodes run the same code, but may have switched at different indexes. The follower
         # then adopts the leader's state, so that digests are comparable again.
         same_code = message.origin.code == state.origin.code

@@ -19,7 +19,7 @@ LATE_SAMPLES = 4
 class DiskHealth:
     """The free space and write latency of one node's disk, as reported by the driver."""
 
-    __slots__ = ("_settings", "lagging", "room", "writing_since")
+    __slots__ = ("_next_probe", "_settings", "lagging", "room", "wants_probe", "writing_since")
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -29,6 +29,9 @@ class DiskHealth:
         """The time at which the oldest incomplete write was submitted to storage."""
         self.lagging = False
         """Whether a write took too long, and no write has completed quickly since."""
+        self.wants_probe = False
+        """Whether the hard state is to be written again, only to measure the disk's latency."""
+        self._next_probe: Micros = 0
 
     @property
     def full(self) -> bool:
@@ -49,6 +52,11 @@ class DiskHealth:
             self.lagging = False
         elif duration >= self._settings.election_timeout and not self.full:
             self.lagging = True
+
+    def probe_if_lagging(self, now: Micros) -> None:
+        """Request a write, at most once per election timeout, to learn whether an idle disk is still slow."""
+        if self.lagging and self.writing_since is None and not self.full and now >= self._next_probe:
+            self.wants_probe, self._next_probe = True, now + self._settings.election_timeout
 
     def has_room(self, entries: Sequence[Entry]) -> bool:
         """Return whether the entries fit on the disk. Entries without commands always fit: storage reserves space."""

@@ -551,7 +551,8 @@ class State:
         self.unwritten.clear()
         current = HardState(self.term, self.vote, min(self.committed, self.log.durable))
         term_or_vote_changed = (current.term, current.vote) != (self._written.term, self._written.vote)
-        if not term_or_vote_changed and not (entries and current != self._written):
+        is_probe, self.disk.wants_probe = self.disk.wants_probe, False
+        if not (term_or_vote_changed or is_probe) and not (entries and current != self._written):
             return None, entries
         assert current.term >= self._written.term, f"term falls on disk: {self._written} to {current}"
         assert current.term > self._written.term or self._written.vote in (None, current.vote), (
@@ -562,8 +563,8 @@ class State:
 
     @property
     def has_write(self) -> bool:
-        """Whether a new base, term, vote or entry is waiting to be passed to storage."""
-        if self.unwritten or self._unwritten_base is not None:
+        """Whether a new base, term, vote, entry or latency probe is waiting to be passed to storage."""
+        if self.unwritten or self._unwritten_base is not None or self.disk.wants_probe:
             return True
         return self.term != self._written.term or self.vote != self._written.vote
 

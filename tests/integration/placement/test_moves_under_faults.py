@@ -78,6 +78,20 @@ async def test_no_replica_is_balanced_onto_a_node_that_has_begun_to_miss_polls(w
     await until(lambda: replica_counts(world)[target.id], interval=0.2)
 
 
+@cluster_test()
+async def test_an_idle_group_moves_although_the_last_write_of_its_new_replica_was_slow(world):
+    [group] = await add_placed(world, "t", Tally, replicas=1)
+    target = next(host for host in world.hosts if host not in (leader_of(world), *hosts_of(world, group)))
+    await start_move(world, group, target)
+    state = target.node.replica(group).raft.state
+    while not state.applied:
+        target.disk.hold("sync")
+        await asyncio.sleep(2 * state.settings.election_timeout / 1e6)
+        target.disk.release("sync")
+    assert state.disk.lagging
+    await until(lambda: hosts_of(world, group) == [target], interval=0.1)
+
+
 @cluster_test(nodes=2)
 async def test_the_only_replica_stays_until_the_new_replica_can_apply_the_log(world):
     [group] = await add_placed(world, "t", Tally, replicas=1)
