@@ -222,6 +222,11 @@ class Placer:
         try:
             await self._collect_reports()
             while self._raft.leads:
+                # Only another leader can repair this node's replicas, and an idle group 0 has no write that hangs.
+                if self._node.disk.hangs:
+                    meta_replica = self._replicas[META_GROUP]
+                    meta_replica.transfer.request(None, lambda outcome: None, self._node.clock.monotonic())
+                    meta_replica.context.schedule_full_run()
                 with suppress(CallError):
                     await self._run_round()
                 is_busy = (

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from raftlog import command
 from raftlog.machine.result import Kind, refusal
 from tests.integration.placement.test_moves import add_tallies, increment
-from tests.support.cluster import SMALL, additions, cluster_test, leader_of, submit
+from tests.support.cluster import SMALL, additions, cluster_test, current_leader, leader_of, submit
 from tests.support.placement import (
     add_placed,
     change_placement,
@@ -52,6 +52,22 @@ async def test_the_replicas_on_a_hanging_disk_are_repaired(world):
     broken.disk.hold("sync")
     try:
         await change_placement(world, repair_after=4_000_000)
+        await until(lambda: not replica_counts(world)[broken.id], interval=0.2)
+    finally:
+        broken.disk.release("sync")
+
+
+@cluster_test(nodes=4)
+async def test_the_replicas_of_the_idle_leader_of_group_0_are_repaired_if_its_disk_hangs(world):
+    groups = await add_placed(world, "t", Tally, shards=2)
+    await change_placement(world, repair_after=4_000_000)
+    await asyncio.sleep(5)
+    broken = leader_of(world)
+    group = next(group for group in groups if broken in hosts_of(world, group))
+    broken.disk.hold("sync")
+    try:
+        submit(group_leader(world, group).node, additions(), group)
+        await until(lambda: current_leader(world) not in (None, broken), interval=0.2)
         await until(lambda: not replica_counts(world)[broken.id], interval=0.2)
     finally:
         broken.disk.release("sync")
