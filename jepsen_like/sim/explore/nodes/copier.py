@@ -177,7 +177,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
             _runs=_LIST,
             _window=_LIST,
         ),
-        CopyPlan(DiskHealth, "_settings lagging room writing_since"),
+        CopyPlan(DiskHealth, "_next_probe _settings lagging room wants_probe writing_since"),
         CopyPlan(
             Fence,
             "outdated reason wants_state restored_at agreed differs foreign min_snapshot_index ask_at findings",
