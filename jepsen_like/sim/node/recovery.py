@@ -22,10 +22,13 @@ from jepsen_like.sim.node.placement.decisions import wanted_layout
 from jepsen_like.sim.node.placement_convergence import placement_problems
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
+from raftlog.core.entry import EntryKind
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
 from raftlog.core.leadership.transfer import FIT_TIMEOUTS
 from raftlog.core.membership import Membership
 from raftlog.core.raft import Raft
+from raftlog.core.ready import Proposed
+from raftlog.core.roles.leader import Leader
 from raftlog.core.settings import MAX_VOTE_SPAN
 from raftlog.core.status import Status
 from raftlog.storage.events.format import parse_group
@@ -479,7 +482,7 @@ async def _check_moves_end(world: World, members: Sequence[Host], repair_after: 
     changes, since = world.listed.changes, world.loop.micros
     # A stalled disk is noticed only by a write, and the clients have finished.
     if any(host.drive.stalls for host in world.hosts) and (leader := world.leader()) and leader.node:
-        _ = leader.node.request(META_GROUP, Raft.compare_states)
+        _ = leader.node.request(META_GROUP, _cause_write)
 
     def problems() -> Iterator[str]:
         nonlocal changes, since
@@ -491,6 +494,15 @@ async def _check_moves_end(world: World, members: Sequence[Host], repair_after: 
             yield f"the placements keep changing: {world.listed.placements}"
 
     await _expect(world, "G12", timeout, problems)
+
+
+def _cause_write(raft: Raft, now: Micros) -> None:
+    """Make a leader append an entry without commands."""
+    last = raft.state.log.last
+    # While a comparison is in progress, the request joins that comparison and appends nothing.
+    if isinstance(raft.compare_states(now), Proposed) and raft.state.log.last == last:
+        assert isinstance(raft.role, Leader), "only a leader accepts the request"
+        raft.role._create(EntryKind.NO_OP, b"")
 
 
 async def check_placement(world: World, members: Sequence[Host], timeout: Micros) -> None:
