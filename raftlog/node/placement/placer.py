@@ -166,7 +166,8 @@ class Placer:
 
     async def _collect_reports(self) -> None:
         """Wait until every member has reported, or counts as silent."""
-        if self._status is None:
+        # A running placer keeps the reports current, and would take every node without a report for silent.
+        if not self._is_running:
             self._reports.clear()
             self._silence.clear()
         pause, limit = self._timeout // 10, SILENT_TIMEOUTS * self._timeout
@@ -215,7 +216,7 @@ class Placer:
     def start_if_needed(self) -> None:
         """Start moving replicas in the background, if this node leads group 0 of a cluster that uses placement."""
         if self._machines.listed.cluster and self._raft.leads and not self._is_running:
-            self._is_running = True
+            self._is_running, self._reports, self._silence = True, {}, {}
             self._node.start_background(self._run())
 
     async def _run(self) -> None:

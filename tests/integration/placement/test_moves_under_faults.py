@@ -74,6 +74,18 @@ async def test_the_replicas_of_the_idle_leader_of_group_0_are_repaired_if_its_di
 
 
 @cluster_test()
+async def test_an_operator_request_keeps_the_reports_of_the_first_round(world):
+    await add_placed(world, "t", Tally, replicas=2)
+    placer = leader_of(world).node.placer
+    placer._status = None  # as while a new leader's first round reads the group list
+    collecting = asyncio.create_task(placer._collect_reports())
+    await asyncio.sleep(0)
+    cluster = placer._cluster_state(group_list(world))
+    await collecting
+    assert all(cluster.is_up(host.id) for host in world.hosts)
+
+
+@cluster_test()
 async def test_no_replica_is_balanced_onto_a_node_that_has_begun_to_miss_polls(world):
     target = next(host for host in world.hosts if host is not leader_of(world))
     await add_placed(world, "t", Tally, shards=3, replicas=1)
