@@ -171,13 +171,16 @@ class Placer:
             self._reports.clear()
             self._silence.clear()
         pause, limit = self._timeout // 10, SILENT_TIMEOUTS * self._timeout
+        # Each call counts its own waiting time, or concurrent requests would add theirs up.
+        waited: dict[NodeId, Micros] = {}
         while missing := [
             member.id
             for member in self._members
             if member.id not in self._reports and self._silence.get(member.id, 0) <= limit
         ]:
             for node in missing:
-                self._silence[node] = self._silence.get(node, 0) + pause
+                waited[node] = waited.get(node, 0) + pause
+                self._silence[node] = max(self._silence.get(node, 0), waited[node])
             self._request_reports()
             await asyncio.sleep(pause / 1e6)
 
@@ -366,8 +369,11 @@ class Placer:
         if shards and (problem := why_not_shardable(machine)):
             raise MachineNotChanged(problem)
         listed = await self._prepare_change()
-        (template,) = await self._machines.initial_memberships([NewMachine(name, spec, machine)])
+        # A concurrent request may clear the reports during the next await.
         cluster = self._cluster_state(listed)
+        (template,) = await self._machines.initial_memberships([NewMachine(name, spec, machine)])
+        if set(template.ids) - cluster.nodes.keys():
+            raise CallFailed("add", Refusal("a membership change is in progress: try again"))
         cluster = replace(cluster, nodes={node: cluster.nodes[node] for node in template.ids})
         groups: list[NewGroup] = []
         if not listed.groups_of(name):

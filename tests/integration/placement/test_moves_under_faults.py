@@ -5,6 +5,8 @@ import asyncio
 from msgspec.structs import replace
 
 from raftlog import command
+from raftlog.core.placement import PlacementChange
+from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Kind, refusal
 from tests.integration.placement.test_moves import add_tallies, increment
 from tests.support.cluster import SMALL, additions, cluster_test, current_leader, leader_of, submit
@@ -83,6 +85,37 @@ async def test_an_operator_request_keeps_the_reports_of_the_first_round(world):
     cluster = placer._cluster_state(group_list(world))
     await collecting
     assert all(cluster.is_up(host.id) for host in world.hosts)
+
+
+@cluster_test()
+async def test_concurrent_operator_requests_wait_for_a_late_report(world, monkeypatch):
+    await add_placed(world, "t", Tally, replicas=2)
+    asked, late = (host.node for host in world.hosts if host is not leader_of(world))
+    with monkeypatch.context() as patch:
+        patch.setattr(late, "send", lambda frame, peer: None)
+        requests = asyncio.gather(*(asked.placer.change(PlacementChange(dry_run=True)) for _ in range(10)))
+        await asyncio.sleep(asked.replica(0).raft.state.settings.election_timeout / 1e6)
+    assert {node.health for status in await requests for node in status.nodes} == {"up"}
+
+
+@cluster_test()
+async def test_new_shards_are_spread_although_a_concurrent_request_collects_reports(world, monkeypatch):
+    await add_placed(world, "t", Tally)
+    placer = next(host for host in world.hosts if host is not leader_of(world)).node.placer
+    initial_memberships, collecting = placer._machines.initial_memberships, []
+
+    async def meet_second_request(machines):
+        memberships = await initial_memberships(machines)
+        collecting.append(asyncio.create_task(placer._collect_reports()))
+        await asyncio.sleep(0)
+        return memberships
+
+    monkeypatch.setattr(placer._machines, "initial_memberships", meet_second_request)
+    await change_placement(world, paused=True)
+    await placer.add("u", spec_of_class(Tally), Tally, shards=3, replicas=1)
+    await asyncio.gather(*collecting)
+    await until(lambda: group_list(world).groups_of("u"))
+    assert len({group.placement.wanted for group in group_list(world).groups_of("u")}) == 3
 
 
 @cluster_test()
