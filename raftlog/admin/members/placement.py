@@ -80,7 +80,7 @@ async def drain(
     """Move all placed replicas off some members, and keep these members empty.
 
     Raises:
-        ChangeNotDone: too few nodes would remain, or placement is paused.
+        ChangeNotDone: too few nodes would remain, placement is paused, or `undrain` has cancelled the drain.
         ChangeUnknown: `patience` seconds have passed. The members stay marked as draining.
     """
 
@@ -94,7 +94,18 @@ async def drain(
         raise ChangeNotDone(
             "placement is paused, so nothing was changed: run `raftlog placement resume` first"
         )
-    status = await change_placement(members, PlacementChange(drain=tuple(nodes)), timeout=timeout)
-    if is_drained(status):
-        return status
-    return await wait_for_placement(members, is_drained, patience=patience, on_status=on_status)
+    accepted = await change_placement(members, PlacementChange(drain=tuple(nodes)), timeout=timeout)
+    if is_drained(accepted):
+        return accepted
+
+    def check_progress(status: PlacementStatus) -> None:
+        undrained = [node.name for node in status.nodes if node.id in nodes and not node.draining]
+        # The leader may still report a round from before the drain.
+        if undrained and status.list_changes > accepted.list_changes:
+            raise ChangeNotDone(
+                f"`raftlog placement undrain` has cancelled the drain of {', '.join(undrained)}: repeat the "
+                "command to start again"
+            )
+        on_status(status)
+
+    return await wait_for_placement(members, is_drained, patience=patience, on_status=check_progress)

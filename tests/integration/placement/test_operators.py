@@ -86,6 +86,20 @@ async def test_remove_drains_a_member_unless_too_few_would_remain(world):
 
 
 @cluster_test(nodes=4)
+async def test_undrain_cancels_a_removal(world):
+    await add_placed(world, "t", Tally, shards=8)
+    host = follower_of(world)
+    removal = asyncio.gather(remove(world, host), return_exceptions=True)
+    await until(lambda: group_list(world).policy.draining)
+    await change_placement(world, undrain=(host.id,))
+    async with asyncio.timeout(5):
+        [error] = await removal
+    assert isinstance(error, ChangeNotDone)
+    assert f"cancelled the drain of {host.name}" in str(error)
+    assert host.id in leader_of(world).node.member_ids(0)
+
+
+@cluster_test(nodes=4)
 async def test_removing_a_dead_member_repairs_at_once(world):
     [group] = await add_placed(world, "t", Tally)
     await crash(world, dead := hosts_of(world, group)[0])
