@@ -143,7 +143,8 @@ async def remove_machine(members: Members, name: str, *, timeout: float) -> Grou
 async def wait_for_archives(members: Members, name: str, *, timeout: float) -> list[str]:
     """Before a state machine is removed, wait until every archive has all that was acknowledged before this call.
 
-    Archives without a running archiver are not waited for. Return a warning for each archive that is still behind.
+    Archives without a running archiver are not waited for. Return a warning for each archive that is still behind,
+    and a warning if a node that stores the state machine is down.
     """
     loop = asyncio.get_running_loop()
     begun = loop.time()
@@ -154,12 +155,37 @@ async def wait_for_archives(members: Members, name: str, *, timeout: float) -> l
         if not any(archive.host for archive in behind) or loop.time() >= begun + timeout:
             break
         await asyncio.sleep(_ARCHIVE_POLL_SECONDS)
-    return [
+    warnings = [
         f"{describe_archive(archive)}. It will lack the writes to {name} of the last "
         f"{archive.lag_seconds:,.0f} s, unless an "
         "archiver copies them before a node restarts"
         for archive in behind
     ]
+    # Any replica may have acknowledged the last command, so an archiver needs the end of every replica's log.
+    if archives and (silent := await _silent_replicas(members, name)):
+        warnings.append(
+            f"{name} has replicas on nodes that do not respond ({', '.join(silent)}), so archives will report a gap "
+            "just before the removal. To avoid the gap, start or remove those nodes first"
+        )
+    return warnings
+
+
+async def _silent_replicas(members: Members, name: str) -> list[str]:
+    """Return the names of the members that store a state machine and do not respond."""
+    try:
+        membership = (await members.view()).membership
+    except (Unreachable, Unled):
+        return []  # the removal itself reports a missing leader
+    replies = await _replies(members)
+    holders = {
+        node
+        for reply in replies
+        for entry in reply.machines
+        if without_shard(entry.name) == name.strip().lower()
+        for node in (entry.nodes if entry.replicas else membership.ids)
+    }
+    silent = holders - {reply.node_id for reply in replies}
+    return sorted(member.name for member in membership.members if member.id in silent)
 
 
 async def _check_on_all(

@@ -12,6 +12,7 @@ from raftlog.archive.writing.snapshots import SnapshotArchiver
 from tests.integration.groups.machines import Notes, Purse, add_machine, remove_machine
 from tests.raftlog.archive.sim_archivers import SECOND, ArchiveNodes, Archiver, archiving, counted, now
 from tests.support.cluster import SimulatedCluster, add, client_of, cluster_test
+from tests.support.placement import add_placed, hosts_of
 
 
 @pytest.mark.medium
@@ -125,6 +126,23 @@ async def test_a_removal_waits_for_running_archivers_and_warns_of_others(
     await asyncio.sleep(20)
     (warning,) = await wait_for_archives(members, "tally", timeout=10)
     assert "no archiver runs. It will lack the writes to tally of the last 2" in warning
+
+
+@pytest.mark.medium
+@cluster_test()
+async def test_a_removal_warns_of_a_gap_if_a_replica_is_down(world: SimulatedCluster, tmp_path) -> None:
+    members = Members(ArchiveNodes(world), [f"{host.name}:2" for host in world.hosts])
+    await add_machine(world, "everywhere", Notes)
+    await add_placed(world, "placed", Notes)
+    [group] = await add_placed(world, "elsewhere", Notes, replicas=1)
+    down = next(host for host in world.hosts if host not in hosts_of(world, group))
+    async with archiving(world, tmp_path):
+        await down.crash()
+        await asyncio.sleep(8)
+        for name in ("everywhere", "placed"):
+            (warning,) = await wait_for_archives(members, name, timeout=10)
+            assert f"do not respond ({down.name}), so archives will report a gap" in warning
+        assert await wait_for_archives(members, "elsewhere", timeout=10) == []
 
 
 @pytest.mark.medium
