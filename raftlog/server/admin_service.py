@@ -362,8 +362,9 @@ def _why_still_needed(node: Node, changes: Sequence[Change]) -> str:
         nodes = () if group.placement is None else group.placement.nodes
         if leaving.intersection(nodes) and 2 * len(staying.intersection(nodes)) <= len(nodes):
             return (
-                f"{group.name} would lose the majority of its replicas: start the nodes that store it, and move its "
-                "replicas with `raftlog placement drain`. If they are lost, see `raftlog docs lost-quorum`"
+                f"{group.name} would lose the majority of its replicas: first empty the leaving nodes with "
+                "`raftlog placement drain`. Start any of its nodes that are down, or see `raftlog docs lost-quorum` "
+                "if those nodes are lost"
             )
     return ""
 

@@ -33,7 +33,7 @@ R = TypeVar("R")
 CURRENT_PERMIT: ContextVar[Permit | None] = ContextVar("client of a front end", default=None)
 """The permit of the connection that the current task serves. None allows every call."""
 
-_NO_CLUSTER = "this node belongs to no cluster yet"
+_NO_CLUSTER = "this node is still starting, or belongs to no cluster yet"
 _ABSENT_SECONDS = 0.25
 """How long `wait_for_change` waits for a group that does not run here."""
 

@@ -212,7 +212,7 @@ class HttpMachines:
             HttpRefused: none matches (404), several match (400), or the node is not ready (503).
         """
         if (node := self._node()) is None:
-            raise HttpRefused(503, "this node belongs to no cluster yet")
+            raise HttpRefused(503, "this node is still starting, or belongs to no cluster yet")
         try:
             machine = find_machine(node, machine_named_in(request), fits, description)
         except MachineNotReady as error:
