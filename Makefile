@@ -3,6 +3,8 @@
 
 PYTHON ?= python3
 RUN := .venv/bin/python
+# The environment has two sizes, each with a stamp: raftlog with its dependencies, and those plus the development tools.
+RUNTIME_STAMP := .venv/.stamp-runtime
 STAMP := .venv/.stamp
 CODE := $(wildcard raftlog statemachines jepsen_like tests bench examples hatch_build.py)
 
@@ -15,19 +17,25 @@ unexport PYTHONDONTWRITEBYTECODE
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 
-# An environment does not survive being moved: its second line names the place it was made for.
+# An environment does not survive being moved: a stamp's second line names the place it was made for.
 ifneq ($(shell sed -n 2p $(STAMP) 2>/dev/null),$(realpath $(CURDIR)))
 .PHONY: $(STAMP)
 endif
+ifneq ($(shell sed -n 2p $(RUNTIME_STAMP) 2>/dev/null),$(realpath $(CURDIR)))
+.PHONY: $(RUNTIME_STAMP)
+endif
 
-venv: $(STAMP) ## set up .venv (PYTHON=python3.12 names the interpreter)
+venv: $(STAMP) ## set up .venv with the development tools (PYTHON=python3.12 names the interpreter)
 
-$(STAMP): pyproject.toml raftlog/__init__.py tests/tooling/environment.py
+$(STAMP) $(RUNTIME_STAMP): pyproject.toml raftlog/__init__.py tests/tooling/environment.py
 	@command -v $(PYTHON) >/dev/null || { \
 	  echo "There is no '$(PYTHON)' here: install Python 3.11 or newer, or name yours with PYTHON=..." >&2; exit 1; }
-	@$(PYTHON) tests/tooling/environment.py
+	@$(PYTHON) tests/tooling/environment.py $(if $(filter $(RUNTIME_STAMP),$@),--runtime)
 
-run: $(STAMP) ## three nodes, real input, a killed leader, nothing lost (ARGS=--keep leaves them up)
+# In `make -j run test` the demo waits for the tools too, or pip would replace packages under its nodes.
+DEMO_STAMP := $(if $(filter-out run help clean,$(MAKECMDGOALS)),$(STAMP),$(RUNTIME_STAMP))
+
+run: $(DEMO_STAMP) ## three nodes, real input, a killed leader, nothing lost (ARGS=--keep leaves them up)
 	@$(RUN) -m raftlog demo $(ARGS)
 
 # One worker more than there are processors: tests of real nodes wait for elections now and then. macOS has no nproc.

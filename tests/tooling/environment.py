@@ -1,9 +1,13 @@
 """Creates or updates the checkout's virtual environment. `make venv` runs this script when pyproject.toml has
 changed.
 
+With `--runtime`, which `make run` passes, the script installs only raftlog and its dependencies. A later run without
+the option adds the development tools to the same environment. A stamp file records each of the two installations.
+
 The script runs under whichever Python the user has, so it must parse on old versions and reach `check_python`.
 """
 
+import argparse
 import contextlib
 import hashlib
 import os
@@ -15,7 +19,8 @@ ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.realpath(__file__
 VENV = os.path.join(ROOT, ".venv")
 PYTHON = os.path.join(VENV, "bin", "python")
 PIP = os.path.join(VENV, "bin", "pip")
-STAMP = os.path.join(VENV, ".stamp")
+RUNTIME_STAMP = os.path.join(VENV, ".stamp-runtime")
+FULL_STAMP = os.path.join(VENV, ".stamp")
 PYPROJECT = os.path.join(ROOT, "pyproject.toml")
 OLDEST = (3, 11)
 TERMINAL_SECONDS, LOG_SECONDS = 1, 10
@@ -53,9 +58,9 @@ def wanted() -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def current() -> str:
-    """Return the digest that the environment was built for, or an empty string."""
-    with contextlib.suppress(OSError), open(STAMP, encoding="ascii") as file:
+def read_stamp(path: str) -> str:
+    """Return the digest that a stamp records, or an empty string if the stamp is missing."""
+    with contextlib.suppress(OSError), open(path, encoding="ascii") as file:
         return file.readline().strip()
     return ""
 
@@ -72,14 +77,20 @@ def works() -> bool:
     return subprocess.run([PYTHON, "-c", probe], stderr=subprocess.DEVNULL, check=False).returncode == 0
 
 
-def install() -> None:
-    """Recreate the environment if it is broken, and install this checkout with the pinned tools."""
+def install(*, with_tools: bool) -> None:
+    """Recreate the environment if it is broken, and install this checkout, optionally with the pinned tools."""
     started = time.monotonic()
     if not works():
         print("Making .venv with Python %d.%d.%d ..." % sys.version_info[:3], flush=True)
         subprocess.run([sys.executable, "-m", "venv", "--clear", VENV], check=True)
-    print("Installing raftlog and its development tools into .venv; the first time takes a minute or two.")
-    pip = [PYTHON, "-m", "pip", "--disable-pip-version-check", "install", "--quiet", "--editable", ".[dev]"]
+    if with_tools:
+        print(
+            "Installing raftlog and its development tools into .venv; the first time takes a minute or two."
+        )
+    else:
+        print("Installing raftlog and its dependencies into .venv.")
+    project = ".[dev]" if with_tools else "."
+    pip = [PYTHON, "-m", "pip", "--disable-pip-version-check", "install", "--quiet", "--editable", project]
     run_with_clock(pip, started)
     print("The environment is ready (%.0f s)." % (time.monotonic() - started))
 
@@ -99,24 +110,39 @@ def run_with_clock(command: list, started: float) -> None:
         raise subprocess.CalledProcessError(process.returncode, command)
 
 
+def update(*, with_tools: bool) -> None:
+    """Install what the environment lacks, and write the stamps. The caller holds the lock."""
+    digest = wanted()
+    # The full environment includes the runtime, so its stamp satisfies both kinds of request.
+    sufficient = [FULL_STAMP] if with_tools else [FULL_STAMP, RUNTIME_STAMP]
+    if digest not in map(read_stamp, sufficient) or not works():
+        # An installation may replace any package, and may fail halfway: no earlier stamp describes the result.
+        for path in (FULL_STAMP, RUNTIME_STAMP):
+            with contextlib.suppress(FileNotFoundError):
+                os.remove(path)
+        install(with_tools=with_tools)
+    for path in [FULL_STAMP, RUNTIME_STAMP] if with_tools else [RUNTIME_STAMP]:
+        with open(path, "w", encoding="ascii") as file:
+            file.write("%s\n%s\n" % (digest, ROOT))
+
+
 def main() -> None:
     """Update the environment, under a file lock that serializes concurrent runs."""
+    parser = argparse.ArgumentParser(description="Create or update .venv.")
+    parser.add_argument("--runtime", action="store_true", help="leave out the development tools")
+    options = parser.parse_args()
     check_python()
     import fcntl
 
     with open(PYPROJECT, "rb") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        digest = wanted()
-        if digest != current() or not works():
-            try:
-                install()
-            except subprocess.CalledProcessError as error:
-                sys.exit(
-                    "The environment could not be made: `%s` failed with exit code %d; the lines above say why."
-                    % (" ".join(error.cmd), error.returncode)
-                )
-        with open(STAMP, "w", encoding="ascii") as file:
-            file.write("%s\n%s\n" % (digest, ROOT))
+        try:
+            update(with_tools=not options.runtime)
+        except subprocess.CalledProcessError as error:
+            sys.exit(
+                "The environment could not be made: `%s` failed with exit code %d; the lines above say why."
+                % (" ".join(error.cmd), error.returncode)
+            )
 
 
 if __name__ == "__main__":

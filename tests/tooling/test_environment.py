@@ -1,9 +1,11 @@
-"""`make venv` says what the host lacks."""
+"""`make` installs what a target needs, once, and says what the host lacks."""
 
 import re
+import shutil
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 import pytest
 
@@ -31,3 +33,74 @@ def test_a_long_installation_shows_its_seconds_and_its_failure(
             [sys.executable, "-c", "import time; time.sleep(0.2); exit(3)"], time.monotonic()
         )
     assert re.match(r"  still installing, \d+ s\n", capsys.readouterr().out)
+
+
+class Checkout:
+    """Stands in for pip and for the project's metadata, and records what would be installed."""
+
+    def __init__(self):
+        self.digest = "first"
+        self.pip_fails = False
+        self._installed = []
+
+    def pip(self, command, started):
+        if self.pip_fails:
+            raise subprocess.CalledProcessError(1, command)
+        self._installed.append(command[-1])
+
+    def update(self, *, with_tools):
+        self._installed = []
+        environment.update(with_tools=with_tools)
+        return self._installed
+
+
+@pytest.fixture
+def checkout(monkeypatch, tmp_path):
+    checkout = Checkout()
+    monkeypatch.setattr(environment, "FULL_STAMP", tmp_path / ".stamp")
+    monkeypatch.setattr(environment, "RUNTIME_STAMP", tmp_path / ".stamp-runtime")
+    monkeypatch.setattr(environment, "wanted", lambda: checkout.digest)
+    monkeypatch.setattr(environment, "works", lambda: True)
+    monkeypatch.setattr(environment, "run_with_clock", checkout.pip)
+    return checkout
+
+
+def test_the_demo_installs_no_tools_and_the_tests_add_them_once(checkout):
+    installed = [checkout.update(with_tools=tools) for tools in (False, False, True, False, True)]
+    assert installed == [["."], [], [".[dev]"], [], []]
+
+
+def test_the_full_stamp_alone_satisfies_the_demo(checkout):
+    environment.FULL_STAMP.write_text(f"first\n{environment.ROOT}\n")
+    assert [checkout.update(with_tools=False), checkout.update(with_tools=True)] == [[], []]
+
+
+def test_an_installation_for_other_metadata_invalidates_the_tools(checkout):
+    checkout.update(with_tools=True)
+    checkout.digest = "second"
+    assert checkout.update(with_tools=False) == ["."]
+    checkout.digest = "first"
+    assert checkout.update(with_tools=True) == [".[dev]"]
+
+
+def test_a_failed_installation_is_repeated(checkout):
+    checkout.update(with_tools=False)
+    checkout.pip_fails = True
+    with pytest.raises(subprocess.CalledProcessError):
+        checkout.update(with_tools=True)
+    checkout.pip_fails = False
+    assert checkout.update(with_tools=False) == ["."]
+
+
+@pytest.mark.skipif(not shutil.which("make"), reason="make is not installed")
+@pytest.mark.parametrize(
+    "goals, options",
+    [("run", " --runtime"), ("test", ""), ("venv", ""), ("check site sim", ""), ("run test", "")],
+)
+def test_make_runs_one_installation_for_all_its_goals(tmp_path, monkeypatch, goals, options):
+    for name in ("Makefile", "pyproject.toml", "raftlog/__init__.py", "tests/tooling/environment.py"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(Path(environment.ROOT, name), tmp_path / name)
+    monkeypatch.delenv("MAKEFLAGS", raising=False)  # those of an outer `make test`
+    dry_run = subprocess.check_output(["make", "--dry-run", "-j", *goals.split()], cwd=tmp_path, text=True)
+    assert re.findall(r"environment\.py(.*?) *$", dry_run, re.MULTILINE) == [options]
