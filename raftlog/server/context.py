@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple, Never
@@ -159,7 +159,9 @@ class DiskSpace:
 class _FileSet:
     """A set of files that are reloaded together."""
 
-    def __init__(self, label: str, paths: Sequence[Path], apply: Callable[[], None]) -> None:
+    def __init__(
+        self, label: str, paths: Sequence[Path], apply: Callable[[], Awaitable[None] | None]
+    ) -> None:
         self.label = label
         self.apply = apply
         self.watched = WatchedFiles(paths)
@@ -179,7 +181,7 @@ class FileReloader:
         self._log = log
         self._file_sets: list[_FileSet] = []
 
-    def add(self, label: str, paths: Sequence[Path], apply: Callable[[], None]) -> None:
+    def add(self, label: str, paths: Sequence[Path], apply: Callable[[], Awaitable[None] | None]) -> None:
         """Call `apply` after each change of `paths`. `apply` raises ValueError if the files are unusable.
 
         `label` is a plural noun that names the files in the log.
@@ -200,11 +202,12 @@ class FileReloader:
                     file_set.must_apply = True
                 elif file_set.must_apply:
                     file_set.must_apply = False
-                    self._apply(file_set)
+                    await self._apply(file_set)
 
-    def _apply(self, file_set: _FileSet) -> None:
+    async def _apply(self, file_set: _FileSet) -> None:
         try:
-            file_set.apply()
+            if (applying := file_set.apply()) is not None:
+                await applying
         except ValueError as error:
             file_set.must_apply = True  # retry: a lack of memory or file descriptors is transient
             problem = f"{file_set.label} stay as they were, because the new ones cannot be used: {error}"

@@ -4,6 +4,7 @@ import grpc.aio
 
 from raftlog.transport.fork_safety import check_grpc
 from raftlog.transport.limits import TransportLimits
+from raftlog.transport.tls_grpc import HANDSHAKE_SECONDS
 from raftlog.transport.tls_reload import DialerTls
 
 _KEEPALIVE_MS = 5_000
@@ -15,7 +16,6 @@ _RECONNECT_MS = 250
 _RESOLVE_MS = 1_000
 _MAX_STREAMS = 1_024
 _IDLE_MS = 600_000
-_HANDSHAKE_MS = 10_000
 
 
 def server_options(limits: TransportLimits, *, connections: int | None = None) -> list[tuple[str, int]]:
@@ -41,7 +41,7 @@ def server_options(limits: TransportLimits, *, connections: int | None = None) -
         ("grpc.http2.max_pings_without_data", 0),
         # Idle connections and unfinished handshakes count against the connection limit.
         ("grpc.max_connection_idle_ms", _IDLE_MS),
-        ("grpc.server_handshake_timeout_ms", _HANDSHAKE_MS),
+        ("grpc.server_handshake_timeout_ms", HANDSHAKE_SECONDS * 1_000),
     ]
 
 

@@ -110,9 +110,8 @@ class TlsFiles:
             BadTlsFiles: a file is missing or invalid.
         """
         _, ca = self._read_server_files()
-        assert self.cert is not None, "a server has a certificate"
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(self.cert, self.key)
+        self._load_key_pair(context)
         context.load_verify_locations(cadata=_certificates(ca))
         context.verify_mode = ssl.CERT_OPTIONAL
         # Disable resumption: a resumed session would keep the rights of a certificate whose CA is no longer
@@ -157,8 +156,8 @@ class TlsFiles:
         """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(cadata=_certificates(self._read_ca()))
-        if self._read_key_pair() is not None and self.cert is not None:
-            context.load_cert_chain(self.cert, self.key, password="")
+        if self._read_key_pair() is not None:
+            self._load_key_pair(context)
         return context
 
     def channel_options(self) -> list[tuple[str, str]]:
@@ -188,12 +187,19 @@ class TlsFiles:
             present, missing = ("certificate", "key") if self.key is None else ("key", "certificate")
             raise BadTlsFiles(f"a TLS {present} comes without its {missing}: give both files")
         key, cert = _read(self.key, "TLS key"), _read(self.cert, "TLS certificate")
+        self._load_key_pair(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
+        return key, cert
+
+    def _load_key_pair(self, context: ssl.SSLContext) -> None:
+        """Load the key and the certificate. OpenSSL opens the files again, and a renewal may have changed them."""
+        assert self.cert is not None, "the caller has read the certificate"
         try:
             # The empty password keeps OpenSSL from asking for one on the terminal.
-            ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(self.cert, self.key, password="")
+            context.load_cert_chain(self.cert, self.key, password="")
         except ssl.SSLError as error:
             raise BadTlsFiles(f"{self.key} is not the unencrypted key of {self.cert} ({error})") from None
-        return key, cert
+        except OSError as error:
+            raise BadTlsFiles(f"{self.cert} or {self.key} cannot be read: {error.strerror}") from None
 
 
 def _certificates(pem: bytes) -> str:

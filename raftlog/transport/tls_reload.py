@@ -2,10 +2,12 @@
 
 import ssl
 from contextlib import suppress
+from typing import Any
 
 import grpc
 
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
+from raftlog.transport.tls_grpc import GrpcCertificate
 from raftlog.util.file_watcher import WatchedFiles
 
 
@@ -17,6 +19,7 @@ class DialerTls:
         self._watched = WatchedFiles(files.paths)
         self._credentials: grpc.ChannelCredentials | None = None
         self._context: ssl.SSLContext | None = None
+        self._is_stale = False
         self.name_override = files.name_override
         self.options = files.channel_options()
         """The gRPC channel options to use with the credentials."""
@@ -29,10 +32,13 @@ class DialerTls:
         """
         if self._credentials is None:
             self._credentials = self._files.channel_credentials()
-        elif self._watched.have_changed():
-            # The files may be only partly replaced. If they stay invalid, the server side reports it.
+        elif self._watched.have_changed() or self._is_stale:
+            # The files may be only partly replaced, or the process may be out of file descriptors, so try again at
+            # the next connection. If the files stay invalid, the server side reports it.
+            self._is_stale = True
             with suppress(BadTlsFiles):
                 self._credentials, self._context = self._files.channel_credentials(), None
+                self._is_stale = False
         return self._credentials
 
     def ssl_context(self) -> ssl.SSLContext:
@@ -54,30 +60,43 @@ class ServerTls:
     def __init__(self, files: TlsFiles) -> None:
         """Load the files, and raise `BadTlsFiles` if a file is missing or invalid."""
         self._files = files
-        self._certificate = files.server_certificate()
-        self._http = files.http_context()
-        self.credentials = grpc.dynamic_ssl_server_credentials(
-            self._certificate, lambda: self._certificate, require_client_authentication=files.mutual
-        )
-        """The credentials for the gRPC port."""
-        self.http_context = files.http_context()
-        """The SSL context for the HTTP port and the direct port."""
-        self.http_context.sni_callback = self._use_latest_context
+        self.grpc = GrpcCertificate(files.server_certificate(), mutual=files.mutual)
+        """The certificate of the gRPC port."""
+        self.http_context = _ReplaceableContext(ssl.PROTOCOL_TLS_SERVER)
+        """The SSL context for the HTTP port, the direct port and the front ends."""
+        self.http_context.latest = files.http_context()
         self.expires_at = files.certificate_ends()
         """The expiry of the current certificate, in seconds since the Unix epoch."""
 
-    def reload(self) -> None:
+    async def reload(self) -> None:
         """Reload the TLS files for future connections.
 
         Raises:
             BadTlsFiles: the new files are invalid. The old credentials stay in use.
+            CertificateNotReplaced: the gRPC port could not be switched, so the other ports were not switched either.
         """
-        certificate, http = self._files.server_certificate(), self._files.http_context()
-        self._certificate, self._http, self.expires_at = certificate, http, self._files.certificate_ends()
+        files = self._files
+        certificate, http, expires_at = (
+            files.server_certificate(),
+            files.http_context(),
+            files.certificate_ends(),
+        )
+        await self.grpc.replace(certificate)
+        self.http_context.latest, self.expires_at = http, expires_at
 
-    def _use_latest_context(self, connection: ssl.SSLObject, _: str | None, __: ssl.SSLContext) -> None:
-        """Switch a connection to the latest SSL context at the start of its handshake.
 
-        The context is replaced, not updated, because a CA cannot be removed from an existing context.
-        """
-        connection.context = self._http
+class _ReplaceableContext(ssl.SSLContext):
+    """A server's SSL context that hands each new connection to the context `latest`.
+
+    Contexts are replaced, not updated, because a CA cannot be removed from a context. Switching in an SNI callback
+    would be worse: OpenSSL would keep resuming TLS 1.2 sessions from the first context's cache, and CPython prints
+    a traceback for each server name that is not ASCII.
+    """
+
+    latest: ssl.SSLContext
+
+    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
+        return self.latest.wrap_bio(*args, **kwargs)
+
+    def wrap_socket(self, *args: Any, **kwargs: Any) -> ssl.SSLSocket:
+        return self.latest.wrap_socket(*args, **kwargs)

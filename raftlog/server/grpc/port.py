@@ -101,7 +101,8 @@ class GrpcPort:
             if tls is None:
                 port = self._server.add_insecure_port(str(listen))
             else:
-                port = self._server.add_secure_port(str(listen), tls.credentials)
+                port = self._server.add_secure_port(str(listen), tls.grpc.credentials)
+                tls.grpc.set_address(listen.host, port)
         except RuntimeError:
             reason = why_not_bound(listen)
             raise CannotServe(f"cannot listen at {listen}: {reason}; choose another --listen") from None
@@ -157,6 +158,8 @@ class GrpcPort:
         if self.direct is not None:
             await self.direct.close()
         await self._server.stop(_STOP_SECONDS)
+        if self._tls is not None:
+            self._tls.grpc.close()
 
 
 def admin_handlers(service: OperatorService, fail: Callable[[BaseException], None]) -> grpc.GenericRpcHandler:
