@@ -1,4 +1,4 @@
-"""Settings for all tests: hypothesis profiles, the event loops of `async def` tests, and the `--rewrite` option."""
+"""Settings for all tests: hypothesis profiles, event loops, the limit on virtual time, and `--rewrite`."""
 
 import asyncio
 import inspect
@@ -12,6 +12,7 @@ import uvloop
 from hypothesis import settings
 
 from raftlog.checks.diagnosis import shrinker
+from raftlog.testing.loop import SimLoop
 from raftlog.testing.loop import run as run_in_virtual_time
 
 # Each attempt to shrink a failure is a fork, which takes a second in a large process on a busy machine.
@@ -36,8 +37,14 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci" if "CI" in os.en
 
 collect_ignore = [] if sys.platform == "linux" else ["bench"]
 
+VIRTUAL_TIME_LIMIT = 3_600
+"""The virtual seconds after which a simulation fails. Heartbeats would keep a stuck cluster running for ever."""
+
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    # The limit is set on the class, so that it covers every way in which a test creates a loop.
+    longer = item.get_closest_marker("virtual_time_limit")
+    SimLoop.time_limit = longer.args[0] if longer else VIRTUAL_TIME_LIMIT
     if sys.platform != "linux" and item.get_closest_marker("linux"):
         pytest.skip("it needs Linux: /proc, /dev/full, 127.0.0.2, or syncs by fsync")
 

@@ -7,10 +7,11 @@ import threading
 import weakref
 from asyncio import events
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
 from random import Random
+from types import FrameType
 from typing import Any, Never, TypeVar, TypeVarTuple
 
 from raftlog.testing.determinism_guard import sealed
@@ -31,6 +32,10 @@ _host: ContextVar[str] = ContextVar("host", default="")
 
 class SimDeadlock(RuntimeError):
     """All tasks wait for something that cannot happen, or callbacks run endlessly while no time passes."""
+
+
+class SimTimeLimit(SimDeadlock):
+    """Virtual time reached `SimLoop.time_limit`. Periodic timers, such as heartbeats, hide a deadlock in this way."""
 
 
 class SimLeak(RuntimeError):
@@ -102,6 +107,13 @@ class SimLoop(asyncio.BaseEventLoop):
     has_virtual_time = True
     """Tells code that would otherwise read a system clock to use the loop's time."""
 
+    time_limit: float | None = None
+    """The virtual seconds after which the loop raises `SimTimeLimit`, or None for no limit.
+
+    Set the limit on a loop, or on the class for all loops. The error comes from the loop and not from a task, so the
+    simulated program cannot catch it.
+    """
+
     # Attributes of `BaseEventLoop` that its type stubs leave out.
     _ready: deque[events.Handle]
     _stopping: bool
@@ -119,6 +131,7 @@ class SimLoop(asyncio.BaseEventLoop):
         self._rates: dict[str, int] = {}
         self._generators: dict[int, weakref.ref[AsyncGenerator[Any, Any]]] = {}
         self._callbacks_this_instant = 0
+        self._limit_counts_from = 0
         self.events = 0
         """The number of callbacks run so far."""
         self.early = 0
@@ -295,6 +308,11 @@ class SimLoop(asyncio.BaseEventLoop):
             self._timer_cancelled_count -= 1
         if not timers:
             self._raise_deadlock()
+        if self.time_limit is not None and timers[0][0] > self._limit_counts_from + self.time_limit * MICROS:
+            raise SimTimeLimit(
+                f"at {self.time():.6f} s the next timer is beyond the limit of {self.time_limit:g} s of virtual time, "
+                f"and these tasks still wait:\n{_describe(asyncio.all_tasks(self))}"
+            )
         if timers[0][0] > self._micros:
             self._micros = timers[0][0]
             self._callbacks_this_instant = 0
@@ -326,8 +344,7 @@ class SimLoop(asyncio.BaseEventLoop):
 
     def _raise_deadlock(self) -> Never:
         """Raise `SimDeadlock` with the list of waiting tasks. Called when nothing is ready and no timer is set."""
-        tasks = sorted(asyncio.all_tasks(self), key=hash)
-        waiting = "\n".join(f"  {task.get_name()}: {_where(task)}" for task in tasks)
+        waiting = _describe(asyncio.all_tasks(self))
         raise SimDeadlock(
             f"at {self.time():.6f} s nothing is ready, no timer is set, and these tasks wait for ever:\n{waiting}"
         )
@@ -338,6 +355,7 @@ class SimLoop(asyncio.BaseEventLoop):
         """Cancel the remaining tasks, oldest first, wait for them to finish, and close the loop."""
         try:
             self._parked.clear()
+            self._limit_counts_from = self._micros  # cleanup needs time too, also after `SimTimeLimit`
             while remaining := sorted(asyncio.all_tasks(self), key=hash):
                 for task in remaining:
                     task.cancel()
@@ -402,7 +420,7 @@ def run(main: Coroutine[Any, Any, T], *, seed: int | None = None, loop: SimLoop 
     only at fixed points. `seed` is only added as a note to any exception, so that the run can be repeated.
 
     Raises:
-        SimDeadlock: the simulation cannot make progress.
+        SimDeadlock: the simulation cannot make progress, or has reached `SimLoop.time_limit` if that is set.
         SimLeak: tasks were left running.
         Exception: `main` raised it, or a task that nobody awaited.
 
@@ -443,10 +461,8 @@ def _collecting_at_fixed_points() -> Iterator[None]:
 async def _run_main(main: Coroutine[Any, Any, T], loop: SimLoop) -> T:
     result = await main
     await asyncio.sleep(0)  # let tasks that were just cancelled finish
-    leaked = sorted(asyncio.all_tasks(loop) - {asyncio.current_task(loop)}, key=hash)
-    if leaked:
-        names = "\n".join(f"  {task.get_name()}: {_where(task)}" for task in leaked)
-        raise SimLeak(f"the simulation ended and these tasks still run:\n{names}")
+    if leaked := asyncio.all_tasks(loop) - {asyncio.current_task(loop)}:
+        raise SimLeak(f"the simulation ended and these tasks still run:\n{_describe(leaked)}")
     return result
 
 
@@ -459,10 +475,26 @@ def _raise_unawaited(loop: SimLoop) -> None:
         raise RuntimeError(f"reported by the event loop: {context}")
 
 
+def _describe(tasks: Iterable[asyncio.Task[Any]]) -> str:
+    """List tasks, oldest first, with the source lines at which they are suspended."""
+    return "\n".join(f"  {task.get_name()}: {_where(task)}" for task in sorted(tasks, key=hash))
+
+
 def _where(task: asyncio.Task[Any]) -> str:
-    """Describe the source line at which a task is suspended."""
-    frames = task.get_stack()
-    if not frames:
-        return "not started"
-    frame = frames[-1]
-    return f"{frame.f_code.co_qualname} ({frame.f_code.co_filename}:{frame.f_lineno})"
+    """Describe a task's chain of awaits, outermost first, without the frames of asyncio and of this module."""
+    frames: list[FrameType] = []
+    # `Task.get_stack` returns only the outermost frame of a suspended coroutine.
+    awaited: Any = task.get_coro()
+    while (frame := getattr(awaited, "cr_frame", None)) is not None:
+        frames.append(frame)
+        awaited = awaited.cr_await
+    own = [
+        frame
+        for frame in frames
+        if not frame.f_globals.get("__name__", "").startswith(("asyncio.", __name__))
+    ]
+    places = [
+        f"{frame.f_code.co_qualname} ({frame.f_code.co_filename}:{frame.f_lineno})"
+        for frame in own or task.get_stack()
+    ]
+    return " > ".join(places) or "not started"

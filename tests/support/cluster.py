@@ -517,20 +517,25 @@ def run_cluster(
     **options: Any,
 ) -> Any:
     """Run a scenario in virtual time on a new cluster that has a leader. `options` go to `SimulatedCluster`."""
+    last_events: list[str] = []
 
     async def main() -> Any:
         world = SimulatedCluster(seed, machine=machine, weather=weather or NetworkConditions(), **options)
-        await world.start()
         try:
+            await world.start()
             await wait_for_leader(world, among=world.founders)
             result = await scenario(world)
-        except BaseException as error:
-            error.add_note("\n".join(world.log[-80:]))
-            raise
-        await world.stop()
+            await world.stop()
+        finally:
+            last_events.extend(world.log[-80:])
         return result
 
-    return run(main(), seed=seed)
+    # Add the note outside the loop, which raises a deadlock or the time limit past `main`.
+    try:
+        return run(main(), seed=seed)
+    except BaseException as error:
+        error.add_note("\n".join(last_events))
+        raise
 
 
 cluster_test = simulated(run_cluster, provided=1)

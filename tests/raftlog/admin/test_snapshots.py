@@ -37,6 +37,7 @@ def test_a_large_state_is_replayed_for_minutes_before_anything_is_written() -> N
 
 
 @pytest.mark.medium
+@pytest.mark.virtual_time_limit(7_200)
 @pytest.mark.parametrize(
     "writing, expected", [(False, "begun no snapshot .* in 30 s"), (True, "made no progress .* in 3600 s")]
 )

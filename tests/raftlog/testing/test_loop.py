@@ -6,6 +6,7 @@ import sys
 import textwrap
 import threading
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -13,11 +14,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftlog.testing.determinism_guard import outside
-from raftlog.testing.loop import SimDeadlock, SimLeak, run
+from raftlog.testing.loop import SimDeadlock, SimLeak, SimLoop, SimTimeLimit, run
 
 pytestmark = pytest.mark.virtual_time
 
 
+@pytest.mark.virtual_time_limit(None)
 async def test_time_jumps_to_the_next_timer() -> None:
     seen = []
     for delay in (1.5, 0.000_001, 86_400.0 * 365):
@@ -38,6 +40,7 @@ def test_timers_fire_by_time_and_then_in_the_order_they_were_set(delays: list[in
     assert run(main()) == sorted((delay, order) for order, delay in enumerate(delays))
 
 
+@pytest.mark.virtual_time_limit(None)
 @given(st.lists(st.floats(0, 1e6), min_size=1, max_size=20))
 def test_a_timer_never_fires_before_its_microsecond(delays: list[float]) -> None:
     async def main() -> None:
@@ -176,8 +179,45 @@ async def test_other_threads_may_not_call_in() -> None:
     assert "another thread" in str(caught[0])
 
 
+@pytest.mark.virtual_time_limit(7_200)
 async def test_a_timeout_takes_virtual_time_only() -> None:
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(3_600):
             await asyncio.sleep(7_200)
     assert asyncio.get_running_loop().time() == 3_600
+
+
+@pytest.mark.virtual_time_limit(None)
+def test_a_loop_without_a_time_limit_runs_for_years() -> None:
+    assert run(asyncio.sleep(1e8, "woken")) == "woken"
+
+
+def test_the_time_limit_cannot_be_caught_and_leaves_time_for_cleanup() -> None:
+    loop, cleaned_up_at = SimLoop(), []
+    loop.time_limit = 10
+
+    async def poll() -> None:
+        try:
+            while True:
+                with suppress(Exception):
+                    await asyncio.sleep(1)
+        finally:
+            await asyncio.sleep(2)
+            cleaned_up_at.append(loop.time())
+
+    with pytest.raises(SimTimeLimit, match=r"at 10\.000000 s .* limit of 10 s.*\n  task \d+: \S*poll \("):
+        run(poll(), loop=loop)
+    assert cleaned_up_at == [12]
+
+
+def test_cleanup_that_never_ends_also_reaches_the_time_limit() -> None:
+    loop = SimLoop()
+    loop.time_limit = 10
+
+    async def ignore_cancellation() -> None:
+        while True:
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(1)
+
+    with pytest.raises(SimTimeLimit, match=r"at 20\.000000 s"):
+        run(ignore_cancellation(), loop=loop)

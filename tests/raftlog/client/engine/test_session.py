@@ -41,6 +41,7 @@ def renewals(cluster: FakeCluster) -> int:
     return sum(b"renew" in command.body for batch in cluster.node.batches for command in batch)
 
 
+@pytest.mark.virtual_time_limit(7_200)
 @renewal_test(ttl=60)
 async def test_an_idle_client_renews_its_session(cluster: FakeCluster, client: Client) -> None:
     await client.call(Register.add, "x")
