@@ -22,7 +22,6 @@ from raftlog import (
     Now,
     Position,
     parse_duration,
-    parse_start,
 )
 from statemachines.kv import (
     MAX_OPERATIONS,
@@ -43,6 +42,8 @@ from statemachines.kv_watch import InitialScan
 _ENTITY_TAG = re.compile(r'[ \t,]*(?:(W/)?"([^"]*)"|([0-9]+))[ \t]*(?:,[ \t,]*|\Z)')
 """One item of a list of entity tags. A bare number counts too, as a shell strips unescaped quotes."""
 _VERSION = re.compile(r"[1-9][0-9]{0,18}")
+_AFTER_EMPTY_KEY = "empty-key-5f0c9e7d2b41a863"
+"""The `after` of a page that ends with the empty key. An empty `after` asks for the first page."""
 _WATCHED: tuple[type[Changed | BulkDeleted], ...] = Changed, BulkDeleted
 _RAW_HEADERS = {"Content-Security-Policy": "sandbox; default-src 'none'; frame-ancestors 'none'"}
 """Together with the content type and the port's `nosniff`, this keeps a value from running in the console's origin."""
@@ -123,7 +124,7 @@ async def get_key(node: FrontEndNode, request: web.Request) -> web.Response:
     if (stored := await node.call(KeyValue.get, key)) is None:
         raise _not_found(key)
     if not must_match.allows(stored.version):
-        raise _precondition_failed(key, stored.version)
+        raise _precondition_failed(request, key, stored.version)
     if not must_differ.allows(stored.version):
         return web.Response(status=304, headers=_etag(stored.version))
     headers = {**_etag(stored.version), **_RAW_HEADERS}
@@ -140,7 +141,6 @@ async def put_key(node: FrontEndNode, request: web.Request) -> web.Response:
         raise HttpRefused(
             400, "a value cannot be written in parts: send the whole value, without Content-Range"
         )
-    # aiohttp decodes a truncated gzip stream without an error, and passes unknown encodings through.
     if any(name.lower() not in ("", "identity") for name in request.headers.getall("Content-Encoding", ())):
         raise HttpRefused(400, "a value is stored byte for byte: send the value without Content-Encoding")
     value, expected = await request.read(), precondition.single
@@ -154,7 +154,7 @@ async def put_key(node: FrontEndNode, request: web.Request) -> web.Response:
         else:
             version = await node.call(KeyValue.put, key, value)
     except Mismatch as mismatch:
-        raise _precondition_failed(key, mismatch.version) from None
+        raise _precondition_failed(request, key, mismatch.version) from None
     response = await node.json(Stored(key, version))
     response.set_status(201 if expected == 0 else 200)
     response.headers.update(_etag(version))
@@ -175,21 +175,26 @@ async def delete_key(node: FrontEndNode, request: web.Request) -> web.Response:
             await _run_if(node, Precondition(only, precondition.excluded | {0}), Delete(key))
     except Mismatch as mismatch:
         # A request that would fail without its preconditions ignores them (RFC 9110, 13.2.1).
-        raise (_precondition_failed(key, mismatch.version) if mismatch.version else _not_found(key)) from None
+        raise (
+            _precondition_failed(request, key, mismatch.version) if mismatch.version else _not_found(key)
+        ) from None
     return web.Response(status=204)
 
 
 async def list_keys(node: FrontEndNode, request: web.Request) -> web.Response:
     """List one page of the keys with a prefix. Pass the response's `after` to get the next page, until it is null."""
+    after = request.query.get("after") or None
     listing = await node.call(
         KeyValue.list_keys,
         request.query.get("prefix", ""),
         separator=request.query.get("separator", ""),
-        after=request.query.get("after") or None,
+        after="" if after == _AFTER_EMPTY_KEY else after,
         limit=_integer(request, "limit", 10_000) or 1000,
         reverse=_flag(request, "reverse"),
         keys_only=_flag(request, "keys_only"),
     )
+    if listing.after == "":
+        listing = msgspec.structs.replace(listing, after=_AFTER_EMPTY_KEY)
     return await node.json(listing)
 
 
@@ -207,19 +212,10 @@ async def delete_prefix(node: FrontEndNode, request: web.Request) -> web.Respons
 async def watch(node: FrontEndNode, request: web.Request) -> web.StreamResponse:
     """Stream the current values of the keys with a prefix, and then their changes, as server-sent events.
 
-    A stream that resumes from `Last-Event-ID` or `from` has only the changes. If those are no longer kept, or
-    after a command has deleted over 1,000 keys, the stream starts again with `reset`.
+    A stream that resumes from `Last-Event-ID` or `from` has only the changes. If those are no longer kept, if the
+    log has no such position, or after a command has deleted over 1,000 keys, the stream starts again with `reset`.
     """
-    prefix, text = (
-        request.query.get("prefix", ""),
-        request.headers.get("Last-Event-ID") or request.query.get("from"),
-    )
-    try:
-        start = parse_start(text) if text else None
-    except ValueError as error:
-        raise HttpRefused(400, str(error)) from None
-    if isinstance(start, Position) and max(start.index, start.ordinal, start.n) >= 1 << 64:
-        raise HttpRefused(400, f"{text!r} is no position: its numbers must fit into 64 bits")
+    prefix, start = request.query.get("prefix", ""), await node.stream_start()
     return await node.stream(prefix, _watch_events(node.client, prefix, start))
 
 
@@ -350,11 +346,14 @@ def _not_found(key: str) -> HttpRefused:
     return HttpRefused(404, f"there is no key {key!r}", fields={"key": key})
 
 
-def _precondition_failed(key: str, version: int) -> HttpRefused:
+def _precondition_failed(request: web.Request, key: str, version: int) -> HttpRefused:
     state = f"is at version {version}" if version else "does not exist"
+    reason = f"the key {key!r} {state}, which the request's If-Match or If-None-Match does not allow"
+    if "W/" in request.headers.get("If-Match", ""):
+        reason += ". A weak ETag never matches: a proxy that compresses responses adds the W/, so remove it"
     return HttpRefused(
         412,
-        f"the key {key!r} {state}, which the request's If-Match or If-None-Match does not allow",
+        reason,
         fields={"key": key, "version": version if version < 2**53 else str(version)},
         headers=_etag(version) if version else {},
     )

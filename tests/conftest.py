@@ -12,6 +12,7 @@ import uvloop
 from hypothesis import settings
 
 from raftlog.checks.diagnosis import shrinker
+from raftlog.server.internal_errors import STRICT_VARIABLE
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.loop import run as run_in_virtual_time
 
@@ -25,6 +26,9 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 # Hundreds of processes are started, and compiling the package is most of the time in which a node starts.
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+
+# An internal error of a request handler stops a node, in this process and in those that tests start.
+os.environ[STRICT_VARIABLE] = "1"
 
 # No deadline: the host's speed is not a property of the code. The blob replays a failure anywhere.
 settings.register_profile("search", deadline=None, print_blob=True)

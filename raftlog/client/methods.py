@@ -15,6 +15,7 @@ from raftlog.client.engine.blocking_attempts import RunOnLoop
 from raftlog.client.engine.pending_calls import COMMAND, CallState, PendingCall
 from raftlog.client.outcome import Ok, Outcome
 from raftlog.client.router import Router, Routes
+from raftlog.core.entry import KeyId
 from raftlog.machine.calls import (
     CallError,
     CallFailed,
@@ -79,6 +80,7 @@ class Calls:
         if idempotency_key == "":
             raise ValueError("the idempotency key is empty: give a non-empty string")
         self._key = None if idempotency_key is None else str(idempotency_key)  # a UUID or a number works too
+        self._key_alias: KeyId | None = None
         self._routes = routes
         self._deadline = deadline
         self._level = level
@@ -365,7 +367,9 @@ class Calls:
     ) -> Awaitable[Result]:
         version, timeout = self._version if method is None else method.version, expires_at - _now()
         if self._key and level is COMMAND:
-            return engine.run_with_key(self._key, body, timeout, self._machine, version, method)
+            return engine.run_with_key(
+                self._key, body, timeout, self._machine, version, method, self._key_alias
+            )
         return engine.run_call(body, level, timeout, self._machine, version, method)
 
     async def _run(
@@ -442,6 +446,12 @@ class Calls:
                 engine.abandon(bulk)
             raise
         return results
+
+
+async def run_encoded(calls: Calls, method: Call, body: bytes, *, key_alias: KeyId | None = None) -> Result:
+    """Run an encoded call for a node's HTTP port, and return its encoded result. `calls` must be a view of its own."""
+    calls._key_alias = key_alias
+    return await calls._run(body, calls._query_level() if method.is_query else COMMAND, method)
 
 
 def _now() -> float:

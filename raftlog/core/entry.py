@@ -7,7 +7,7 @@ commands.
 import struct
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import ClassVar
+from typing import ClassVar, TypeAlias
 
 import msgspec
 import xxhash
@@ -27,6 +27,9 @@ COMPARE_PARTS = b"compare parts of states"
 
 NEW_HISTORY = b"new history"
 """The payload of the first no-op of a log that replaces another log, for example after a restore."""
+
+KeyId: TypeAlias = tuple[int, int, int]
+"""The id of an idempotency key: its caller, and the two halves of its hash."""
 
 _HEAD = struct.Struct("<QQQBQ")
 
@@ -70,9 +73,10 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
     caller: ClassVar[int] = 0
     """The sender's identity. It is 0, and not stored, unless the command is an `AuthenticatedCommand`."""
     by_admin: ClassVar[bool] = False
+    key_alias: ClassVar[KeyId | None] = None
 
 
-class AuthenticatedCommand(Command, frozen=True, forbid_unknown_fields=False):
+class AuthenticatedCommand(Command, frozen=True, forbid_unknown_fields=False, omit_defaults=True):
     """A command to which the receiving node has added who sent it, so that sessions can belong to their callers.
 
     Earlier releases ignore the additional fields.
@@ -82,6 +86,8 @@ class AuthenticatedCommand(Command, frozen=True, forbid_unknown_fields=False):
     """A hash of the sender's credentials; 0 if the receiving node has no access list."""
     by_admin: bool = False  # type: ignore[misc]
     """Whether the sender is an administrator, who may use any session."""
+    key_alias: KeyId | None = None  # type: ignore[misc]
+    """The id that the command's idempotency key would have if its caller had not used HTTP. Only nodes set this."""
 
     @classmethod
     def of(cls, command: Command, caller: int, by_admin: bool) -> "AuthenticatedCommand":
@@ -95,6 +101,7 @@ class AuthenticatedCommand(Command, frozen=True, forbid_unknown_fields=False):
             command.body,
             caller,
             by_admin,
+            command.key_alias if caller == OWN_NODE else None,
         )
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-LEVEL = 7
+LEVEL = 8
 """The highest feature level that this release supports.
 
 - Level 2: any ordinary exception in a command is returned as a fault; at level 1 some stopped the state machine.
@@ -22,6 +22,7 @@ LEVEL = 7
 - Level 7: in `Sql`, dropping a table runs the foreign key actions of the tables that refer to it. Also
   `FILLS_DEFAULTS`, `BEGINS_HISTORY`, `REPORTS_CLOCK`, `SETS_SQL_HEADER`, `TYPES_OF_RETURNING`,
   `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS`, `KNOWS_CALLERS` and `PLACES_GROUPS`.
+- Level 8: `SHARES_KEYS`.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -67,6 +68,8 @@ PLACES_GROUPS = 7
 """The first level at which a state machine may be sharded, and live on only some of the nodes."""
 BEGINS_HISTORY = 7
 """The first level at which `StateMachine.begin_history` is called, so that ids of a lost history are skipped."""
+SHARES_KEYS = 8
+"""The first level at which a command with an idempotency key is recognized across HTTP and the other entrances."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

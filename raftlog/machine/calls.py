@@ -90,6 +90,15 @@ class CallForbidden(CallFailed):
     """The call had no effect: the client of a front end lacks the required role. `OwnNode` raises this error."""
 
 
+class CallTooLarge(CallFailed):
+    """The call had no effect: its encoded arguments have `size` bytes, over `limit`. `OwnNode` raises this error."""
+
+    def __init__(self, method: str, size: int, limit: int) -> None:
+        super().__init__(method, Refusal(f"{size} bytes are over the limit of {limit} for one call"))
+        self.size = size
+        self.limit = limit
+
+
 class OutOfOrder(CallFailed):
     """The command had no effect: an earlier command of its ordered session is missing."""
 

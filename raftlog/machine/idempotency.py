@@ -4,19 +4,23 @@ A command with a key has the shape of a command in a session, so the log format,
 new. Its `client_id` and `sequence` hold a 127-bit hash of the key, and `answered_below` holds a hash of the call. The
 top bit of `client_id` is set, which no session id has. A group below feature level 7 finds no such session, and so
 rejects the command.
+
+A node's HTTP port sends all its callers' commands as one caller, and hashes each key together with its owner. Such a
+command also has a `key_alias`, by which the same command is recognized if its owner repeats it through another
+entrance, in either order. Different commands may use one key at different entrances.
 """
 
 import hashlib
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
-from raftlog.core.entry import Command
+from raftlog.core.entry import Command, KeyId
 from raftlog.core.ids import Micros
-from raftlog.core.versions import KNOWS_CALLERS
+from raftlog.core.versions import KNOWS_CALLERS, LEVEL, SHARES_KEYS
 from raftlog.machine.result import Kind, Result, refusal
 
 FIRST_KEY_ID: Final = 1 << 63
@@ -43,9 +47,6 @@ TABLE_FULL: Final = refusal(
 )
 _RESULT_GONE: Final = Result(Kind.ANSWER_GONE)
 
-_Key: TypeAlias = tuple[int, int, int]
-"""The caller, and the two halves of the key's hash."""
-
 
 def key_fields(key: str, body: bytes) -> tuple[int, int, int]:
     """Return the `client_id`, `sequence` and `answered_below` of the command `body` with an idempotency key."""
@@ -58,11 +59,17 @@ def key_fields(key: str, body: bytes) -> tuple[int, int, int]:
     )
 
 
+def key_alias(key: str, caller: int) -> KeyId:
+    """Return the id that an idempotency key has in a command whose `Command.caller` is `caller`."""
+    return (caller, *key_fields(key, b"")[:2])
+
+
 class _Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
     call: int
     """The hash of the call that first used the key."""
     stored_at: Micros
     result: Result
+    alias: KeyId | None = None
 
 
 class IdempotencyKeys:
@@ -73,43 +80,59 @@ class IdempotencyKeys:
     - `_records` is ordered by `stored_at`, and has at most `max_keys` items.
     - `_with_result` lists, in the same order, the keys whose results were not evicted. `_bytes` is the size of those
       results, and at most `max_bytes`.
+    - `_aliases` leads from each record's alias and call to that record's key. No two records have both in common.
     """
 
     def __init__(self, max_keys: int, max_bytes: int) -> None:
         self._max_keys = max_keys
         self._max_bytes = max_bytes
-        self._records: OrderedDict[_Key, _Record] = OrderedDict()
-        self._with_result: deque[_Key] = deque()
+        self._records: OrderedDict[KeyId, _Record] = OrderedDict()
+        self._with_result: deque[KeyId] = deque()
         self._bytes = 0
+        self._aliases: dict[tuple[KeyId, int], KeyId] = {}
 
     def __len__(self) -> int:
         return len(self._records)
 
-    def admit(self, command: Command, now: Micros) -> Result | None:
+    def admit(self, command: Command, now: Micros, level: int = LEVEL) -> Result | None:
         """Return None if the command must be applied, or else the result to respond with."""
         records = self._records
         while records and self._oldest_age(now) >= RETENTION:
             self._remove_oldest()
         if (record := records.get(_key_of(command))) is not None:
             return record.result if record.call == command.answered_below else KEY_REUSED
+        if level >= SHARES_KEYS and (record := self._at_other_entrance(command)) is not None:
+            return record.result
         if len(records) >= self._max_keys:
             if self._oldest_age(now) < MIN_RETENTION:
                 return TABLE_FULL
             self._remove_oldest()
         return None
 
-    def store(self, command: Command, result: Result, now: Micros) -> None:
+    def _at_other_entrance(self, command: Command) -> _Record | None:
+        """Return the record of the same call with the same caller and key, if only one of the two came over HTTP."""
+        key = command.key_alias or self._aliases.get((_key_of(command), command.answered_below))
+        record = None if key is None else self._records.get(key)
+        return record if record is not None and record.call == command.answered_below else None
+
+    def store(self, command: Command, result: Result, now: Micros, level: int = LEVEL) -> None:
         """Store the result of an admitted command."""
-        self._add(_key_of(command), _Record(command.answered_below, now, result))
+        alias, call = command.key_alias, command.answered_below
+        # Without an access list, HTTP tells callers apart that other entrances do not. The first gets the alias.
+        if level < SHARES_KEYS or (alias, call) in self._aliases:
+            alias = None
+        self._add(_key_of(command), _Record(call, now, result, alias))
         # Evict only results. The keys stay, so that a retry is still not applied again.
         while self._bytes > self._max_bytes:
             key = self._with_result.popleft()
             record = self._records[key]
             self._bytes -= len(record.result.body)
-            self._records[key] = _Record(record.call, record.stored_at, _RESULT_GONE)
+            self._records[key] = msgspec.structs.replace(record, result=_RESULT_GONE)
 
-    def _add(self, key: _Key, record: _Record) -> None:
+    def _add(self, key: KeyId, record: _Record) -> None:
         self._records[key] = record
+        if record.alias is not None:
+            self._aliases[record.alias, record.call] = key
         if record.result.kind != Kind.ANSWER_GONE:
             self._with_result.append(key)
             self._bytes += len(record.result.body)
@@ -119,6 +142,8 @@ class IdempotencyKeys:
 
     def _remove_oldest(self) -> None:
         _, record = self._records.popitem(last=False)
+        if record.alias is not None:
+            del self._aliases[record.alias, record.call]
         if record.result.kind != Kind.ANSWER_GONE:
             self._with_result.popleft()
             self._bytes -= len(record.result.body)
@@ -129,33 +154,38 @@ class IdempotencyKeys:
 
     def restore(self, chunk: bytes, now: Micros) -> None:
         """Add the keys of one chunk of a snapshot."""
-        for key, call, age, result in _decode_chunk(chunk).rows:
-            self._add(key, _Record(call, now - age, result))
+        decoded = _decode_chunk(chunk)
+        for number, (key, call, age, result) in enumerate(decoded.rows):
+            self._add(key, _Record(call, now - age, result, decoded.aliases.get(number)))
 
 
-def _key_of(command: Command) -> _Key:
+def _key_of(command: Command) -> KeyId:
     return command.caller, command.client_id, command.sequence
 
 
-class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="keys"):
+class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="keys", omit_defaults=True):
     """Idempotency keys in a snapshot, each with the hash of its call, its age and its result."""
 
     rows: list[tuple[tuple[int, int, int], int, Micros, Result]]
+    aliases: dict[int, KeyId] = {}
+    """The aliases by row number. Below `SHARES_KEYS` there are none, and the chunk is that of earlier releases."""
 
 
 _decode_chunk = msgspec.msgpack.Decoder(_Chunk).decode
-_CHUNK_PREFIX: Final = b"\x92" + msgspec.msgpack.encode("keys")
+_CHUNK_PREFIXES: Final = tuple(length + msgspec.msgpack.encode("keys") for length in (b"\x92", b"\x93"))
 _CHUNK_BYTES: Final = 1 << 18
 
 
 def is_chunk_of_keys(chunk: bytes) -> bool:
     """Return whether a chunk of the session table holds idempotency keys."""
-    return chunk.startswith(_CHUNK_PREFIX)
+    return chunk.startswith(_CHUNK_PREFIXES)
 
 
-def _chunks(keys: list[_Key], records: list[_Record], now: Micros) -> Iterator[bytes]:
+def _chunks(keys: list[KeyId], records: list[_Record], now: Micros) -> Iterator[bytes]:
     chunk, size = _Chunk([]), 0
     for key, record in zip(keys, records, strict=True):
+        if record.alias is not None:
+            chunk.aliases[len(chunk.rows)] = record.alias
         chunk.rows.append((key, record.call, now - record.stored_at, record.result))
         size += 48 + len(record.result.body)
         if size >= _CHUNK_BYTES:

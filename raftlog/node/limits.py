@@ -14,8 +14,11 @@ class NodeLimits(msgspec.Struct, frozen=True, kw_only=True):
         limits = NodeLimits(queue=32 * 1024 * 1024)
     """
 
-    command: int = 1024 * 1024
-    """The max bytes of one command's body. Larger commands are rejected before they are proposed."""
+    command: int = 11 * 1024 * 1024
+    """The max bytes of one command's body. A larger entry would fit into no message, and so stop all later writes.
+
+    Clients have a lower limit. Only code in the node's process, such as a front end, can reach this one.
+    """
     entry_target: int = 256 * 1024
     """The bytes up to which commands are batched into one entry. A larger command gets its own entry."""
     queue: int = 8 * 1024 * 1024

@@ -7,7 +7,7 @@ and the main loop that runs the replicas.
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import chain
 from operator import attrgetter, itemgetter
@@ -635,7 +635,9 @@ class Node:
     def request(self, group: GroupId, decide: Decide[T]) -> "asyncio.Future[T]":
         """Run an operator request against a group's Raft core, and return a completed future with the response."""
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        answer.set_result(decide(self._replicas[group].raft, self.clock.monotonic()))
+        raft = self._replicas[group].raft
+        with self._core_input():
+            answer.set_result(decide(raft, self.clock.monotonic()))
         self.scheduler.schedule_full(group)
         return answer
 
@@ -652,11 +654,26 @@ class Node:
         if self._draining:
             return TransferFailed("this node is shutting down")
         request_transfer, now = self._replicas[group].transfer.request, self.clock.monotonic()
-        answer: asyncio.Future[TransferOutcome] = future_of_callback(
-            lambda done: request_transfer(target, done, now)
-        )
+        with self._core_input():
+            answer: asyncio.Future[TransferOutcome] = future_of_callback(
+                lambda done: request_transfer(target, done, now)
+            )
         self.scheduler.schedule_full(group)
         return await answer
+
+    @contextmanager
+    def _core_input(self) -> Iterator[None]:
+        """Stop the node if a core raises within a request's task. The core's state may be only partly updated."""
+
+        async def fail(error: Exception) -> None:
+            raise error
+
+        try:
+            yield
+        except Exception as error:
+            self._main_task.cancel()  # at once, so that no effect of that core is performed
+            self.start_background(fail(error))
+            raise
 
     # -- status
 
@@ -691,6 +708,11 @@ class Node:
     def applied(self, group: GroupId) -> Index:
         """Return the index of the group's last entry that this node has applied."""
         return self._replicas[group].applied
+
+    def forwarded_index(self, group: GroupId) -> Index:
+        """Return an index that covers the group's commands which this node has forwarded and got results for."""
+        replica = self._replicas.get(group)
+        return 0 if replica is None else replica.proposals.reflected
 
     async def wait_for_change(self, group: GroupId) -> None:
         """Wait until the group applies an entry, gets or loses a leader, or is closed."""

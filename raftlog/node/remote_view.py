@@ -92,5 +92,5 @@ async def read_events(
     if isinstance(batch, EventsGone):
         return EventBatch((), batch.first, is_gone=True)
     if batch is None and wait:
-        return EventBatch((), max(start, await stream.wait_for_events(start, EventFilter(kinds=kinds), wait)))
+        return EventBatch((), await stream.wait_for_events(start, EventFilter(kinds=kinds), wait))
     return EventBatch((), start) if batch is None else EventBatch(batch.rows, batch.end)

@@ -5,7 +5,7 @@ Start reading at `server`, which wires the other modules together.
 - Lifecycle: `options`, `context`, `data_directory`, `enrollment`, `node_runner`, `startup_progress`, `readdress`.
 - Users' classes: `machine_loader` imports them, and `upgrade_check` compares a changed class with its predecessor.
 - Ports: `grpc`, `http` (opened by `http_listener`, assembled in `http_app`), `console` and `front_end`. All of them
-  share `access` and `connection_limit`.
+  share `access`, `connection_limit` and `internal_errors`.
 - Request handling: `services` for clients, `admin_service` and `status` for operators, `archive_service` and
   `archive_registry` for archivers.
 - `raftlog serve`: `process` adds signal handling, and `logging_setup` writes the log to standard error.

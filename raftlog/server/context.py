@@ -20,7 +20,9 @@ from raftlog.server.access import Access
 from raftlog.server.build_info import source_digest
 from raftlog.server.connection_limit import ConnectionLimit
 from raftlog.server.data_directory import DataDirectory
+from raftlog.server.internal_errors import InternalErrors
 from raftlog.server.options import ServeOptions
+from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import Gateway
 from raftlog.server.startup_progress import StartupProgress
 from raftlog.transport.peer.connection_log import OnEvent
@@ -65,6 +67,10 @@ class ServerContext:
     """The TLS credentials of the server's ports; None without TLS."""
     access: Access = field(init=False)
     """The access policy of all ports."""
+    internal_errors: InternalErrors = field(init=False)
+    """Receives the unexpected errors of request handlers, which do not stop the server."""
+    dispatcher: Dispatcher = field(init=False, repr=False)
+    """Admits and runs the calls of every entrance. Set once the node runs."""
     gateway: Gateway = field(init=False, repr=False)
     """Forwards calls of placed groups. Set once the node runs."""
 
@@ -75,6 +81,7 @@ class ServerContext:
             BadTlsFiles, BadAccessList: a file is unreadable or invalid.
         """
         self.connections = ConnectionLimit(self.log)
+        self.internal_errors = InternalErrors(self.log, self.fail)
         self.start = StartupProgress(self.clock, self.log)
         self.files = FileReloader(self.log)
         self.space = DiskSpace(self.options.data_dir)

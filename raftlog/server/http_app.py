@@ -7,6 +7,7 @@ imports this module lazily, because aiohttp is slow to import.
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
+from functools import partial
 
 from aiohttp import web
 
@@ -33,6 +34,7 @@ from raftlog.server.http.metrics import ServerMetrics, metrics_route
 from raftlog.server.http.openapi import openapi_routes
 from raftlog.server.http.port import CannotListen, HttpPort
 from raftlog.server.http.routing import HttpMachines, Route, json_response
+from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import OwnNodeDialer
 from raftlog.server.status import NodeStatus, status_reply
 from raftlog.transport.client.grpc_link import GrpcDialer
@@ -59,8 +61,8 @@ class HttpApp:
         """The clients for commands and queries, by whether their state machines are placed."""
         self._events_clients: dict[bool, Client] = {}
         """The clients for event subscriptions."""
-        self._machines = HttpMachines(lambda: server.node, lambda is_placed: self._clients[is_placed])
-        self._streams = HttpMachines(lambda: server.node, lambda is_placed: self._events_clients[is_placed])
+        self._machines = HttpMachines(self._dispatcher, lambda is_placed: self._clients[is_placed])
+        self._streams = HttpMachines(self._dispatcher, lambda is_placed: self._events_clients[is_placed])
         self._poller = poller
 
     @asynccontextmanager
@@ -100,7 +102,7 @@ class HttpApp:
                 self._listen,
                 [*self._routes(), *cluster.routes(), *machines.routes()],
                 guard,
-                fail=context.fail,
+                on_error=partial(context.internal_errors.report, "http"),
                 tls=None if tls is None else tls.http_context,
                 connections=context.connections,
                 find_route=front_ends.find,
@@ -114,6 +116,9 @@ class HttpApp:
             # wait.
             self._events_clients = await open_clients()
             yield port.address
+
+    def _dispatcher(self) -> Dispatcher | None:
+        return None if self._server.node is None else self._context.dispatcher
 
     def _routes(self) -> Iterator[Route]:
         yield from probe_routes(self._server.status)
@@ -152,6 +157,7 @@ class HttpApp:
             subscribers=grpc.log.subscribers,
             front_end_connections=context.front_end_connections,
             front_end_gauges=context.front_end_gauges,
+            internal_errors=context.internal_errors.counts,
             client_connections=context.connections.count,
             max_client_connections=context.connections.max_served,
             disk_free=None if space is None else space.free,

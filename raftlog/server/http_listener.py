@@ -48,7 +48,7 @@ class HttpListener:
             self._spawn(self._serve_on_first_connection(self._bind()))
         else:
             await self._serve(None)
-        self._spawn(self._poller.run())
+        self._spawn(self._context.internal_errors.keep_running("http", self._poller.run))
         self._context.log("serves HTTP requests", url=f"{self._scheme}://{self.address}")
 
     async def close(self) -> None:

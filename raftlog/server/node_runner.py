@@ -135,7 +135,7 @@ class NodeRunner:
         self._port.transport.join(cluster)
         self._port.transport.is_paced = lambda: wal.listed.cluster is not None
         dialer = GrpcDialer(tls=self._context.options.tls, timeout=SILENCE_SECONDS)
-        self._context.gateway = Gateway(node, dialer)
+        self._context.gateway = Gateway(node, dialer, partial(self._context.internal_errors.report, "grpc"))
         try:
             async with node:
                 with node.report_long_calls():
@@ -147,12 +147,11 @@ class NodeRunner:
         """Open the gRPC services, and run the node's background tasks until `stop` is called."""
         self.node = node
         machine = self._context.options.machine
-        self._port.log.open(
-            Service(
-                node, machine=machine if issubclass(machine, Machine) else None, gateway=self._context.gateway
-            ),
-            EventService(node),
+        service = Service(
+            node, machine=machine if issubclass(machine, Machine) else None, gateway=self._context.gateway
         )
+        self._context.dispatcher = service.dispatcher
+        self._port.log.open(service, EventService(node))
         self._port.health.set(PEER, serving=True)
         for impairment in impairments(self._context, node, self._port.advertised):
             self._context.log(impairment)

@@ -161,8 +161,7 @@ def impairments(
     if armed := context.options.failpoints.rules:
         yield f"failpoints are armed, so it fails on purpose: {'; '.join(map(str, armed))}"
     yield from context.files.problems
-    if warning := context.connections.warning:
-        yield warning
+    yield from filter(None, (context.connections.warning, context.internal_errors.warning))
     if (
         context.tls is not None
         and context.tls.expires_at - context.clock.wall() / 1e6 < _LATE_RENEWAL_SECONDS

@@ -72,6 +72,8 @@ class DirectConnection(asyncio.Protocol):
         self._received_end = self._sent_end = False
         self.close_reason: str | None = None
         """Why the connection has closed, or None while it is open."""
+        self.protocol_error = ""
+        """How the other side has violated the protocol, if that closed the connection."""
 
     # Sending.
 
@@ -220,7 +222,8 @@ class DirectConnection(asyncio.Protocol):
             self._received_end = True
             self._wake_receiver()
         else:
-            self.abort(f"a frame of {length} bytes is over the limit of {self.max_frame_bytes}")
+            self.protocol_error = f"a frame of {length} bytes is over the limit of {self.max_frame_bytes}"
+            self.abort(self.protocol_error)
 
     def _queue_frame(self, frame: bytes) -> None:
         self._frames.append(frame)

@@ -950,7 +950,7 @@ FORMER_NAMES = {
     "raftlog.server.grpc.log_service": "LogRpc=LogService",
     "raftlog.server.grpc.port": "SERVICE=HEALTH",
     "raftlog.server.http.access_guard": "Guard=HttpGuard",
-    "raftlog.server.http.calls": "LONGEST_DEADLINE=MAX_DEADLINE refuse_without_role=authorize_call",
+    "raftlog.server.http.calls": "LONGEST_DEADLINE=MAX_DEADLINE",
     "raftlog.server.http.metrics": "ServerMeasures=ServerMetrics",
     "raftlog.server.http.port": "MOST_BYTES=MAX_BODY_BYTES",
     "raftlog.server.http.routing": """

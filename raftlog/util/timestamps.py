@@ -97,7 +97,14 @@ def as_datetime(time: Micros) -> datetime:
 
 def time_text(time: Micros, *, up: bool = False) -> str:
     """Format a time with the host's UTC offset, rounded down or `up` to a millisecond."""
-    return as_datetime(time + 999 * up).isoformat(" ", "milliseconds")
+    try:
+        return as_datetime(time + 999 * up).isoformat(" ", "milliseconds")
+    except (
+        OverflowError,
+        ValueError,
+        OSError,
+    ):  # the number comes from another program, perhaps in another unit
+        return f"{time} microseconds after 1970"
 
 
 def time_in_words(time: Micros) -> str:

@@ -29,10 +29,8 @@ import msgspec
 from aiohttp import web
 
 from raftlog import (
-    CallError,
-    CallFailed,
-    CallUnknown,
     FrontEndNode,
+    HttpRefused,
     Level,
     NotText,
     SqlScript,
@@ -75,9 +73,6 @@ class BadRequest(ValueError):
     """An HTTP request is malformed. The message is sent to the client with status 400."""
 
 
-_STATUSES = {BadRequest: 400, CallFailed: 503, CallUnknown: 504, CallError: 500}
-
-
 def routes(_: type[Sql]) -> Iterable[tuple[str, str, str, Handler]]:
     """Return the HTTP method, path, required role and handler of each route."""
     return [
@@ -102,9 +97,9 @@ def _with_errors(handler: Handler) -> Handler:
             if "redirect" in request.query and (leader := _leader_url(await node.members())):
                 return web.Response(status=301, headers={"Location": f"{leader}{request.path_qs}"})
             return await handler(node, request)
-        except (BadRequest, CallError) as error:
-            status = next(status for kind, status in _STATUSES.items() if isinstance(error, kind))
-            return web.Response(status=status, text=str(error))
+        except (BadRequest, HttpRefused) as error:
+            status = error.status if isinstance(error, HttpRefused) else 400
+            return web.Response(status=status, text=str(error).encode(errors="backslashreplace").decode())
 
     return handle
 
@@ -152,12 +147,12 @@ async def _nodes(node: FrontEndNode, request: web.Request) -> web.Response:
 
 
 async def _read(node: FrontEndNode, request: web.Request, statements: list[Statement]) -> list[Rows | str]:
-    calls = node.client.options(deadline=_seconds(request, "timeout", 10), level=_level(request))
+    calls = node.options(deadline=_seconds(request, "timeout", 10), level=_level(request))
     return await calls.call(Sql.select_each, statements)
 
 
 async def _write(node: FrontEndNode, request: web.Request, statements: list[Statement]) -> list[Rows | str]:
-    calls = node.client.options(deadline=_seconds(request, "timeout", 10))
+    calls = _for_commands(node, request, 10)
     if not statements:
         return []
     try:
@@ -177,7 +172,7 @@ async def _read_or_write(
 
 
 async def _backup(node: FrontEndNode, request: web.Request) -> web.Response:
-    calls = node.client.options(deadline=_seconds(request, "timeout", _MAX_TIMEOUT), level=_level(request))
+    calls = node.options(deadline=_seconds(request, "timeout", _MAX_TIMEOUT), level=_level(request))
     try:
         content = await calls.call(Sql.file)
     except SqlError as error:
@@ -197,7 +192,7 @@ async def _load(node: FrontEndNode, request: web.Request) -> web.Response:
         script = await asyncio.to_thread(_script, content)
     except (sqlite3.Error, ValueError) as error:
         raise BadRequest(f"neither an SQLite file nor a dump that can be loaded: {error}") from None
-    calls = node.client.options(deadline=_seconds(request, "timeout", _MAX_TIMEOUT))
+    calls = _for_commands(node, request, _MAX_TIMEOUT)
     try:
         answer: Rows | str = await calls.call(Sql.load, script, replace=content.startswith(_SQLITE_MAGIC))
     except SqlError as error:
@@ -237,6 +232,13 @@ def _text(body: bytes) -> str:
         return decode_text(body)
     except NotText as error:
         raise BadRequest(f"the statement cannot be read: {error}") from None
+
+
+def _for_commands(node: FrontEndNode, request: web.Request, timeout: float) -> FrontEndNode:
+    """Return the node with the request's deadline. A command ignores `level`, and cannot honour a precondition."""
+    if "If-Match" in request.headers or "If-None-Match" in request.headers:
+        raise BadRequest("a database has no ETag: make the condition part of the statement")
+    return node.options(deadline=_seconds(request, "timeout", timeout), level=Level.LINEARIZABLE)
 
 
 def _level(request: web.Request) -> Level:

@@ -28,6 +28,7 @@ from raftlog.client.engine.retries import RetryQueue, retryable_refusal
 from raftlog.client.engine.session import SessionKeeper
 from raftlog.client.engine.timer_wheel import TimerWheel
 from raftlog.client.options import EngineOptions
+from raftlog.core.entry import KeyId
 from raftlog.core.ids import META_GROUP, ClusterId, Index
 from raftlog.machine.event import BEGINNING, Position, history_of
 from raftlog.machine.idempotency import FIRST_KEY_ID, NO_KEYS_YET, key_fields
@@ -187,13 +188,21 @@ class Engine:
             raise
 
     async def run_with_key(
-        self, key: str, body: bytes, timeout: float, machine: int, version: int, method: Call | None
+        self,
+        key: str,
+        body: bytes,
+        timeout: float,
+        machine: int,
+        version: int,
+        method: Call | None,
+        alias: KeyId | None = None,
     ) -> Result:
         """Run a command with an idempotency key, which takes the place of a session and a sequence number."""
         self._check_loop()
         answer: asyncio.Future[Result] = self._loop.create_future()
         call = PendingCall(body, COMMAND, machine, version, self.time + timeout, len(body), method, answer)
         call.client_id, call.sequence, call.key_call_hash = key_fields(key, body)
+        call.sender_fields = () if alias is None else (0, False, alias)
         self._deadlines.add_deadline(call)
         self._enqueue(call)
         try:
@@ -753,7 +762,15 @@ class FrameBuilder:
         if queues.plain:
             size = self._pick_plain(commands, queries, room, size)
         rows = [
-            (call.client_id, call.sequence, call.key_call_hash, call.machine, call.version, call.body)
+            (
+                call.client_id,
+                call.sequence,
+                call.key_call_hash,
+                call.machine,
+                call.version,
+                call.body,
+                *call.sender_fields,
+            )
             for call in commands
         ]
         if not self.held:
@@ -818,7 +835,7 @@ class FrameBuilder:
     def _pick_commands(
         self,
         picked: list[PendingCall],
-        rows: list[tuple[int, int, int, int, int, bytes]],
+        rows: list[tuple[object, ...]],
         room: int,
         size: int,
     ) -> None:

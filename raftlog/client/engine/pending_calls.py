@@ -71,6 +71,8 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     """The call's slot in the timer wheel."""
     key_call_hash: int = 0
     """The hash of a command with an idempotency key. Its `client_id` and `sequence` are the hash of the key."""
+    sender_fields: tuple[object, ...] = ()
+    """The further fields of an `AuthenticatedCommand`, which only a client inside a node sends."""
 
 
 def deliver_results(calls: Sequence[PendingCall], results: Sequence[Result]) -> None:

@@ -222,7 +222,7 @@ class CommandRunner:
         has_key = command.client_id >= FIRST_KEY_ID and self.context.level >= KNOWS_CALLERS
         if has_key:
             self.context.session = 0
-            admitted = self.sessions.keys.admit(command, self.sessions.time)
+            admitted = self.sessions.keys.admit(command, self.sessions.time, self.context.level)
         else:
             self.context.session = command.client_id
             admitted = self.sessions.admit(command, index) if command.client_id else None
@@ -251,7 +251,7 @@ class CommandRunner:
         if type(admitted) is Session:
             self.sessions.store_answer(admitted, command.sequence, result)
         elif has_key:
-            self.sessions.keys.store(command, result, self.sessions.time)
+            self.sessions.keys.store(command, result, self.sessions.time, self.context.level)
         results.append(result)
 
     def _call(self, method: Callable[..., R], *args: object) -> R:

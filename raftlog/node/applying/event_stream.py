@@ -236,7 +236,7 @@ class EventStream:
             if timer is not None:
                 timer.cancel()
             self._remove_reader(reader, wanted.prefix)
-        return at if next_position is None or has_withheld_events else next_position
+        return at if next_position is None or has_withheld_events else max(at, next_position)
 
     def _remove_reader(self, reader: asyncio.Future[Position | None], prefix: str) -> None:
         prefix_readers = self._readers.get(prefix, {})

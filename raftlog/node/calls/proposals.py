@@ -6,12 +6,14 @@ Each replica has one queue. `submit` adds commands, `propose` drains the queue i
 
 from collections.abc import Mapping, Sequence
 from functools import partial
+from operator import attrgetter
 
 from raftlog.core.entry import Command, Entry, encode_commands
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Busy, NoSpace, NotLeader, Proposed
 from raftlog.core.settings import Settings
+from raftlog.machine.calls import CallTooLarge
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import GROUPS
 from raftlog.node.applying.apply_queue import ApplyQueue
@@ -37,6 +39,7 @@ LOST = "this node lost its leadership before the command was committed"
 FORWARD_TIMEOUT = 5
 """Election timeouts after which an unanswered forward times out."""
 
+_body = attrgetter("body")
 _UNCONFIRMED_REPLY = refusal(
     Kind.UNKNOWN, "a command failed on this node, and no quorum has confirmed the result: ask again"
 )
@@ -125,11 +128,22 @@ class ProposalQueue:
 
     def submit(self, commands: Sequence[Command], done: Done, origin: NodeId | None = None) -> None:
         """Queue commands for the log; `done` is called once, now or later."""
+        if max(map(len, map(_body, commands)), default=0) > self._limits.command:
+            self._submit_accepted(self._oversized(commands), commands, done, origin)
+            return
         if self.feed.view.on_change is not None:
             done = self.feed.track(commands, done)
         parts = split_into_batches(commands, done, origin, self._limits.entry_target)
         if not self._queue.put(parts):
             done([self._errors.busy("too many commands wait here already")] * len(commands))
+
+    def _oversized(self, commands: Sequence[Command]) -> Mapping[int, Result]:
+        limit = self._limits.command
+        return {
+            position: refusal(Kind.FAILED, CallTooLarge("", len(command.body), limit).refusal.reason)
+            for position, command in enumerate(commands)
+            if len(command.body) > limit
+        }
 
     def submit_forwarded(
         self, sender: NodeId, forward: Forward, commands: Sequence[Command], refused: Result | None = None
@@ -172,7 +186,7 @@ class ProposalQueue:
         return bool(self._context.wal.listed.changes or self._apply_queue.applier.group_list.changes)
 
     def _submit_accepted(
-        self, rejections: Mapping[int, Result], commands: Sequence[Command], done: Done, origin: NodeId
+        self, rejections: Mapping[int, Result], commands: Sequence[Command], done: Done, origin: NodeId | None
     ) -> None:
         """Submit the commands that are not in `rejections`, and merge their results with those, in order."""
 

@@ -213,6 +213,11 @@ class Permit:
             for command in commands
         ]
 
+    @property
+    def sender(self) -> int:
+        """The `Command.caller` of this caller's commands over gRPC, which has no permits without an access list."""
+        return self._owner if self._access.restricted else 0
+
     @cached_property
     def _owner(self) -> int:
         return self._caller.owner

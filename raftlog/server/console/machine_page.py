@@ -16,15 +16,9 @@ from typing import Any, Literal
 import msgspec
 from aiohttp import web
 
-from raftlog.machine.calls import (
-    CallError,
-    CallFailed,
-    MachineFault,
-    decode_arguments,
-    method_named,
-)
+from raftlog.machine.calls import CallError, MachineFault, decode_arguments, method_named
 from raftlog.machine.errors import MachineError
-from raftlog.machine.shard_key import NotShardable
+from raftlog.machine.method import Method
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.access import AccessRole, Scope
 from raftlog.server.console.page import (
@@ -38,7 +32,7 @@ from raftlog.server.console.page import (
     sentence,
 )
 from raftlog.server.console.past_queries import PastReader, PastUnavailable
-from raftlog.server.http.call_runner import authorize_call
+from raftlog.server.http.call_runner import CallOptions, dispatch, reject_preconditions
 from raftlog.server.http.openapi import openapi
 from raftlog.server.http.routing import (
     CALLER_ROLE,
@@ -50,6 +44,7 @@ from raftlog.server.http.routing import (
     json_response,
     raise_if_denied,
 )
+from raftlog.server.services.failures import CALL_FAILURES, FailureKind, classify, user_code
 from raftlog.util.text import describe_error
 
 Schema = Mapping[str, Any]
@@ -57,9 +52,11 @@ FieldKind = Literal["text", "bytes", "number", "json"]
 _MAX_EXAMPLE_DEPTH = 4
 _EXAMPLES = {"string": "", "integer": 0, "number": 0.0, "boolean": False}
 _QUERY_SECONDS = 15.0
-_REJECTED = "The command was rejected, and nothing was changed. "
-_FAILED = "The command failed, and its earlier changes remain. "
-_UNKNOWN = "The command may or may not have run: check before you repeat it. "
+_COMMAND_OUTCOMES = {
+    "failed": "The command was rejected, and nothing was changed. ",
+    "fault": "The command failed, and its earlier changes remain. ",
+    "unknown": "The command may or may not have run: check before you repeat it. ",
+}
 _MAX_QUERIES = 12
 """Max queries that the default view runs."""
 
@@ -174,15 +171,15 @@ class MachinePages:
         async def call() -> None:
             method = method_named(kind, form.name)
             try:
-                fixed_arguments, recheck = _split_recheck(page_request.given)
-                arguments = decode_arguments(method, form.arguments(fixed_arguments, page_request.typed))
+                with user_code(FailureKind.INVALID, method.call.where, passes=(ValueError, RecursionError)):
+                    fixed_arguments, recheck = _split_recheck(page_request.given)
+                    arguments = decode_arguments(method, form.arguments(fixed_arguments, page_request.typed))
             except (ValueError, RecursionError) as error:
                 page.error(f"Nothing was done: {_reword_validation_error(error)}.")
                 return
-            authorize_call(request, machine, method, arguments)
             # The button relied on the state that the page showed. Rerun the view, and call what it offers now.
             if recheck is not None:
-                if (action := await self._current_action(machine, kind, page, recheck)) is None:
+                if (action := await self._current_action(request, machine, kind, page, recheck)) is None:
                     page.error(
                         "Nothing was done: the data has changed since the page showed it. Check it again."
                     )
@@ -191,19 +188,22 @@ class MachinePages:
                 arguments = decode_arguments(
                     method, forms_of(kind)[method.name].arguments(fixed_arguments, page_request.typed)
                 )
-                authorize_call(request, machine, method, arguments)
-            run = page.call if form.is_query else machine.client.call
-            show_value(page, f"{form.name} returned", await run(method, *arguments))
+            if form.is_query:
+                value = await page.call(method, *arguments)
+            else:
+                reject_preconditions(request)
+                value = await dispatch(request, machine, CallOptions.of(request), method, arguments)
+            show_value(page, f"{form.name} returned", value)
 
         await self._fill(page, machine, call, is_command=not form.is_query)
         return json_response({"blocks": page.blocks})
 
     @staticmethod
     async def _current_action(
-        machine: TargetMachine, kind: type[Machine], page: ConsolePage, recheck: Recheck
+        request: web.Request, machine: TargetMachine, kind: type[Machine], page: ConsolePage, recheck: Recheck
     ) -> Action | None:
         """Run the view again, and return the action that it now offers for the same state."""
-        run_query = machine.client.options(deadline=_QUERY_SECONDS).call
+        run_query = partial(_run_for_view, request, machine)
         fresh = ConsolePage(run_query, recheck.parameters, may_write=page.may_write, replica=page.replica)
         if kind.console_view:
             await resolve_name(kind.console_view)(fresh)
@@ -230,7 +230,7 @@ class MachinePages:
             query_archive = partial(self._past.call, machine.name, page_request.at)
             return machine, page_request, ConsolePage(query_archive, page_request.parameters)
         page = ConsolePage(
-            machine.client.options(deadline=_QUERY_SECONDS).call,
+            partial(_run_for_view, request, machine),
             page_request.parameters,
             may_write=permit.why_denied_within(AccessRole.WRITE, machine.name) is None,
             replica=self._machines.replica(machine.name),
@@ -250,17 +250,14 @@ class MachinePages:
             try:
                 await work()
             except MachineError as error:  # explaining it runs the user's code too
-                page.error(f"{_REJECTED if is_command else ''}{explain(error)}")
+                page.error(f"{_COMMAND_OUTCOMES['failed'] if is_command else ''}{explain(error)}")
                 page.blocks[-1]["name"] = type(error).__name__
-        except CallError as error:
-            if isinstance(error, CallFailed):
-                outcome = _REJECTED
-            elif isinstance(error, MachineFault):
-                outcome = _FAILED
-            else:
-                outcome = _UNKNOWN
-            page.error(f"{outcome if is_command else ''}{sentence(error.refusal.reason)}")
-        except (PastUnavailable, NotShardable) as error:
+        except CALL_FAILURES as error:
+            if (failure := classify(error)).kind is FailureKind.FORBIDDEN:
+                raise HttpRefused.of(failure) from None
+            reason = error.refusal.reason if isinstance(error, CallError) else str(error)
+            page.error(f"{_COMMAND_OUTCOMES[failure.outcome] if is_command else ''}{sentence(reason)}")
+        except PastUnavailable as error:
             page.error(sentence(str(error)))
         except HttpRefused:
             raise
@@ -275,6 +272,13 @@ class MachinePages:
         except Exception as error:  # noqa: BLE001 - as above
             page.error(f"The methods cannot be listed: {describe_error(error)}")
             return {}
+
+
+async def _run_for_view(
+    request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], /, *args: Any, **kwargs: Any
+) -> Any:
+    arguments = msgspec.structs.astuple(method.call.shapes[0](*args, **kwargs))
+    return await dispatch(request, machine, CallOptions(_QUERY_SECONDS), method, arguments)
 
 
 @cache

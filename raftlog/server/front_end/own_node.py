@@ -5,14 +5,14 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, S
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import ParamSpec, TypeVar
+from typing import Never, ParamSpec, TypeVar
 
 import msgspec
 
 from raftlog.client import Compacted
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
-from raftlog.machine.calls import CallFailed, CallForbidden, decode_result, encode_call, is_query, version_of
+from raftlog.machine.calls import CallFailed, decode_result, encode_call, is_query, version_of
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
@@ -23,7 +23,7 @@ from raftlog.server.access import AccessRole, Permit, Scope
 from raftlog.server.address import Address
 from raftlog.server.context import ServerContext
 from raftlog.server.front_end.placed_group import PlacedGroup
-from raftlog.server.services.routing import is_placed, name_of
+from raftlog.server.services.routing import STILL_STARTING, is_placed, name_of
 from raftlog.transport.client.consistency import Level
 from raftlog.util.event_loop import future_of_callback
 
@@ -33,7 +33,6 @@ R = TypeVar("R")
 CURRENT_PERMIT: ContextVar[Permit | None] = ContextVar("client of a front end", default=None)
 """The permit of the connection that the current task serves. None allows every call."""
 
-_NO_CLUSTER = "this node is still starting, or belongs to no cluster yet"
 _ABSENT_SECONDS = 0.25
 """How long `wait_for_change` waits for a group that does not run here."""
 
@@ -277,29 +276,47 @@ class OwnNode:
     ) -> Coroutine[object, object, R]:
         """Submit a command, or run a query on this node's local state, and return an awaitable of the result.
 
-        A command is submitted before this method returns, so consecutive calls enter the log in order.
+        A command is submitted before this method returns, so consecutive calls enter the log in order. A query
+        reflects every command whose result a front end of this node has received.
 
         Raises:
             MachineError: the method raised one of its declared errors.
-            CallFailed: the call had no effect. The subclass `CallForbidden` means that the client lacks the role.
+            CallFailed: the call had no effect. The subclass `CallForbidden` means that the client lacks the role,
+                and `CallTooLarge` that the arguments exceed 11 MiB.
             CallUnknown: the command may or may not have been applied.
         """
         local, body = self._running(group), encode_call(method, *args, **kwargs)
         if (node := local or self._forwarding(group)) is None:
-            result: Result | Awaitable[Result] = refusal(Kind.FAILED, self._why_not_running(group))
-        elif (reason := self._why_forbidden(node, method, body)) is not None:
-            return _forbid(method, reason)
-        elif is_query(method):
-            result = node.query(self._group, MACHINE, body) if local else self._placed.query(MACHINE, body)
+            return _decode_answer(method, refusal(Kind.FAILED, self._why_not_running(group)))
+        dispatcher, role = self._context.dispatcher, AccessRole.READ if is_query(method) else AccessRole.WRITE
+        error = dispatcher.rejection(
+            self._group, role, body, CURRENT_PERMIT.get(), limit=node.limits.command, method=method.call.where
+        )
+        if error is not None:
+            return _raise(error)
+        if is_query(method):
+            if local and node.applied(self._group) >= dispatcher.front_end_writes.get(self._group, 0):
+                return _decode_answer(method, node.query(self._group, MACHINE, body))
+            return self._query_later(method, body, is_local=local is not None)
+        command = Command(0, 0, 0, MACHINE, version_of(method), body)
+        if local and not self._placed.pending_commands:
+            result = dispatcher.submit(self._group, command)
+            result.add_done_callback(lambda _: self._record_write(node.forwarded_index(self._group)))
         else:
-            command = Command(0, 0, 0, MACHINE, version_of(method), body)
-            if local and not self._placed.pending_commands:
-                result = future_of_callback(
-                    lambda done: node.submit(self._group, [command], lambda results: done(results[0]))
-                )
-            else:
-                result = self._placed.submit(node, command)
+            result = self._placed.submit(command, self._record_write)
         return _decode_answer(method, result)
+
+    def _record_write(self, index: Index) -> None:
+        """Make local queries wait for `index`. A follower has a command's result before it has applied the command."""
+        writes = self._context.dispatcher.front_end_writes
+        writes[self._group] = max(index, writes.get(self._group, 0))
+
+    async def _query_later(self, method: Method[..., P, R], body: bytes, *, is_local: bool) -> R:
+        if not is_local:
+            return decode_result(method, await self._placed.query(MACHINE, body))
+        dispatcher = self._context.dispatcher
+        level = Level.at_least(dispatcher.front_end_writes[self._group])
+        return decode_result(method, await dispatcher.query(self._group, level, body))
 
     async def catch_up(self, group: int) -> None:
         """Wait until local queries reflect every command that any node has acknowledged so far.
@@ -342,22 +359,16 @@ class OwnNode:
 
     def _why_not_running(self, group: int) -> str:
         if self._node() is None:
-            return _NO_CLUSTER
+            return STILL_STARTING
         return (
             f"the state machine has no group {group}"
             if group
             else "the state machine was removed from the cluster"
         )
 
-    def _why_forbidden(self, node: Node, method: Method[..., ..., object], body: bytes) -> str | None:
-        if (permit := CURRENT_PERMIT.get()) is None:
-            return None
-        role = AccessRole.READ if is_query(method) else AccessRole.WRITE
-        return permit.why_call_denied(role, self.machine_name, node.machines.class_of(self._group), body)
 
-
-async def _forbid(method: Method[..., P, R], reason: str) -> R:
-    raise CallForbidden(method.call.where, Refusal(reason))
+async def _raise(error: Exception) -> Never:
+    raise error
 
 
 async def _decode_answer(method: Method[..., P, R], result: Result | Awaitable[Result]) -> R:

@@ -2,15 +2,15 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
 from raftlog.core.entry import Command
-from raftlog.core.ids import GroupId
+from raftlog.core.ids import GroupId, Index
 from raftlog.machine.calls import CallFailed, call_error
 from raftlog.machine.event import Position
-from raftlog.machine.result import Kind, Result
-from raftlog.node import Node
+from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node.remote_view import MAX_WAIT, REPLICA_VIEW, EventBatch, ReplicaView, ViewRequest
 from raftlog.server.services.gateway import Gateway
 from raftlog.transport.client.consistency import LevelKind
@@ -19,6 +19,7 @@ from raftlog.util.event_loop import future_of_callback
 
 _decode_view = msgspec.msgpack.Decoder(ReplicaView).decode
 _RETRY_SECONDS = 0.25
+_INTERRUPTED = refusal(Kind.UNKNOWN, "forwarding the command was interrupted; it may have happened")
 
 
 class PlacedGroup:
@@ -34,16 +35,27 @@ class PlacedGroup:
         self.view = ReplicaView()
         self.pending_commands = 0
 
-    def submit(self, node: Node, command: Command) -> "asyncio.Future[Result]":
-        """Run a command once the earlier commands have their results, since those may need another attempt."""
-        self.pending_commands += 1
-        return future_of_callback(lambda done: node.start_background(self._run_in_order(command, done)))
+    def submit(self, command: Command, on_applied: Callable[[Index], None]) -> "asyncio.Future[Result]":
+        """Run a command once the earlier commands have their results, since those may need another attempt.
 
-    async def _run_in_order(self, command: Command, done: Callable[[Result], None]) -> None:
-        async with self._in_order:
-            response = await self._gateway().run(self._group, command)
-        self.pending_commands -= 1
-        done(response.result)
+        `on_applied` gets an index that covers the command, before the caller gets the result.
+        """
+        self.pending_commands += 1
+        return future_of_callback(
+            lambda done: self._gateway().start(partial(self._run_in_order, command, on_applied, done))
+        )
+
+    async def _run_in_order(
+        self, command: Command, on_applied: Callable[[Index], None], done: Callable[[Result], None]
+    ) -> None:
+        result = _INTERRUPTED
+        try:
+            async with self._in_order:
+                result, index = await self._gateway().run(self._group, command)
+            on_applied(index)
+        finally:
+            self.pending_commands -= 1
+            done(result)
 
     async def query(self, machine: int, body: bytes) -> Result:
         return (await self._gateway().run(self._group, _query(machine, body))).result

@@ -20,6 +20,7 @@ from raftlog.server.address import Address, why_not_bound
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.front_end.own_node import CURRENT_PERMIT, OwnNode
+from raftlog.server.internal_errors import is_disconnect
 from raftlog.server.services.routing import RunningMachine, is_placed, running_machines
 from raftlog.util.text import describe_error
 
@@ -47,7 +48,7 @@ class FrontEnd(Protocol):
         ...
 
     async def run(self) -> None:
-        """Do the front end's background work for as long as the node runs."""
+        """Do the front end's background work for as long as the node runs. After an exception, it is started again."""
         ...
 
 
@@ -119,10 +120,11 @@ class FrontEndPort:
     def start(self) -> None:
         """Start the background work. The server's task group must have been entered."""
         if self._served is not None:
-            self._served.start(self._context.tasks)
+            self._served.start(self._context)
         else:
             self._poll_task = self._context.tasks.create_task(
-                self._poll_machines(), name="front end's machine"
+                self._context.internal_errors.keep_running("front_end", self._poll_machines),
+                name="front end's machine",
             )
 
     async def close(self) -> None:
@@ -174,7 +176,7 @@ class FrontEndPort:
         except Exception as error:  # noqa: BLE001 - user code must not crash every node
             self._context.log("cannot start a front end", machine=machine.name, error=describe_error(error))
             return
-        self._served.start(self._context.tasks)
+        self._served.start(self._context)
         self._context.log("the front end serves a state machine", machine=machine.name)
 
     def _may_serve(self, machine: RunningMachine) -> bool:
@@ -212,14 +214,15 @@ class FrontEndPort:
             self._log_refusal(str(error))
         except (ConnectionError, TimeoutError):
             pass
+        except CallError as error:  # usually there is no leader, and the client tries another node
+            self._log_refusal(str(error))
         except asyncio.CancelledError:
             if not (self._closing or (served is not None and served.has_ended)):
                 raise
             # Until Python 3.12, asyncio reports a connection whose task ends as cancelled.
-        except Exception as error:  # noqa: BLE001 - a retried request would crash one node after another
-            self._context.log(
-                "the front end could not respond, and closed a connection", error=describe_error(error)
-            )
+        except Exception as error:  # noqa: BLE001 - reported
+            if not is_disconnect(error, writer.transport):
+                self._context.internal_errors.report("front_end", error)
         finally:
             self._connections.discard(task)
             self._count_connections(-1)
@@ -264,9 +267,10 @@ class ServedFrontEnd:
         self._tasks: set[asyncio.Task[None]] = set()
         self.has_ended = False
 
-    def start(self, tasks: asyncio.TaskGroup) -> None:
+    def start(self, context: ServerContext) -> None:
         """Start the front end's background task."""
-        self._tasks.add(tasks.create_task(self._front.run(), name="front end"))
+        work = context.internal_errors.keep_running("front_end", self._front.run)
+        self._tasks.add(context.tasks.create_task(work, name="front end"))
 
     def why_denied(self, permit: Permit) -> str | None:
         """Return why a client may not connect, or None if it may.

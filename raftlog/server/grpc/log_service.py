@@ -16,6 +16,7 @@ from raftlog.node.replica import NoSuchGroup
 from raftlog.server.access import Access, OwnNodePermit
 from raftlog.server.access.grpc_guard import permit_of
 from raftlog.server.connection_limit import ConnectionLimit
+from raftlog.server.internal_errors import INTERNAL_ERROR
 from raftlog.server.services import CallRefused, Code, EventService, Service
 from raftlog.storage import DiskError, DiskFull
 from raftlog.transport.client.link import Link, LinkBroken, Purpose
@@ -35,6 +36,7 @@ _CODES = {
 }
 LOG = "raftlog.pb.Log"
 _CLOSE_SECONDS = 1.0
+_MAX_DETAILS = 2_000
 _LINK_ERRORS = (*GRPC_ERRORS, ConnectionError)
 
 
@@ -48,7 +50,7 @@ class LogService:
     def __init__(
         self,
         why_waiting: Callable[[], str],
-        fail: Callable[[BaseException], None],
+        on_error: Callable[[BaseException], None],
         access: Access,
         connections: ConnectionLimit | None = None,
     ) -> None:
@@ -56,7 +58,7 @@ class LogService:
 
         Args:
             why_waiting: returns the error message for requests that arrive before `open`.
-            fail: stops the server after an unexpected error.
+            on_error: receives a handler's unexpected error. The caller gets INTERNAL without details.
             access: the access policy.
             connections: the connection limit. Each stream counts as one connection.
         """
@@ -64,7 +66,7 @@ class LogService:
         self._events: EventService | None = None
         self._why_waiting = why_waiting
         self._closed = False
-        self._fail = fail
+        self._on_error = on_error
         self._access = access
         self._connections = connections or ConnectionLimit()
         self._streams: dict[asyncio.Task[object], ServedLink] = {}
@@ -113,7 +115,13 @@ class LogService:
         service = self._events if purpose is Purpose.EVENTS else self._service
         if service is None:
             raise LinkBroken("the node does not run")
-        await service.serve_link(link, OwnNodePermit())
+        try:
+            await service.serve_link(link, OwnNodePermit())
+        except (LinkBroken, BadFrame):
+            raise
+        except Exception as error:
+            self._on_error(error)
+            raise LinkBroken(INTERNAL_ERROR) from error
 
     def handlers(self) -> grpc.GenericRpcHandler:
         """Return the handlers to register with the gRPC server."""
@@ -127,7 +135,7 @@ class LogService:
     async def _call(self, request: bytes, context: _Context) -> bytes:
         service = self._service or await context.abort(*self._refusal)
         call = partial(service.call, permit=permit_of(self._access, context))
-        return await answer_unary(call, request, context, self._fail)
+        return await answer_unary(call, request, context, self._on_error)
 
     async def _stream(self, _: object, context: _Context) -> None:
         service = self._service or await context.abort(*self._refusal)
@@ -155,17 +163,16 @@ class LogService:
             await context.send_initial_metadata(() if offer is None else offer.metadata)
             raise_if_cancelled()
             await serve_link(link)
+            if link.failure is not None:
+                raise link.failure
         except BadFrame as bad:
-            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(bad))
+            await _abort(context, grpc.StatusCode.INVALID_ARGUMENT, bad)
         except LinkBroken as broken:  # a direct connection can break while its gRPC stream is still open
-            await context.abort(grpc.StatusCode.UNAVAILABLE, str(broken))
+            await _abort(context, grpc.StatusCode.UNAVAILABLE, broken)
         except GRPC_ERRORS:
             raise
-        except Exception as error:  # noqa: BLE001 - a defect must stop the node, not end as a line in gRPC's log
-            if (shortage := describe_shortage(error)) is not None:
-                await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, shortage)
-            self._fail(error)
-            await context.abort(grpc.StatusCode.INTERNAL, "the node failed; its log says why")
+        except Exception as error:  # noqa: BLE001 - reported
+            await _abort_unexpected(context, error, self._on_error)
         finally:
             del self._streams[serving]
             if offer is not None:
@@ -192,6 +199,8 @@ class ServedLink:
         self._interrupted = False
         """Whether `drain` has cancelled the receiving task and the cancellation is still to be undone."""
         self._drained = asyncio.Event()
+        self.failure: BadFrame | None = None
+        """The protocol violation that ended the direct connection, which only the gRPC stream can report."""
 
     @property
     def draining(self) -> bool:
@@ -238,6 +247,8 @@ class ServedLink:
                 frame = await self._direct.receive()
         except _LINK_ERRORS as error:
             self._undo_cancellation()
+            if self._direct is not None and self._direct.protocol_error:
+                self.failure = BadFrame(self._direct.protocol_error)
             raise LinkBroken(f"the client is gone: {error}") from None
         except asyncio.CancelledError:
             if not self._undo_cancellation():
@@ -266,11 +277,11 @@ class ServedLink:
 
 
 async def answer_unary(
-    method: _Unary, request: bytes, context: _Context, fail: Callable[[BaseException], None]
+    method: _Unary, request: bytes, context: _Context, on_error: Callable[[BaseException], None]
 ) -> bytes:
     """Run a unary handler, and turn its errors into gRPC status codes.
 
-    An unexpected error is a bug, and is passed to `fail`, which stops the server.
+    An unexpected error is a bug, and is passed to `on_error`.
     """
     try:
         return await method(request)
@@ -283,14 +294,23 @@ async def answer_unary(
         await _abort(
             context, grpc.StatusCode.RESOURCE_EXHAUSTED if full else grpc.StatusCode.INTERNAL, refused
         )
-    except Exception as error:  # noqa: BLE001 - a defect must stop the node, not end as a line in gRPC's log
-        if (shortage := describe_shortage(error)) is not None:
-            await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, shortage)
-        fail(error)
-        await context.abort(grpc.StatusCode.INTERNAL, "the node failed; its log says why")
-    raise AssertionError("abort raises")
+    except Exception as error:  # noqa: BLE001 - reported
+        await _abort_unexpected(context, error, on_error)
 
 
-async def _abort(context: _Context, code: grpc.StatusCode, error: Exception) -> Never:
-    await context.abort(code, str(error))
+async def _abort_unexpected(
+    context: _Context, error: Exception, on_error: Callable[[BaseException], None]
+) -> Never:
+    """End a call after an error that its handler did not expect. A command may have run."""
+    if (shortage := describe_shortage(error)) is not None:
+        await _abort(context, grpc.StatusCode.RESOURCE_EXHAUSTED, shortage)
+    on_error(error)
+    await _abort(context, grpc.StatusCode.INTERNAL, f"{INTERNAL_ERROR}; the outcome is unknown")
+
+
+async def _abort(context: _Context, code: grpc.StatusCode, reason: object) -> Never:
+    # The reason may quote the request. It travels in a header, and a client drops a call whose headers exceed 8 KiB.
+    await context.abort(
+        code, str(reason).encode(errors="backslashreplace")[:_MAX_DETAILS].decode(errors="ignore")
+    )
     raise AssertionError("abort raises")

@@ -74,14 +74,17 @@ class GrpcPort:
         context.access.nodes = self._node_hosts
         if context.access.path is not None:
             context.files.add("roles", (context.access.path,), self._reload_access)
-        self.log = LogService(lambda: server.why_waiting, context.fail, context.access, context.connections)
+        report = context.internal_errors.report
+        self.log = LogService(
+            lambda: server.why_waiting, partial(report, "grpc"), context.access, context.connections
+        )
         self.health = Health(("", LOG, ADMIN, PEER))
         self._server = grpc.aio.server(
             interceptors=(self._guard,) if context.access.restricted else (),
             options=server_options(limits, connections=context.connections.max_accepted),
         )
         services = (self.transport, self.bulk, self.log, self.health)
-        admin = admin_handlers(OperatorService(server, self.bulk.read_piece), context.fail)
+        admin = admin_handlers(OperatorService(server, self.bulk.read_piece), partial(report, "admin"))
         self._server.add_generic_rpc_handlers((admin, *(service.handlers() for service in services)))
         reflection.enable_server_reflection((LOG, ADMIN, PEER, HEALTH, reflection.SERVICE_NAME), self._server)
 
@@ -162,8 +165,10 @@ class GrpcPort:
             self._tls.grpc.close()
 
 
-def admin_handlers(service: OperatorService, fail: Callable[[BaseException], None]) -> grpc.GenericRpcHandler:
-    """Return the gRPC handlers of pb.Admin. Unexpected errors are passed to `fail`, which stops the server.
+def admin_handlers(
+    service: OperatorService, on_error: Callable[[BaseException], None]
+) -> grpc.GenericRpcHandler:
+    """Return the gRPC handlers of pb.Admin. Unexpected errors are passed to `on_error`.
 
     The handlers work before the node runs, because `raftlog init` needs the status of a waiting node.
     """
@@ -172,7 +177,7 @@ def admin_handlers(service: OperatorService, fail: Callable[[BaseException], Non
         execute = partial(answer_operator, service, call)
 
         async def handle(request: bytes, context: grpc.aio.ServicerContext[bytes, bytes]) -> bytes:
-            return await answer_unary(execute, request, context, fail)
+            return await answer_unary(execute, request, context, on_error)
 
         return handle
 

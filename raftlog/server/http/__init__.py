@@ -1,9 +1,10 @@
 """The HTTP port of a node. `raftlog.server.http_app` assembles these modules into one application.
 
-- `port`: the aiohttp server, with connection limits and JSON errors.
+- `port`: the aiohttp server, with connection limits. `request_body` decodes compressed bodies, and
+  `error_responses` answers whatever a handler raises.
 - `routing`: route definitions, and the lookup of a request's state machine.
 - `access_guard`: checks of role, origin and host name.
-- `call_runner`: runs a request's call, with its authorization, deadline, level and idempotency key.
+- `call_runner`: passes a request's call to the dispatcher, with its deadline, level and idempotency key.
 - `calls`, `events`, `metrics`, `openapi`: the built-in routes.
 - `openapi_v1`: the description of `/v1` and of the routes of front ends.
 - `front_end`: routes that state machines define themselves.

@@ -47,7 +47,7 @@ class HttpGuard:
             raise HttpRefused(
                 421,
                 f"this node is not known as {request.host}: ask by its address, or start it with that name in "
-                "--advertise, or with --access",
+                "--advertise, or with --access. A proxy must send such a name as Host (nginx: proxy_set_header)",
             )
         if is_cross_site:
             raise HttpRefused(403, "a page of another site sent this request")

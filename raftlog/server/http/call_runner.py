@@ -1,39 +1,41 @@
-"""Runs the call of an HTTP request: its authorization, deadline, level and idempotency key, and its typed errors.
+"""Passes the call of an HTTP request to the dispatcher, with the request's deadline, level and idempotency key.
 
-The routes `/v1/METHOD` and the routes of front ends share this module, so they behave alike.
+Every route that calls a state machine uses this module, so they all behave alike.
 """
 
 import inspect
 import re
 from collections.abc import Sequence
-from contextlib import suppress
-from typing import Any, Literal
+from functools import partial
+from typing import Any, NamedTuple
 
 import msgspec
 from aiohttp import web
 
-from raftlog.client.methods import Calls
-from raftlog.machine.calls import (
-    AnswerGone,
-    BadCommand,
-    CallError,
-    CallFailed,
-    CallUnknown,
-    IdempotencyKeyReused,
-    is_query,
-)
+from raftlog.client.methods import run_encoded
+from raftlog.core.ids import GroupId
+from raftlog.machine.calls import CallError, decode_result, is_query
 from raftlog.machine.errors import MachineError
+from raftlog.machine.idempotency import key_alias
 from raftlog.machine.json_calls import error_fields
 from raftlog.machine.json_form import Form
-from raftlog.machine.method import Method
+from raftlog.machine.method import Call, Method
+from raftlog.machine.result import Kind, Result
 from raftlog.machine.sharding import NoShardKey
 from raftlog.server.access import AccessRole
 from raftlog.server.http.access_guard import caller_of
-from raftlog.server.http.routing import PERMIT, PREFIX, HttpRefused, TargetMachine, raise_if_denied
-from raftlog.server.services.limits import ServiceLimits
+from raftlog.server.http.routing import PERMIT, PREFIX, HttpRefused, TargetMachine
+from raftlog.server.services.dispatcher import Request, Response
+from raftlog.server.services.failures import (
+    CALL_FAILURES,
+    Applied,
+    CallFailure,
+    FailureKind,
+    classify,
+    user_code,
+)
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.util.event_loop import thread_if_large
-from raftlog.util.text import describe_error
 from raftlog.util.units import parse_duration
 
 MAX_DEADLINE = 60.0
@@ -44,82 +46,113 @@ IDEMPOTENCY_KEY = "Idempotency-Key"
 MAX_IDEMPOTENCY_KEY = 255
 INDEX_HEADER = "Raftlog-Index"
 ALL_SHARDS = "/v1/all-shards/"
-_MAX_CALL_BYTES = ServiceLimits().command_bytes
 _CATCH_UP_SECONDS = 0.25
 _QUOTED = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
 
 
-async def run_call(
-    request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], arguments: Sequence[object]
+class CallOptions(NamedTuple):
+    """The options of a request's call."""
+
+    deadline: float
+    """The timeout, in seconds."""
+    level: Level = Level.LINEARIZABLE
+    key: str = ""
+    """The idempotency key; empty if there is none."""
+
+    @classmethod
+    def of(
+        cls, request: web.Request, deadline: float | None = None, level: Level | None = None
+    ) -> "CallOptions":
+        """Read a request's options, except for those that are given. Raises `CallFailure` if one is invalid."""
+        try:
+            seconds = parse_duration(request.query.get("timeout", "10")) if deadline is None else deadline
+            if not 0 < seconds <= MAX_DEADLINE:
+                raise ValueError(f"timeout is {seconds:g}: give seconds, up to {MAX_DEADLINE:g}")
+            level = level or Level.parse(request.query.get("level", "linearizable"))
+            return cls(seconds, level, _idempotency_key(request))
+        except ValueError as error:
+            raise CallFailure(FailureKind.INVALID, str(error)) from None
+
+
+async def dispatch(
+    request: web.Request,
+    machine: TargetMachine,
+    options: CallOptions,
+    method: Method[..., ..., Any],
+    arguments: Sequence[object],
 ) -> Any:
-    """Authorize and run a call with the request's options, and return its result.
+    """Run a call for the request's sender, and return its result.
+
+    Raises:
+        MachineError: the state machine raised this declared error.
+        One of the `CALL_FAILURES`: the call has no result for any other reason.
+    """
+    call = _request(request, machine, options, method, arguments)
+    execute = partial(_run_in_session, request, machine, options, method.call)
+    result, machine.shard_index = await machine.dispatcher.run(call, execute)
+    return value_of(method, result)
+
+
+async def dispatch_to_all_shards(
+    request: web.Request,
+    machine: TargetMachine,
+    options: CallOptions,
+    method: Method[..., ..., Any],
+    arguments: Sequence[object],
+) -> list[Result]:
+    """Run a call in every shard, and return their results. Raises one of the `CALL_FAILURES` if it is rejected."""
+    call = _request(request, machine, options, method, arguments)
+    execute = partial(_run_in_session, request, machine, options, method.call)
+    return [response.result for response in await machine.dispatcher.run_in_all_shards(call, execute)]
+
+
+async def run_call(
+    request: web.Request,
+    machine: TargetMachine,
+    method: Method[..., ..., Any],
+    arguments: Sequence[object],
+    *,
+    deadline: float | None = None,
+    level: Level | None = None,
+) -> Any:
+    """Dispatch a call with the request's options, unless `deadline` or `level` replaces one, and return its result.
 
     Raises:
         MachineError: the state machine raised this declared error.
         HttpRefused: the call has no result for any other reason.
     """
     try:
-        calls, body = call_options(request, machine), method.call.encode(*arguments)
-        route_call(request, machine, method, body)
-    except (TypeError, ValueError) as error:
-        raise HttpRefused(400, str(error)) from None
-    if (size := len(body)) > _MAX_CALL_BYTES:
-        reason = f"the call has {size:,} bytes, and the limit is {_MAX_CALL_BYTES:,}: send less at once"
-        raise HttpRefused(413, reason, fields={"size": size, "limit": _MAX_CALL_BYTES})
-    authorize_call(request, machine, method, arguments)
-    applied: Literal["yes", "no"] = "no" if is_query(method) else "yes"
-    try:
-        level = level_of(request)
-        if (
-            is_query(method)
-            and level.promise is LevelKind.AT_LEAST
-            and (level.bound or 0) > machine.reflected
-        ):
-            return await _read_ahead(machine, calls, level.bound or 0, method, arguments)
-        return await calls.call(method, *arguments)
-    except (MachineError, HttpRefused):
-        raise
-    except CallError as error:
-        raise _call_error(error, applied, has_key=IDEMPOTENCY_KEY in request.headers) from None
-    except Exception as error:  # noqa: BLE001 - decoding a result runs the user's code, which must not stop the node
-        raise HttpRefused(
-            500, describe_error(error), applied="no" if applied == "no" else "unknown"
-        ) from None
+        return await dispatch(request, machine, CallOptions.of(request, deadline, level), method, arguments)
+    except CALL_FAILURES as error:
+        raise HttpRefused.of(failure_of(request, machine, method, error)) from None
 
 
-def route_call(
-    request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], body: bytes
-) -> None:
-    """Find the shard of an encoded call if the state machine is sharded. Raises ValueError if there is none."""
-    if machine.locate is not None:
-        try:
-            machine.called = machine.locate(body, level_of(request) if is_query(method) else None)
-        except NoShardKey as error:
-            raise NoShardKey(f"{error} with POST {PREFIX}{machine.name}{ALL_SHARDS}{method.name}") from None
+def failure_of(
+    request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], error: Exception
+) -> CallFailure:
+    """Classify one of the `CALL_FAILURES` of a request's call."""
+    if isinstance(error, NoShardKey):
+        error = NoShardKey(f"{error} with POST {PREFIX}{machine.name}{ALL_SHARDS}{method.name}")
+    return classify(error, is_query=is_query(method), has_key=IDEMPOTENCY_KEY in request.headers)
 
 
-def call_options(request: web.Request, machine: TargetMachine) -> Calls:
-    """Return the state machine's client with the request's deadline, level and idempotency key.
-
-    Raises:
-        ValueError: an option is invalid.
-    """
-    seconds = parse_duration(request.query.get("timeout", "10"))
-    if not 0 < seconds <= MAX_DEADLINE:
-        raise ValueError(f"timeout is {seconds:g}: give seconds, up to {MAX_DEADLINE:g}")
-    level = level_of(request)
-    return machine.client.options(deadline=seconds, level=level, idempotency_key=_idempotency_key(request))
+def value_of(method: Method[..., ..., Any], result: Result) -> Any:
+    """Decode a result like `decode_result`, but raise `CallFailure` if the user's classes fail to."""
+    applied: Applied = "no" if is_query(method) else "unknown"
+    with user_code(
+        FailureKind.FAULT, "its result cannot be decoded", applied, passes=(MachineError, CallError)
+    ):
+        return decode_result(method, result)
 
 
-def authorize_call(
-    request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], arguments: Sequence[object]
-) -> None:
-    """Raise `HttpRefused` unless the caller has the role for the state machine or for the parts it touches."""
-    permit, role = request[PERMIT], role_for(method)
-    if permit.why_denied(role) is not None:
-        raise_if_denied(
-            permit.why_call_denied(role, machine.name, machine.kind, method.call.encode(*arguments))
-        )
+def reject_preconditions(request: web.Request) -> None:
+    """Raise `HttpRefused` if a request has a condition that its route would ignore, and so write unconditionally."""
+    for header in ("If-Match", "If-None-Match"):
+        if header in request.headers:
+            reason = (
+                f"this route has no ETags and cannot honour {header}: make the condition part of the command"
+            )
+            raise HttpRefused(400, reason, fields={"path": header})
 
 
 def role_for(method: Method[..., ..., Any]) -> AccessRole:
@@ -129,17 +162,16 @@ def role_for(method: Method[..., ..., Any]) -> AccessRole:
 
 def declared_error(error: MachineError, machine: TargetMachine) -> HttpRefused:
     """Return the response for a declared error: status 409, with the class name as its type."""
+    name = type(error).__name__
     try:
-        fields, message = error_fields(error), str(error)
-        # Without a message of its own, an error prints as its class and fields. Its docstring says more.
-        if message == repr(error) and not (about := inspect.getdoc(error) or "").startswith(
-            type(error).__name__
-        ):
-            message = f"{message}: {about.partition(chr(10))[0]}"
-    except Exception as failure:  # noqa: BLE001 - user code: a retried request would stop one node after another
-        return HttpRefused(500, f"{type(error).__name__} cannot be shown: {describe_error(failure)}")
-    headers = {INDEX_HEADER: str(machine.reflected)}
-    return HttpRefused(409, message, type=type(error).__name__, fields=fields, headers=headers)
+        with user_code(FailureKind.FAULT, f"{name} cannot be shown"):
+            fields, message = error_fields(error), str(error)
+            # Without a message of its own, an error prints as its class and fields. Its docstring says more.
+            if message == repr(error) and not (about := inspect.getdoc(error) or "").startswith(name):
+                message = f"{message}: {about.partition(chr(10))[0]}"
+    except CallFailure as failure:
+        return HttpRefused.of(failure)
+    return HttpRefused(409, message, type=name, fields=fields, headers={INDEX_HEADER: str(machine.reflected)})
 
 
 async def form_response(machine: TargetMachine, form: Form, value: object, *, wrap: str = "") -> web.Response:
@@ -151,66 +183,71 @@ async def form_response(machine: TargetMachine, form: Form, value: object, *, wr
 
 
 async def encode_form(form: Form, value: object, wrap: str = "") -> bytes:
-    """Return the body of a `form_response`. Raises HttpRefused if the value does not match the form."""
+    """Return the body of a `form_response`. Raises `CallFailure` if the value does not match the form."""
 
     def encode() -> bytes:
         data = form.write(value)
         return msgspec.json.encode({wrap: data} if wrap else data) + b"\n"
 
-    try:
+    with user_code(
+        FailureKind.FAULT, "the call ran, but its result does not match its annotation", "unknown"
+    ):
         return await thread_if_large(len(msgspec.msgpack.encode(value)), encode)
-    except Exception as error:  # noqa: BLE001 - the user's classes may hold other values than they declare
-        reason = f"the call ran, but its result does not match its annotation: {describe_error(error)}"
-        raise HttpRefused(500, reason, applied="unknown") from None
 
 
-async def _read_ahead(
+def _request(
+    request: web.Request,
     machine: TargetMachine,
-    calls: Calls,
-    index: int,
-    query: Method[..., ..., Any],
+    options: CallOptions,
+    method: Method[..., ..., Any],
     arguments: Sequence[object],
-) -> Any:
-    """Run a query at an index that this node may not have reached, and reject an index that no node has reached."""
-    patience = min(_CATCH_UP_SECONDS, calls.deadline / 2)
-    with suppress(CallFailed):
-        return await calls.options(deadline=patience).call(query, *arguments)
-    # A linearizable read is at least as recent as every index that a response has had.
-    result = await calls.options(deadline=calls.deadline - patience, level=Level.LINEARIZABLE).call(
-        query, *arguments
-    )
-    if machine.reflected < index:
-        reason = f"the log of {machine.name} has no index {index}: pass one of its {INDEX_HEADER} headers"
-        raise HttpRefused(400, reason, fields={"path": "level"})
-    return result
+) -> Request:
+    try:
+        body = method.call.encode(*arguments)
+    except (
+        TypeError,
+        ValueError,
+    ) as error:  # JSON holds values that a call cannot, such as integers beyond 64 bits
+        raise CallFailure(FailureKind.INVALID, str(error)) from None
+    level = options.level if is_query(method) else None
+    return Request(machine=machine.running, body=body, level=level, permit=request[PERMIT], key=options.key)
 
 
-def level_of(request: web.Request) -> Level:
-    """Return the request's read level. Raises ValueError if it is invalid."""
-    return Level.parse(request.query.get("level", "linearizable"))
+async def _run_in_session(
+    request: web.Request,
+    machine: TargetMachine,
+    options: CallOptions,
+    method: Call,
+    group: GroupId,
+    call: Request,
+) -> Response:
+    """Run a call through the node's own client, which retries in its session until the deadline."""
+    client, level = machine.client.machine(machine.running.name_of(group)), call.level
+
+    async def run(deadline: float, level: Level | None) -> Result:
+        # All requests share the client, so a key includes its caller. The alias is what other entrances call that key.
+        key = f"{caller_of(request).owner:x} {call.key}" if call.key else None
+        alias = key_alias(call.key, request[PERMIT].sender) if call.key else None
+        calls = client.options(deadline=deadline, level=level, idempotency_key=key)
+        return await run_encoded(calls, method, call.body, key_alias=alias)
+
+    index = (level.bound or 0) if level is not None and level.promise is LevelKind.AT_LEAST else 0
+    if index <= client.reflected:
+        return Response(await run(options.deadline, level), client.reflected)
+    # This node may not have reached the index yet, or no node has.
+    patience = min(_CATCH_UP_SECONDS, options.deadline / 2)
+    if (result := await run(patience, level)).kind is Kind.FAILED:
+        # A linearizable read is at least as recent as every index that a response has had.
+        result = await run(options.deadline - patience, Level.LINEARIZABLE)
+        if result.kind is Kind.OK and client.reflected < index:
+            reason = f"the log of {machine.name} has no index {index}: pass one of its {INDEX_HEADER} headers"
+            raise CallFailure(FailureKind.INVALID, reason, fields={"path": "level"})
+    return Response(result, client.reflected)
 
 
-def _call_error(error: CallError, applied: Literal["yes", "no"], *, has_key: bool) -> HttpRefused:
-    match error:
-        case IdempotencyKeyReused():
-            return HttpRefused(422, str(error))
-        case BadCommand() if not error.refusal.retry_after:
-            return HttpRefused(400, str(error))
-        case CallFailed():
-            return HttpRefused(503, str(error))
-        case AnswerGone() if has_key:  # a retry would only get this response again
-            reason = f"{error.method}: the command with this idempotency key ran, but its result is no longer stored"
-            return HttpRefused(410, reason, applied="unknown")
-        case CallUnknown():
-            return HttpRefused(504, str(error), applied="unknown")
-        case _:
-            return HttpRefused(500, str(error), applied=applied)
-
-
-def _idempotency_key(request: web.Request) -> str | None:
-    """Return the request's idempotency key, prefixed with its caller, as all requests share the node's client."""
+def _idempotency_key(request: web.Request) -> str:
     if not (values := request.headers.getall(IDEMPOTENCY_KEY, [])):
-        return None
+        return ""
     if len(set(values)) > 1:
         raise ValueError(f"the request has several {IDEMPOTENCY_KEY} headers: send one")
     key = values[0].strip()
@@ -220,4 +257,4 @@ def _idempotency_key(request: web.Request) -> str | None:
         raise ValueError(
             f"{IDEMPOTENCY_KEY} has {len(key)} characters: give 1 to {MAX_IDEMPOTENCY_KEY}, such as a UUID"
         )
-    return f"{caller_of(request).owner:x} {key}"
+    return key

@@ -1,7 +1,7 @@
 """The routes that call a state machine's method: `POST /v1/METHOD`, and the older `POST /call/METHOD`."""
 
-import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -9,36 +9,30 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from raftlog.machine.calls import (
-    CallError,
-    CallFailed,
-    CallUnknown,
-    IdempotencyKeyReused,
-    decode_arguments,
-    fields_of,
-    plain_value,
-)
+from raftlog.core.group_list import shard_name
+from raftlog.machine.calls import decode_arguments, fields_of, is_query, plain_value
 from raftlog.machine.errors import MachineError
 from raftlog.machine.json_calls import read_arguments, result_form
 from raftlog.machine.json_form import BadJson
 from raftlog.machine.method import Method
-from raftlog.machine.sharding import partial_command_reason, shard_of
-from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.result import Result
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import (
     ALL_SHARDS,
     CALL_PARAMETERS,
     IDEMPOTENCY_KEY,
     INDEX_HEADER,
-    authorize_call,
-    call_options,
+    CallOptions,
     declared_error,
+    dispatch,
+    dispatch_to_all_shards,
     encode_form,
+    failure_of,
     form_response,
-    level_of,
+    reject_preconditions,
     role_for,
-    route_call,
     run_call,
+    value_of,
 )
 from raftlog.server.http.call_runner import MAX_DEADLINE as MAX_DEADLINE
 from raftlog.server.http.routing import (
@@ -52,9 +46,16 @@ from raftlog.server.http.routing import (
     raise_if_denied,
     with_named_variant,
 )
-from raftlog.server.services.routing import check_level_of_all_shards, has_method, methods_of
+from raftlog.server.services.failures import (
+    CALL_FAILURES,
+    CallFailure,
+    FailureKind,
+    partial_failure,
+    user_code,
+)
+from raftlog.server.services.routing import has_method, methods_of
 from raftlog.util.event_loop import thread_if_large
-from raftlog.util.text import describe_error
+from raftlog.util.text import printable
 
 
 def v1_call_routes(machines: HttpMachines) -> Sequence[Route]:
@@ -65,14 +66,11 @@ def v1_call_routes(machines: HttpMachines) -> Sequence[Route]:
     """
 
     async def handle(request: web.Request, *, all_shards: bool = False) -> web.Response:
-        name, content = request.match_info["name"], await request.read()
-        machine = machines.find(request, lambda kind: has_method(kind, name), f"the method {name}")
-        raise_if_denied(request[PERMIT].why_denied_within(AccessRole.READ, machine.name))
-        method = _method(machine.kind, name)
-        raise_if_denied(request[PERMIT].why_denied_within(role_for(method), machine.name))
+        machine, method, content = await _read_call(request, machines)
         check_query(request, CALL_PARAMETERS)
         try:
-            arguments = await thread_if_large(len(content), lambda: read_arguments(method, content))
+            with user_code(FailureKind.INVALID, method.call.where, passes=(BadJson,)):
+                arguments = await thread_if_large(len(content), lambda: read_arguments(method, content))
         except BadJson as error:
             raise HttpRefused(400, f"{method.call.where}: {error}", fields={"path": error.path}) from None
         if all_shards:
@@ -92,39 +90,29 @@ async def _call_all_shards(
     request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], arguments: Sequence[object]
 ) -> web.Response:
     """Run a call in every shard. Unless all succeed, respond with an error that has each shard's own response."""
-    if not machine.shards:
-        raise HttpRefused(400, f"{machine.name} has no shards: call /v1/{method.name}")
-    try:
-        if shard_of(method.call, method.call.encode(*arguments), machine.shards) is not None:
-            raise ValueError(f"this call has a shard key, so it runs in one shard: call /v1/{method.name}")
-        check_level_of_all_shards(level_of(request))
-    except (TypeError, ValueError) as error:
-        raise HttpRefused(400, str(error)) from None
-    authorize_call(request, machine, method, arguments)
+    options = CallOptions.of(request)
 
-    async def call(shard: TargetMachine) -> msgspec.Raw | HttpRefused:
+    async def render(result: Result) -> msgspec.Raw | HttpRefused:
         try:
-            value = await run_call(request, shard, method, arguments)
-            return msgspec.Raw((await encode_form(result_form(method), value)).rstrip())
+            return msgspec.Raw((await encode_form(result_form(method), value_of(method, result))).rstrip())
         except MachineError as error:
-            return declared_error(error, shard)
-        except HttpRefused as error:
-            return error
+            return declared_error(error, machine)
+        except CALL_FAILURES as error:
+            return HttpRefused.of(failure_of(request, machine, method, error))
 
-    results = await asyncio.gather(*(call(machine.shard(number)) for number in range(machine.shards)))
+    responses = await dispatch_to_all_shards(request, machine, options, method, arguments)
+    results = [await render(result) for result in responses]
     if not (failures := {at: result for at, result in enumerate(results) if isinstance(result, HttpRefused)}):
         return json_response({"result": results})
-    number, first = next(iter(failures.items()))
-    reason = (
-        f"{len(failures)} of {machine.shards} shards have no result; {machine.shard(number).name}: {first}"
-    )
     shards = [
         failures[at].body if at in failures else {"result": result} for at, result in enumerate(results)
     ]
-    if method.call.is_query or all(shard.get("applied") == "no" for shard in shards):
-        raise HttpRefused(first.status, reason, type=first.type, fields={**first.fields, "shards": shards})
-    reason = partial_command_reason(machine.shards - len(failures), machine.shards, number, str(first))
-    raise HttpRefused(504, reason, fields={"shards": shards}, applied="unknown")
+    effects = {at: (str(failure), failure.applied) for at, failure in failures.items()}
+    if not is_query(method) and (unknown := partial_failure(effects, machine.shards)) is not None:
+        raise HttpRefused(504, str(unknown), fields={"shards": shards}, applied="unknown")
+    number, first = next(iter(failures.items()))
+    reason = f"{len(failures)} of {machine.shards} shards have no result; {shard_name(machine.name, number)}: {first}"
+    raise HttpRefused(first.status, reason, type=first.type, fields={**first.fields, "shards": shards})
 
 
 def call_routes(machines: HttpMachines) -> Sequence[Route]:
@@ -134,7 +122,7 @@ def call_routes(machines: HttpMachines) -> Sequence[Route]:
 
     - 200: success; the body is the result.
     - 409: the state machine raised a declared error, and nothing changed.
-    - 400, 503: the call certainly had no effect.
+    - 400, 413, 422, 503: the call certainly had no effect.
     - 500: the state machine failed while running the call.
     - 504: the outcome is unknown.
 
@@ -144,70 +132,67 @@ def call_routes(machines: HttpMachines) -> Sequence[Route]:
     """
 
     async def handle(request: web.Request) -> web.Response:
-        name, content = request.match_info["name"], await request.read()
-        machine = machines.find(request, lambda kind: has_method(kind, name), f"the method {name}")
-        return await _call(request, machine, _method(machine.kind, name), content)
+        machine, method, content = await _read_call(request, machines)
+        try:
+            return await _call(request, machine, method, content)
+        except MachineError as error:
+            return _declared_error_response(error)
+        except CALL_FAILURES as error:
+            return _failure_response(request, failure_of(request, machine, method, error))
 
     return with_named_variant(
         Route("POST", "/call/{name}", AccessRole.READ, handle, takes_limited_roles=True)
     )
 
 
-def _method(kind: type[StateMachine], name: str) -> Method[..., ..., Any]:
-    methods = methods_of(kind)
-    if name in methods:
-        return methods[name]
-    known = ", ".join(dict.fromkeys(method.name for method in methods.values())) or "none"
-    raise HttpRefused(404, f"{kind.name} has no method {name}; it has: {known}")
+async def _read_call(
+    request: web.Request, machines: HttpMachines
+) -> tuple[TargetMachine, Method[..., ..., Any], bytes]:
+    """Return a request's state machine, method and body. Callers without any such role learn nothing of the methods."""
+    name, content = request.match_info["name"], await request.read()
+    machine = machines.find(request, lambda kind: has_method(kind, name), f"the method {name}")
+    raise_if_denied(request[PERMIT].why_denied_within(AccessRole.READ, machine.name))
+    if (method := (methods := methods_of(machine.kind)).get(name)) is None:
+        known = ", ".join(dict.fromkeys(method.name for method in methods.values())) or "none"
+        raise HttpRefused(404, f"{machine.kind.name} has no method {name}; it has: {known}")
+    raise_if_denied(request[PERMIT].why_denied_within(role_for(method), machine.name))
+    if not is_query(method):
+        reject_preconditions(request)
+    return machine, method, content
 
 
 async def _call(
     request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], content: bytes
 ) -> web.Response:
-    raise_if_denied(request[PERMIT].why_denied_within(role_for(method), machine.name))
-    try:
-        arguments = decode_arguments(method, content)
-        # JSON holds values that a call cannot, such as integers beyond 64 bits.
-        route_call(request, machine, method, method.call.encode(*arguments))
-        options = call_options(request, machine)
-    except (TypeError, ValueError) as error:
-        return _error_response(400, "failed", str(error))
-    except Exception as error:  # noqa: BLE001 - the user's classes validate themselves, with any exception
-        return _error_response(400, "failed", f"{method.call.where}: {describe_error(error)}")
-    authorize_call(request, machine, method, arguments)
-    try:
-        value = await options.call(method, *arguments)
-    except MachineError as error:
-        return _declared_error_response(error)
-    except IdempotencyKeyReused as error:
-        return _error_response(422, "failed", str(error))
-    except CallFailed as error:
-        response = _error_response(503, "failed", str(error))
-        if IDEMPOTENCY_KEY in request.headers:
-            response.headers["Retry-After"] = "1"
-        return response
-    except CallUnknown as error:
-        return _error_response(504, "unknown", str(error))
-    except CallError as error:
-        return _error_response(500, "fault", str(error))
-    except Exception as error:  # noqa: BLE001 - decoding a result runs the user's code, which must not stop the node
-        return _error_response(500, "fault", describe_error(error))
-    try:
+    with user_code(FailureKind.INVALID, method.call.where):
+        try:
+            arguments = await thread_if_large(len(content), lambda: decode_arguments(method, content))
+        except (TypeError, ValueError) as error:
+            raise CallFailure(FailureKind.INVALID, str(error)) from None
+    value = await dispatch(request, machine, CallOptions.of(request), method, arguments)
+    # Only /v1/ can show some values, such as a dict whose keys are tuples.
+    with user_code(FailureKind.FAULT, "the call ran, but /call/ cannot show its result; use /v1/", "unknown"):
         response = json_response(plain_value(method, value))
-    except Exception as error:  # noqa: BLE001 - such as a dict whose keys are tuples
-        return _error_response(
-            500, "fault", f"the call ran, but /call/ cannot show its result; use /v1/: {error}"
-        )
     response.headers[INDEX_HEADER] = str(machine.reflected)
+    return response
+
+
+def _failure_response(request: web.Request, failure: CallFailure) -> web.Response:
+    refused = HttpRefused.of(failure)
+    if failure.kind is FailureKind.FORBIDDEN:
+        raise refused
+    status = 504 if failure.outcome == "unknown" else refused.status
+    response = _error_response(status, failure.outcome, printable(str(failure)))
+    if failure.kind is FailureKind.UNAVAILABLE and IDEMPOTENCY_KEY in request.headers:
+        response.headers["Retry-After"] = "1"
     return response
 
 
 def _declared_error_response(error: MachineError) -> web.Response:
     name = type(error).__name__
-    try:
+    with suppress(CallFailure), user_code(FailureKind.FAULT, "only /v1/ can show these fields"):
         return _error_response(409, "error", name, fields=fields_of(error))
-    except Exception:  # noqa: BLE001 - only /v1/ can show some fields, such as a dict whose keys are tuples
-        return _error_response(409, "error", name)
+    return _error_response(409, "error", name)
 
 
 def _error_response(status: int, outcome: str, error: str, **more: object) -> web.Response:

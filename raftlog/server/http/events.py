@@ -12,9 +12,10 @@ from raftlog.client import Compacted, SubscriptionRefused
 from raftlog.client.subscription import UNAVAILABLE_SECONDS, Batch
 from raftlog.core.versions import BEGINS_HISTORY
 from raftlog.machine.calls import CallFailed
-from raftlog.machine.event import BEGINNING, Event, Now, Position, parse_start
+from raftlog.machine.event import BEGINNING, NOW, Event, Now, Position, parse_start
 from raftlog.machine.json_form import class_form
 from raftlog.server.access import AccessRole
+from raftlog.server.http.call_runner import INDEX_HEADER
 from raftlog.server.http.routing import (
     PERMIT,
     TYPED_ERRORS,
@@ -26,11 +27,12 @@ from raftlog.server.http.routing import (
     raise_if_denied,
     with_named_variant,
 )
+from raftlog.server.services.failures import CallFailure, FailureKind, user_code
 from raftlog.server.services.subscriptions import ISOLATED_SECONDS
 from raftlog.util.event_loop import thread_if_large
-from raftlog.util.text import describe_error
 
 _FIRST_CHUNK_SECONDS = 15.0
+_STREAM_ENDS = (StopAsyncIteration, Compacted, CallFailed, SubscriptionRefused)
 
 
 def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]:
@@ -65,14 +67,24 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
         event_classes = _kinds(request, {kind.__name__: kind for kind in machine.kind.emits})
         # A browser that reconnects may reach a node of an earlier release, which rejects an id with a history.
         format_position = str if machines.level >= BEGINS_HISTORY else _without_history
-        async with machine.client.subscribe(*event_classes, start=_start(request), prefix=prefix) as events:
+        start = event_start(request) or BEGINNING
+        if await is_beyond_log(machine, start):
+            reason = (
+                f"the log of {machine.name} ends before {start}: give an event's id, a {INDEX_HEADER}, or now"
+            )
+            raise HttpRefused(400, reason, fields={"path": "from"})
+        async with machine.client.subscribe(*event_classes, start=start, prefix=prefix) as events:
             try:
                 while not events.unavailable_shards:
-                    batch = await events.batch()
-                    size = len(msgspec.msgpack.encode(batch.events)) if v1 else 0
-                    yield await thread_if_large(
-                        size, partial(_format, batch, format_position, _form if v1 else _fields)
-                    )
+                    with user_code(
+                        FailureKind.FAULT, "an event does not match its class", passes=_STREAM_ENDS
+                    ):
+                        batch = await events.batch()
+                        size = len(msgspec.msgpack.encode(batch.events)) if v1 else 0
+                        chunk = await thread_if_large(
+                            size, partial(_format, batch, format_position, _form if v1 else _fields)
+                        )
+                    yield chunk
             except StopAsyncIteration:
                 return
             except Compacted as gone:
@@ -81,12 +93,6 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
                 yield b"event: gone\ndata: %b\n\n" % msgspec.json.encode(
                     data if v1 else {**first, "error": str(gone)}
                 )
-            except (CallFailed, SubscriptionRefused):
-                raise
-            except Exception as error:  # noqa: BLE001 - user code: a reconnecting client would stop every node
-                raise HttpRefused(
-                    500, f"an event does not match its class: {describe_error(error)}"
-                ) from None
 
     path = "/v1/events" if v1 else "/events"
     return with_named_variant(Route("GET", path, AccessRole.READ, stream, takes_limited_roles=True))
@@ -107,7 +113,7 @@ async def stream_events(
     async def next_chunk(seconds: float) -> bytes:
         # A subscription waits for ever for a placed group that has no leader, and sends no keepalives then.
         try:
-            async with asyncio.timeout(None if machine.locate is None else seconds):
+            async with asyncio.timeout(seconds if machine.is_placed else None):
                 return await anext(chunks, b"")
         except TimeoutError:
             raise HttpRefused(
@@ -119,8 +125,6 @@ async def stream_events(
         # Read the first chunk before sending headers, so that a failure can still set the HTTP status.
         try:
             text = await next_chunk(_FIRST_CHUNK_SECONDS)
-        except CallFailed as failed:
-            raise HttpRefused(503, str(failed)) from None
         except SubscriptionRefused as refused:
             raise HttpRefused(400, str(refused)) from None
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
@@ -130,7 +134,7 @@ async def stream_events(
         # On a later error just end the stream: the client reconnects, and then gets the reason.
         clock = asyncio.get_running_loop().time
         serving_at = clock()
-        with suppress(SubscriptionRefused, HttpRefused, CallFailed, ConnectionResetError):
+        with suppress(SubscriptionRefused, HttpRefused, CallFailed, CallFailure, ConnectionResetError):
             while text:
                 check_role()
                 # A node that is cut off misses events. The older route stays open, as in earlier releases.
@@ -186,12 +190,27 @@ def _kinds(request: web.Request, kinds: dict[str, type[Event]]) -> Sequence[type
     return [kinds[name] for name in names]
 
 
-def _start(request: web.Request) -> Position | Now:
+def event_start(request: web.Request) -> Position | Now | None:
+    """Return where a request wants its stream to start, or None. Raises `HttpRefused` if that is no position."""
     text = request.headers.get("Last-Event-ID") or request.query.get("from")
     try:
-        start = parse_start(text) if text else BEGINNING
+        start = parse_start(text) if text else None
     except ValueError as error:
         raise HttpRefused(400, str(error)) from None
     if isinstance(start, Position) and max(start.index, start.ordinal, start.n) >= 1 << 64:
         raise HttpRefused(400, f"{text!r} is no position: its numbers must fit into 64 bits")
     return start
+
+
+async def is_beyond_log(machine: TargetMachine, start: Position | Now | None) -> bool:
+    """Return whether a start lies after the log's end, so that a stream would silently skip the next events.
+
+    Such a number is no position, but for example a key's version. Raises CallFailed if no leader can tell.
+    """
+    if not isinstance(start, Position) or start.history or start <= BEGINNING or machine.shards:
+        return False
+    if start <= machine.dispatcher.node.position(machine.running.group):
+        return False
+    async with machine.client.subscribe(*machine.kind.emits, start=NOW) as from_now:
+        # An entry whose commands have their results may be only partly applied.
+        return start.index > from_now.position.index + bool(from_now.position.ordinal)

@@ -10,7 +10,7 @@
 
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from pkgutil import resolve_name
 from typing import Any, ParamSpec, TypeVar
@@ -20,6 +20,7 @@ from aiohttp import web
 
 from raftlog.client import Client
 from raftlog.machine.errors import MachineError
+from raftlog.machine.event import Now, Position
 from raftlog.machine.json_form import class_form
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
@@ -32,12 +33,11 @@ from raftlog.server.http.call_runner import (
     form_response,
     run_call,
 )
-from raftlog.server.http.events import stream_events
+from raftlog.server.http.events import event_start, is_beyond_log, stream_events
 from raftlog.server.http.port import with_head_and_options
 from raftlog.server.http.routing import (
     PERMIT,
     TYPED_ERRORS,
-    UNREADABLE_BODY,
     HttpMachines,
     HttpRefused,
     Route,
@@ -47,6 +47,7 @@ from raftlog.server.http.routing import (
     with_named_variant,
 )
 from raftlog.server.services.routing import methods_of
+from raftlog.transport.client.consistency import Level
 from raftlog.util.event_loop import thread_if_large
 from raftlog.util.text import describe_error
 
@@ -74,6 +75,15 @@ class FrontEndNode:
     Role, term and indexes are those of the state machine's group.
     """
     _served: tuple[web.Request, TargetMachine] | None = field(default=None, repr=False)
+    _deadline: float | None = None
+    _level: Level | None = None
+
+    def options(self, *, deadline: float | None = None, level: Level | None = None) -> "FrontEndNode":
+        """Return a view whose `call` has this deadline in seconds, or this level, in place of the URL's parameter.
+
+        Use this if the other system's API writes `timeout` or `level` in its own way.
+        """
+        return replace(self, _deadline=deadline, _level=level)
 
     async def call(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a call as `/v1/METHOD` does: with the caller's roles, `timeout`, `level` and `Idempotency-Key`.
@@ -92,12 +102,24 @@ class FrontEndNode:
                 501, f"this route needs {method.call.where}, which {machine.kind.name} has replaced"
             )
         arguments = msgspec.structs.astuple(method.call.shapes[0](*args, **kwargs))
-        result: R = await run_call(request, machine, own, arguments)
+        result: R = await run_call(
+            request, machine, own, arguments, deadline=self._deadline, level=self._level
+        )
         return result
 
     async def json(self, value: object) -> web.Response:
         """Return a response with a struct or dataclass in the JSON form of `/v1/METHOD`."""
         return await form_response(self._request_and_machine[1], class_form(type(value)), value)
+
+    async def stream_start(self) -> Position | Now | None:
+        """Return the start in the request's `Last-Event-ID` or `from`; None if there is none, or the log ends sooner.
+
+        Raises:
+            HttpRefused: the text is no position.
+        """
+        request, machine = self._request_and_machine
+        start = event_start(request)
+        return None if await is_beyond_log(machine, start) else start
 
     async def stream(
         self, prefix: str, events: AsyncGenerator[tuple[str, object, str], None]
@@ -273,14 +295,10 @@ class FrontEndRoutes:
         node = FrontEndNode(machine.client, partial(self._members_of, machine.name), (request, machine))
         try:
             response = await handler(node, request)
-        except (web.HTTPException, HttpRefused, ConnectionError, *UNREADABLE_BODY):
-            raise
-        except Exception as error:  # a retried request would crash one node after another
-            if isinstance(error, MachineError) and isinstance(entry, FrontEndRoute):
+        except MachineError as error:
+            if isinstance(entry, FrontEndRoute):
                 raise declared_error(error, machine) from None
-            self._log("could not answer an HTTP request", path=request.path, error=describe_error(error))
-            reason = "this request could not be answered; the node's log says why"
-            raise HttpRefused(500, reason, applied="unknown") from error
+            raise
         if isinstance(entry, FrontEndRoute) and not response.prepared and not entry.streams:
             response.headers.setdefault(INDEX_HEADER, str(machine.reflected))
         return response

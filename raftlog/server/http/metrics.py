@@ -52,6 +52,8 @@ class ServerMetrics:
     """The number of open front-end connections; None if there is no front-end port."""
     front_end_gauges: Mapping[str, tuple[str, str, Mapping[str, float]]] = field(default_factory=dict)
     """The front end's gauges by name, each as (help text, label name, values by label value)."""
+    internal_errors: Mapping[Any, int] = field(default_factory=dict)
+    """The number of unexpected exceptions in request handlers, by entrance."""
     client_connections: int = 0
     max_client_connections: int = 0
     disk_free: int | None = None
@@ -195,6 +197,10 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
         yield _gauge(name, text, (), {} if value is None else {(): value})
     for name, (text, label, values) in server.front_end_gauges.items():
         yield _gauge(name, text, (label,), {(key,): sample for key, sample in values.items()})
+    text = "Unexpected exceptions in request handlers, by entrance; the node's log has the tracebacks."
+    yield _counter(
+        "internal_errors", text, ("entrance",), {(name,): n for name, n in server.internal_errors.items()}
+    )
     yield _machine_metric(server.node)
     for name, text, label_names, of_placement in _PLACEMENT_GAUGES:
         yield _gauge(name, text, label_names, of_placement(server.placement) if server.placement else {})

@@ -1,6 +1,6 @@
 """An aiohttp server that serves a table of routes in the node's event loop.
 
-`HttpPort` authorizes each request, and returns errors as JSON. `with_head_and_options` adds the HEAD, OPTIONS and
+`HttpPort` authorizes each request, and decodes its body. `with_head_and_options` adds the HEAD, OPTIONS and
 trailing-slash variants that monitors and load balancers send. `SurplusConnection` rejects connections beyond the
 limit.
 """
@@ -14,35 +14,26 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import Self, cast
+from typing import Any, Self, cast
 
-from aiohttp import web
-from aiohttp.http import StreamWriter
+from aiohttp import StreamReader, web
+from aiohttp.http import RawRequestMessage, StreamWriter
 
 from raftlog.server.access import AccessRole
 from raftlog.server.address import Address, http_bind_error_message
 from raftlog.server.connection_limit import ConnectionLimit
 from raftlog.server.http.access_guard import HttpGuard
-from raftlog.server.http.routing import (
-    CALLER_ROLE,
-    PERMIT,
-    STILL_ALLOWED,
-    TYPED_ERRORS,
-    UNREADABLE_BODY,
-    Handler,
-    HttpRefused,
-    Route,
-    json_response,
-)
-from raftlog.util.resource_errors import describe_shortage
+from raftlog.server.http.error_responses import EVENT_STREAM, HttpConnection, answer_errors, retry_later
+from raftlog.server.http.request_body import MAX_BODY_BYTES as MAX_BODY_BYTES
+from raftlog.server.http.request_body import DecodedBody
+from raftlog.server.http.routing import CALLER_ROLE, PERMIT, STILL_ALLOWED, Handler, HttpRefused, Route
 
 _FOR_HEAD: web.RequestKey[bool] = web.RequestKey("for HEAD")
 _REQUEST_SECONDS = 1.0
 _MAX_WAITING = 16
 _LIVENESS_PROBE = b"GET /livez"
 _HAS_TYPED_ERRORS = re.compile(rb"[A-Z]+ (/machines/[^/ ]+)?/(v1|kv)\b")
-MAX_BODY_BYTES = 2 << 20
-"""Max size of a request body: enough for a command of 1 MiB written as JSON."""
+_ACCEPTS_EVENTS = re.compile(rb"\naccept: *text/event-stream", re.IGNORECASE)
 _STOP_SECONDS = 2.0
 _IDLE_SECONDS = 75.0
 _RESERVED_CONNECTIONS = 12
@@ -69,7 +60,7 @@ class HttpPort:
         routes: Iterable[Route],
         guard: HttpGuard,
         *,
-        fail: Callable[[BaseException], None],
+        on_error: Callable[[BaseException], None],
         tls: ssl.SSLContext | None = None,
         connections: ConnectionLimit | None = None,
         find_route: Callable[[web.Request], Awaitable[Route | None]] | None = None,
@@ -81,7 +72,7 @@ class HttpPort:
             listen: the address to bind.
             routes: the fixed routes.
             guard: authorizes each request.
-            fail: receives a handler's unexpected error. The caller gets a 500 without details.
+            on_error: receives a handler's unexpected error. The caller gets a 500 without details.
             tls: the TLS context; None for plain HTTP.
             connections: the server-wide connection limit.
             find_route: resolves requests that match none of `routes`.
@@ -90,22 +81,16 @@ class HttpPort:
         self._bound = bound
         self._listen = listen
         self._guard = guard
-        self._fail = fail
+        self._on_error = on_error
         self._tls = tls
         self._find_route = find_route
         app = web.Application(
-            client_max_size=MAX_BODY_BYTES, middlewares=[_json_errors, self._route_dynamically]
+            client_max_size=MAX_BODY_BYTES, middlewares=[self._answer_errors, self._route_dynamically]
         )
         app.on_response_prepare.extend([_add_security_headers, end_at_headers])
         for route in with_head_and_options(routes):
             app.router.add_route(route.method, route.path, self._guarded(route))
-        self._runner = web.AppRunner(
-            app,
-            access_log=None,
-            handle_signals=False,
-            shutdown_timeout=_STOP_SECONDS,
-            keepalive_timeout=_IDLE_SECONDS,
-        )
+        self._runner = web.AppRunner(app, handle_signals=False, shutdown_timeout=_STOP_SECONDS)
         self._connections = connections or ConnectionLimit()
         self._connections.add_port(self._count)
         self._surplus: set[SurplusConnection] = set()
@@ -115,6 +100,8 @@ class HttpPort:
 
     async def __aenter__(self) -> Self:
         await self._runner.setup()
+        assert self._runner.server is not None, "`setup` creates the server"
+        self._runner.server.request_factory = partial(_with_decoded_body, self._runner.server.request_factory)
         listen = partial(asyncio.get_running_loop().create_server, self._accept, ssl=self._tls)
         try:
             self._server = await (
@@ -141,7 +128,17 @@ class HttpPort:
         assert self._runner.server is not None, "connections are accepted only inside the `async with` block"
         if self._count() >= _RESERVED_CONNECTIONS and (reason := self._connections.why_full()) is not None:
             return SurplusConnection(reason, self._surplus)
-        return self._runner.server()
+        return HttpConnection(
+            self._runner.server,
+            self._on_error,
+            access_log=None,
+            keepalive_timeout=_IDLE_SECONDS,
+            auto_decompress=False,
+        )
+
+    @web.middleware
+    async def _answer_errors(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        return await answer_errors(request, handler, self._on_error)
 
     @web.middleware
     async def _route_dynamically(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -159,20 +156,22 @@ class HttpPort:
             if route.takes_limited_roles:
                 request[PERMIT] = self._guard.permit(request)
             request[STILL_ALLOWED] = check
+            if not isinstance(request.content, DecodedBody):
+                return await route.handler(request)
+            decoding = asyncio.create_task(request.content.decode(), name="request body")
             try:
                 return await route.handler(request)
-            except (HttpRefused, web.HTTPException, ConnectionError):
-                raise
-            except UNREADABLE_BODY:
-                reason = "the request's body does not match its Content-Encoding or Transfer-Encoding"
-                raise HttpRefused(400, reason, headers={"Connection": "close"}) from None
-            except Exception as error:  # a defect must stop the node, not end as a line in a log
-                if (shortage := describe_shortage(error)) is not None:
-                    raise HttpRefused(503, shortage, applied="unknown") from error
-                self._fail(error)
-                raise HttpRefused(500, "the node failed; its log says why", applied="unknown") from error
+            finally:
+                decoding.cancel()
+                await asyncio.wait([decoding])  # aiohttp goes on to read the rest of the encoded body
 
         return handle
+
+
+def _with_decoded_body(
+    create: Callable[..., web.BaseRequest], message: RawRequestMessage, body: StreamReader, *rest: Any
+) -> web.BaseRequest:
+    return create(message, DecodedBody.if_encoded(body, message.headers.get("Content-Encoding", "")), *rest)
 
 
 class _HeadersReady(web.HTTPOk):
@@ -276,9 +275,13 @@ class SurplusConnection(asyncio.Protocol):
         error = (
             HttpRefused(503, self._reason).body if _HAS_TYPED_ERRORS.match(data) else {"error": self._reason}
         )
-        body = json.dumps({"alive": True} if alive else error).encode()
+        status, kind, body = "503 Service Unavailable", "application/json", json.dumps(error).encode()
+        if alive:
+            status, body = "200 OK", b'{"alive": true}'
+        elif data.startswith(b"GET ") and _ACCEPTS_EVENTS.search(data):
+            status, kind, body = "200 OK", EVENT_STREAM, retry_later(self._reason)
         head = (
-            f"HTTP/1.1 {'200 OK' if alive else '503 Service Unavailable'}\r\nContent-Type: application/json\r\n"
+            f"HTTP/1.1 {status}\r\nContent-Type: {kind}\r\n"
             f"Content-Length: {len(body)}\r\nRetry-After: 1\r\nConnection: close\r\n\r\n"
         )
         self._transport.write(head.encode() + body)
@@ -290,53 +293,7 @@ class SurplusConnection(asyncio.Protocol):
         self._abort_timer.cancel()
 
 
-@web.middleware
-async def _json_errors(
-    request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
-) -> web.StreamResponse:
-    """Turn rejections and aiohttp's HTTP errors into JSON responses."""
-    try:
-        return await handler(request)
-    except HttpRefused as refused:
-        response = _error_response(request, refused)
-        if refused.status == 401:
-            response.headers["WWW-Authenticate"] = 'Basic realm="raftlog: any name, and a token as password"'
-    except web.HTTPException as refused:
-        if (request.method, request.path) == ("OPTIONS", "*"):  # about the server, not about a path
-            return web.Response(status=204)
-        response = _error_response(request, HttpRefused(refused.status, _error_message(request, refused)))
-        response.headers.update({key: refused.headers[key] for key in ("Allow",) if key in refused.headers})
-    except ConnectionError:
-        if request.transport is not None:
-            raise
-        response = web.Response(status=400)  # the client has left, for which aiohttp would log a traceback
-    return response
-
-
-def _error_response(request: web.Request, refused: HttpRefused) -> web.Response:
-    is_typed = TYPED_ERRORS in request
-    # The message may quote a header that is not UTF-8.
-    message = str(refused).encode(errors="backslashreplace").decode()
-    response = json_response(refused.body if is_typed else {"error": message}, refused.status)
-    response.headers.update(refused.headers)
-    if is_typed and refused.status == 503:
-        response.headers["Retry-After"] = "1"
-    return response
-
-
 async def _add_security_headers(_: web.Request, response: web.StreamResponse) -> None:
     """Add browser security headers to a response."""
     for name, value in _HEADERS.items():
         response.headers.setdefault(name, value)
-
-
-def _error_message(request: web.Request, refused: web.HTTPException) -> str:
-    match refused.status:
-        case 404:
-            return f"there is nothing at {request.path}"
-        case 405:
-            return f"{request.path} does not take {request.method}"
-        case 413:
-            return f"the request is larger than {MAX_BODY_BYTES} bytes"
-        case _:
-            return refused.reason

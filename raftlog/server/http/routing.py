@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, replace
-from typing import Literal
 from urllib.parse import unquote
 
 import msgspec
@@ -10,23 +9,22 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from raftlog.client import Client
-from raftlog.core.group_list import shard_name
 from raftlog.core.ids import Index
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.server.access import AccessRole, Permit
+from raftlog.server.services.dispatcher import Dispatcher
+from raftlog.server.services.failures import Applied, CallFailure, FailureKind, classify
 from raftlog.server.services.routing import (
-    MachineNotReady,
+    STILL_STARTING,
     RunningMachine,
     UnclearMachine,
     find_machine,
-    groups_of_call,
     is_placed,
     name_of,
     running_machines,
 )
-from raftlog.transport.client.consistency import Level
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import printable
 
@@ -61,6 +59,17 @@ ERROR_TYPES = {
     504: "outcome_unknown",
 }
 """The error type of each status. These are in lower case, unlike the class names of declared errors."""
+_STATUSES = {
+    FailureKind.INVALID: 400,
+    FailureKind.FORBIDDEN: 403,
+    FailureKind.NOT_FOUND: 404,
+    FailureKind.RESULT_GONE: 410,
+    FailureKind.TOO_LARGE: 413,
+    FailureKind.KEY_REUSED: 422,
+    FailureKind.FAULT: 500,
+    FailureKind.UNAVAILABLE: 503,
+    FailureKind.UNKNOWN: 504,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +103,7 @@ class HttpRefused(Portable, Exception):
         *,
         type: str = "",
         fields: Mapping[str, object] | None = None,
-        applied: Literal["no", "yes", "unknown"] = "no",
+        applied: Applied = "no",
         headers: Mapping[str, str] | None = None,
     ) -> None:
         """Create the error. `type` follows from the status by default, and `applied` refers to the command."""
@@ -104,6 +113,11 @@ class HttpRefused(Portable, Exception):
         self.fields = fields or {}
         self.applied = applied
         self.headers = headers or {}
+
+    @classmethod
+    def of(cls, failure: CallFailure) -> "HttpRefused":
+        """Return the response for a call that has no result."""
+        return cls(_STATUSES[failure.kind], str(failure), fields=failure.fields, applied=failure.applied)
 
     @property
     def body(self) -> dict[str, object]:
@@ -147,42 +161,52 @@ def check_query(request: web.Request, names: Collection[str], *, repeatable: Col
 class TargetMachine:
     """The state machine that an HTTP request is for."""
 
-    name: str
-    kind: type[StateMachine]
+    running: RunningMachine
+    dispatcher: Dispatcher
     client: Client
     """A client bound to this state machine, which calls through the local node unless the machine is placed."""
-    is_serving: Callable[[], bool] = lambda: True
-    """Returns whether the local node is in contact with the state machine's leader."""
-    shards: int = 0
-    """The number of shards; 0 if the request is for a single group, which may be one shard."""
-    locate: Callable[[bytes, Level | None], str] | None = None
-    """Returns the name of an encoded call's group, or "" for all shards. None unless the state machine is placed."""
-    called: str = ""
-    """The result of `locate` for the request's last call."""
+    is_placed: bool
+    shard_index: Index = 0
+    """The index in the shard of the request's last call; 0 if all shards were asked."""
 
-    def shard(self, number: int) -> "TargetMachine":
-        name = shard_name(self.name, number)
-        return TargetMachine(name, self.kind, self.client.machine(name))
+    @property
+    def name(self) -> str:
+        return self.running.name
+
+    @property
+    def kind(self) -> type[StateMachine]:
+        return self.running.kind
+
+    @property
+    def shards(self) -> int:
+        """The number of shards; 0 if the request is for a single group, which may be one shard."""
+        return self.running.shards
 
     @property
     def reflected(self) -> Index:
         """The index that results reflect at most, in the log of the last routed call; 0 if all shards were asked."""
-        if not self.shards:
-            return self.client.reflected
-        return self.client.machine(self.called).reflected if self.called else 0
+        return self.shard_index if self.shards else self.client.reflected
+
+    def is_serving(self) -> bool:
+        """Return whether the local node is in contact with the state machine's leader; always true if it is placed."""
+        node, group = self.dispatcher.node, self.running.group
+        return self.is_placed or (node.serves(group) and node.is_group_serving(group))
 
 
 class HttpMachines:
     """Looks up a node's state machines for HTTP handlers. The set may change between any two requests."""
 
-    def __init__(self, node: Callable[[], Node | None], client: Callable[[bool], Client]) -> None:
+    def __init__(self, dispatcher: Callable[[], Dispatcher | None], client: Callable[[bool], Client]) -> None:
         """Create the lookup.
 
-        `node` returns the running node or None. `client` returns the node's client for placed state machines if its
-        argument is true, and otherwise its local client.
+        `dispatcher` returns that of the running node, or None. `client` returns the node's client for placed state
+        machines if its argument is true, and otherwise its local client.
         """
-        self._node = node
+        self._dispatcher = dispatcher
         self._client = client
+
+    def _node(self) -> Node | None:
+        return None if (dispatcher := self._dispatcher()) is None else dispatcher.node
 
     @property
     def running(self) -> list[RunningMachine]:
@@ -211,30 +235,16 @@ class HttpMachines:
         Raises:
             HttpRefused: none matches (404), several match (400), or the node is not ready (503).
         """
-        if (node := self._node()) is None:
-            raise HttpRefused(503, "this node is still starting, or belongs to no cluster yet")
+        if (dispatcher := self._dispatcher()) is None:
+            raise HttpRefused(503, STILL_STARTING)
         try:
-            machine = find_machine(node, machine_named_in(request), fits, description)
-        except MachineNotReady as error:
-            raise HttpRefused(503, str(error)) from None
+            machine = find_machine(dispatcher.node, machine_named_in(request), fits, description)
         except UnclearMachine as error:
             raise HttpRefused(400, f"{error}, as in {PREFIX}NAME{request.path}") from None
         except NoSuchMachine as error:
-            raise HttpRefused(404, str(error)) from None
-        if is_placed(node, machine.group):
-
-            def locate(body: bytes, level: Level | None) -> str:
-                first, *others = groups_of_call(node, machine, body, level)
-                return "" if others else name_of(node, first)
-
-            client = self._client(True).machine(machine.name)
-            return TargetMachine(machine.name, machine.kind, client, shards=machine.shards, locate=locate)
-        return TargetMachine(
-            machine.name,
-            machine.kind,
-            self._client(False).machine(machine.name),
-            lambda: node.serves(machine.group) and node.is_group_serving(machine.group),
-        )
+            raise HttpRefused.of(classify(error)) from None
+        placed = is_placed(dispatcher.node, machine.group)
+        return TargetMachine(machine, dispatcher, self._client(placed).machine(machine.name), placed)
 
 
 def machine_named_in(request: web.Request) -> str:

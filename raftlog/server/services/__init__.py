@@ -1,6 +1,7 @@
 """Request handling for clients, independent of gRPC: decode a request, call the node, encode the response.
 
-- `service`: the entry point for commands and queries.
+- `dispatcher`: limits, authorizes, routes and runs the calls of every entrance; `failures` classifies their errors.
+- `service`: the entry point for the commands and queries of gRPC clients.
 - `client_stream`: serves a stream of batched calls; `responses` packs its results into frames.
 - `unary`: serves single calls with JSON arguments.
 - `subscriptions`: serves event streams.

@@ -1,7 +1,7 @@
 """Serves one client's stream: reads frames of calls, passes them to the node, and sends the results in batches.
 
-`ClientStream` runs a reader and a writer task. `CallChecks` rejects calls with a wrong cluster, group, size or
-role. `StreamQueries` holds queries until their consistency level is met, and then runs them in slices.
+`ClientStream` runs a reader and a writer task. `CallChecks` rejects frames for a wrong cluster or group, and asks the
+dispatcher about each call. `StreamQueries` holds queries until their consistency level is met, and runs them in slices.
 """
 
 from __future__ import annotations
@@ -16,16 +16,17 @@ from typing import Protocol, cast
 
 import msgspec
 
-from raftlog.core.entry import Command
+from raftlog.core.entry import MAX_COMMANDS, Command
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node import Node
 from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, IsWanted, LateResult
 from raftlog.server.access import AccessRole, Permit
+from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.responses import pack_frames, too_large
-from raftlog.server.services.routing import is_placed, name_of
+from raftlog.server.services.routing import is_placed
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import (
     MISROUTED,
@@ -34,6 +35,7 @@ from raftlog.transport.client.frames import (
     NodeFrame,
     Query,
     ReplyRun,
+    count_rows,
     decode_client_frame,
     decode_commands,
     decode_queries,
@@ -62,21 +64,18 @@ class ClientStream:
     - A command allocates no Python object beyond its decoded fields and its result. All bookkeeping is per frame.
     """
 
-    def __init__(
-        self,
-        node: Node,
-        link: Link,
-        limits: ServiceLimits,
-        permit: Permit | None,
-    ) -> None:
-        self._node = node
+    def __init__(self, dispatcher: Dispatcher, link: Link, permit: Permit | None) -> None:
+        node = self._node = dispatcher.node
         self._link = link
-        self._limits = limits
+        limits = self._limits = dispatcher.limits
         self._permit = permit
         self._calls = 0
         self._bytes = 0
         self._answers: deque[tuple[ReceivedFrame, int, Sequence[Result], Position | None]] = deque()
         """Unsent results: (frame, first call number, results, log position that queries read)."""
+        self._unexplained: deque[tuple[ReceivedFrame, Sequence[int], Sequence[Command], Sequence[Result]]] = (
+            deque()
+        )
         self._pings: dict[GroupId, None] = {}
         self._members: dict[GroupId, tuple[str, ...]] = {}
         """The member addresses last sent to the client, by group."""
@@ -88,7 +87,7 @@ class ClientStream:
         """Whether the link has ended, so that further results are dropped."""
         self._has_work = asyncio.Event()
         self._has_room = asyncio.Event()
-        self._checks = CallChecks(node, limits, permit)
+        self._checks = CallChecks(dispatcher, permit)
         self._queries = StreamQueries(
             node, limits, self._checks, self._answer, self._has_work.set, lambda: not self._link_ended
         )
@@ -141,8 +140,12 @@ class ClientStream:
                 f"the client speaks protocol version {frame.protocol_version}, this node {PROTOCOL_VERSION}:"
                 " use a client of the node's release"
             )
+        # Decoding multiplies the size of tiny calls, so count them first.
+        if (calls := count_rows(frame.commands) + count_rows(frame.queries)) > MAX_COMMANDS:
+            raise BadFrame(f"{calls} calls in one frame are over the limit of {self._limits.frame_calls}")
+        if frame.first_call + calls > 1 << 64:
+            raise BadFrame(f"the numbers of {calls} calls from {frame.first_call} on do not fit into 64 bits")
         commands, queries = decode_commands(frame.commands), decode_queries(frame.queries)
-        calls = len(commands) + len(queries)
         received = ReceivedFrame(frame.group, frame.routing, calls, len(frame.commands) + len(frame.queries))
         # A frame without calls is a ping, which asks for the group's status.
         if not calls:
@@ -188,11 +191,24 @@ class ClientStream:
     ) -> None:
         assert len(calls) == len(results), f"{len(calls)} commands got {len(results)} results"
         if not self._link_ended and Kind.BAD_COMMAND in map(_kind, results):
-            check = self._node.check  # the replicated result has no reason, so work it out locally
-            results = [
-                (result.kind is Kind.BAD_COMMAND and check(received.group, command)) or result
-                for command, result in zip(commands, results, strict=True)
-            ]
+            # This callback runs in the node's main loop, which must not depend on what a client has sent.
+            self._unexplained.append((received, calls, commands, results))
+            self._has_work.set()
+        else:
+            self._answer_numbered(received, calls, results)
+
+    def _explain_bad_commands(self) -> None:
+        """Answer a batch that has a BAD_COMMAND. The replicated result has no reason, so work it out locally."""
+        received, calls, commands, results = self._unexplained.popleft()
+        explained = [
+            (result.kind is Kind.BAD_COMMAND and self._node.check(received.group, command)) or result
+            for command, result in zip(commands, results, strict=True)
+        ]
+        self._answer_numbered(received, calls, explained)
+
+    def _answer_numbered(
+        self, received: ReceivedFrame, calls: Sequence[int], results: Sequence[Result]
+    ) -> None:
         if isinstance(calls, range):
             return self._answer(received, calls.start, results)
         # Rejected commands left gaps in the call numbers, so answer each consecutive run separately.
@@ -218,6 +234,8 @@ class ClientStream:
     async def _write(self) -> None:
         try:
             while not self._link_ended:
+                while self._unexplained:
+                    self._explain_bad_commands()
                 if self._queries.ready:
                     self._queries.run_slice()
                 if self._answers or self._pings:
@@ -320,9 +338,10 @@ class ReceivedFrame:
 class CallChecks:
     """Validates a stream's frames and calls, and produces the error results for those that must not run."""
 
-    def __init__(self, node: Node, limits: ServiceLimits, permit: Permit | None) -> None:
-        self._node = node
-        self._limits = limits
+    def __init__(self, dispatcher: Dispatcher, permit: Permit | None) -> None:
+        self._dispatcher = dispatcher
+        self._node = dispatcher.node
+        self._limits = dispatcher.limits
         self._permit = permit
         self.misrouted: set[GroupId] = set()
         """Groups for which the client's routing is stale. Their next response carries the state machine directory."""
@@ -366,39 +385,21 @@ class CallChecks:
 
     def command_refusals(self, received: ReceivedFrame, commands: Sequence[Command]) -> dict[int, Result]:
         """Return error results for the commands that must not enter the log, by position."""
-        forbidden = self.forbidden(received.group, AccessRole.WRITE, commands)
-        if len(forbidden) == len(commands):
-            return forbidden
-        limit = self._limits.command_bytes
-        if received.size > limit:  # else none of them can be over it
-            refused = {i: self.over_limit(c.body) for i, c in enumerate(commands) if len(c.body) > limit}
-        else:
-            refused = {}
-        for position, rejection in self._node.rejections(received.group, commands).items():
+        refused = self.call_refusals(received, AccessRole.WRITE, commands)
+        positions: Sequence[int] = range(len(commands))
+        if refused:  # the node's checks decode bodies, so they get only the admitted commands
+            positions = [position for position in positions if position not in refused]
+            commands = [commands[position] for position in positions]
+        for number, rejection in self._node.rejections(received.group, commands).items():
             # FAILED: this attempt was not proposed, but an earlier one may have happened.
-            refused.setdefault(position, Result(Kind.FAILED, rejection.body))
-        return refused | forbidden
+            refused[positions[number]] = Result(Kind.FAILED, rejection.body)
+        return refused
 
-    def forbidden(
-        self, group: GroupId, role: AccessRole, calls: Sequence[Command | Query]
+    def call_refusals(
+        self, received: ReceivedFrame, role: AccessRole, calls: Sequence[Command | Query]
     ) -> dict[int, Result]:
-        """Return error results for the calls that the client's current roles do not allow, by position."""
-        permit = self._permit
-        if permit is None or permit.why_denied(role) is None:
-            return {}
-        name, kind = name_of(self._node, group), self._node.machines.class_of(group)
-        reasons = (permit.why_call_denied(role, name, kind, call.body, call.machine) for call in calls)
-        return {
-            position: refusal(Kind.FAILED, reason)
-            for position, reason in enumerate(reasons)
-            if reason is not None
-        }
-
-    def over_limit(self, body: bytes) -> Result:
-        """Return the error result for a call whose body is too large."""
-        return refusal(
-            Kind.FAILED, f"{len(body)} bytes are over the limit of {self._limits.command_bytes} for one call"
-        )
+        """Return error results for the calls that are too large or that the client's current roles do not allow."""
+        return self._dispatcher.rejections(received.group, role, calls, self._permit, received.size)
 
 
 class OnResults(Protocol):
@@ -491,8 +492,8 @@ class StreamQueries:
     def _run_queries(self, received: ReceivedFrame, queries: Sequence[Query]) -> Answers:
         """Run a prefix of `queries`, stopping at the first deferred result or after `SLICE_BYTES` of results."""
         group = received.group
-        forbidden = self._checks.forbidden(group, AccessRole.READ, queries)
-        if len(queries) > 1 and not forbidden and received.size <= self._limits.command_bytes:
+        refused = self._checks.call_refusals(received, AccessRole.READ, queries)
+        if len(queries) > 1 and not refused:
             if (
                 batch_results := self._node.query_many(
                     group, list(map(_machine_and_body, queries)), self._is_connected
@@ -502,9 +503,10 @@ class StreamQueries:
         answers: list[Answer] = []
         size = 0
         for position, query in enumerate(queries):
-            answers.append(
-                answer := forbidden[position] if position in forbidden else self._query(group, query)
+            answer = refused.get(position) or self._node.query(
+                group, query.machine, query.body, self._is_connected
             )
+            answers.append(answer)
             if not isinstance(answer, Result) or (size := size + len(answer.body)) > SLICE_BYTES:
                 break
         return answers
@@ -535,11 +537,6 @@ class StreamQueries:
         if isinstance(result := future.result(), LateResult):
             read_position, result = result.position, Result(result.kind, result.body)
         self._answer(received, number, self._within_limit([result]), read_position)
-
-    def _query(self, group: GroupId, query: Query) -> Answer:
-        if len(query.body) > self._limits.command_bytes:
-            return self._checks.over_limit(query.body)
-        return self._node.query(group, query.machine, query.body, self._is_connected)
 
     def _within_limit(self, results: Sequence[Result]) -> list[Result]:
         limit = self._limits.frame_bytes - 1024

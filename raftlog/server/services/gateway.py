@@ -9,18 +9,19 @@ sessions and subscriptions, and only needs an `OwnNodeDialer`.
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from itertools import count
-from typing import NamedTuple
 
 import msgspec
 
 from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
-from raftlog.core.ids import META_GROUP, GroupId, Index
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.node import Node
 from raftlog.server.services.client_stream import ClientStream
-from raftlog.server.services.limits import ServiceLimits
+from raftlog.server.services.dispatcher import Dispatcher, Response
 from raftlog.server.services.routing import name_of
 from raftlog.transport.client.frames import (
     ClientFrame,
@@ -46,21 +47,20 @@ _PATIENCE_SECONDS = 5.0
 """How long a call is offered to the holders again while all of them reject it, as they do during an election."""
 
 
-class Forwarded(NamedTuple):
-    """The result of a forwarded call, and an index beyond which the result reflects no entry."""
-
-    result: Result
-    reflected: Index = 0
-
-
 class Gateway:
     """Runs calls of placed groups on a node that has a replica, which may be this node.
 
     Invariant: a command goes to the next holder only after it has certainly had no effect.
     """
 
-    def __init__(self, node: Node, dialer: Dialer) -> None:
-        """Create the gateway, whose tasks end with the node. The caller closes `dialer`."""
+    def __init__(
+        self, node: Node, dialer: Dialer, on_error: Callable[[Exception], None] | None = None
+    ) -> None:
+        """Create the gateway, whose tasks end with the node. The caller closes `dialer`.
+
+        `on_error` receives the unexpected errors of those tasks. Without it, they stop the node.
+        """
+        self._on_error = on_error
         self._node = node
         self._dialer = dialer
         self._streams: dict[str, _HolderStream] = {}
@@ -75,7 +75,7 @@ class Gateway:
 
         return sorted(machine.addresses if machine else (), key=rank)
 
-    async def run(self, group: GroupId, call: Command | Query) -> Forwarded:
+    async def run(self, group: GroupId, call: Command | Query) -> Response:
         """Run an authorized call on the first holder that accepts it."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + _PATIENCE_SECONDS
@@ -86,20 +86,20 @@ class Gateway:
                     return response
                 rejections.append(msgspec.msgpack.decode(response.result.body, type=Refusal))
             if not any(rejection.retry_after for rejection in rejections):
-                return Forwarded(refusal(Kind.FAILED, rejections[0].reason))
+                return Response(refusal(Kind.FAILED, rejections[0].reason))
             if clock() >= deadline:
                 reasons = "; ".join(
                     f"{at}: {why.reason}" for at, why in zip(holders, rejections, strict=True)
                 )
                 return _failed(f"no node serves {name_of(self._node, group)} now ({reasons})")
             await asyncio.sleep(_RETRY_SECONDS)
-        return Forwarded(self._node.no_group_reply(group))
+        return Response(self._node.no_group_reply(group))
 
-    async def run_at(self, address: str, group: GroupId, call: Command | Query) -> Forwarded:
+    async def run_at(self, address: str, group: GroupId, call: Command | Query) -> Response:
         """Offer a call to one holder, once."""
         if (stream := self._streams.get(address)) is None or stream.end_reason:
             stream = self._streams[address] = _HolderStream()
-            self._node.start_background(self._serve(stream, address))
+            self.start(partial(self._serve, stream, address))
         await stream.dialed.wait()
         if stream.end_reason:
             return _failed(stream.end_reason)
@@ -112,11 +112,23 @@ class Gateway:
         )
         if (response := await stream.exchange(frame)) is None:
             reason = f"the command was forwarded to {address}, and may have happened: {stream.end_reason}"
-            return _failed(stream.end_reason) if is_query else Forwarded(refusal(Kind.UNKNOWN, reason))
+            return _failed(stream.end_reason) if is_query else Response(refusal(Kind.UNKNOWN, reason))
         result, status = response
         if result.kind is not Kind.FAILED:
             self._leaders[group] = status.leader or address
-        return Forwarded(result, status.reflected)
+        return Response(result, status.reflected)
+
+    def start(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run forwarding work in the background until the node ends."""
+        self._node.start_background(self._report_errors(work))
+
+    async def _report_errors(self, work: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await work()
+        except Exception as error:
+            if self._on_error is None:
+                raise
+            self._on_error(error)
 
     async def _serve(self, stream: "_HolderStream", address: str) -> None:
         try:
@@ -132,8 +144,14 @@ class Gateway:
         if (own := state.membership.member(state.node)) is None or own.client_address != address:
             return await self._dialer.dial(address)
         near, far = LocalLink.pair()
-        self._node.start_background(ClientStream(self._node, far, ServiceLimits(), None).run())
+        self.start(partial(self._serve_own, far))
         return near
+
+    async def _serve_own(self, link: Link) -> None:
+        try:
+            await ClientStream(Dispatcher(self._node), link, None).run()
+        finally:
+            await link.close()
 
 
 class _HolderStream:
@@ -244,5 +262,5 @@ class _OwnNodeLink:
         await self._link.close()
 
 
-def _failed(reason: str) -> Forwarded:
-    return Forwarded(refusal(Kind.FAILED, reason, retry_after=round(_RETRY_SECONDS * 1e6)))
+def _failed(reason: str) -> Response:
+    return Response(refusal(Kind.FAILED, reason, retry_after=round(_RETRY_SECONDS * 1e6)))

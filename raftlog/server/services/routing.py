@@ -15,6 +15,8 @@ from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.node import Node
 from raftlog.transport.client.consistency import Level, LevelKind
 
+STILL_STARTING = "this node is still starting, or belongs to no cluster yet"
+
 
 class UnclearMachine(NoSuchMachine):
     """A request names no state machine, and several match it."""
@@ -33,6 +35,10 @@ class RunningMachine(NamedTuple):
     by_name_only: bool = False
     shards: int = 0
     """The number of shards, of which `group` is the first. 0 for a single group, which may be one shard."""
+
+    def name_of(self, group: GroupId) -> str:
+        """Return the name by which clients address one of the state machine's groups."""
+        return shard_name(self.name, group - self.group) if self.shards else self.name
 
 
 def running_machines(node: Node) -> list[RunningMachine]:
@@ -83,16 +89,24 @@ def groups_of_call(
             f"this call of {call.where} has no shard key: name one shard, from {shard_name(machine.name, 0)} to "
             f"{shard_name(machine.name, machine.shards - 1)}, or ask all shards"
         )
-    check_level_of_all_shards(level)
-    return [GroupId(machine.group + shard) for shard in range(machine.shards)]
+    return groups_of_all_shards(machine, body, level)
 
 
-def check_level_of_all_shards(level: Level) -> None:
-    """Raise NotShardable if a level names a log index, which has a meaning in only one shard."""
-    if level.promise is LevelKind.AT_LEAST and level.bound:
+def groups_of_all_shards(machine: RunningMachine, body: bytes, level: Level | None) -> Sequence[GroupId]:
+    """Return the groups of all shards, for an encoded call that is to run in each. `level` is None for a command.
+
+    Raises:
+        NotShardable: there are no shards, or the call or its level belongs to one shard.
+    """
+    if not machine.shards:
+        raise NotShardable(f"{machine.name} has no shards: do not ask all shards")
+    if shard_of(call_in(machine.kind, body), body, machine.shards) is not None:
+        raise NotShardable("this call has a shard key, so it runs in one shard: do not ask all shards")
+    if level is not None and level.promise is LevelKind.AT_LEAST and level.bound:
         raise NotShardable(
             f"this query asks all shards, but {level} refers to one shard's log: use another level"
         )
+    return [GroupId(machine.group + shard) for shard in range(machine.shards)]
 
 
 def find_machine(

@@ -4,6 +4,7 @@ from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
 from raftlog.server.access import Permit
 from raftlog.server.services.client_stream import ClientStream
+from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import Gateway
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.unary import answer_call
@@ -25,9 +26,7 @@ class Service:
 
         Without a `gateway`, unary calls of placed state machines are rejected.
         """
-        self._gateway = gateway
-        self._node = node
-        self._limits = limits or ServiceLimits()
+        self.dispatcher = Dispatcher(node, limits, gateway)
         self._machine = machine
 
     async def serve_link(self, link: Link, permit: Permit | None = None) -> None:
@@ -41,7 +40,7 @@ class Service:
         Raises:
             BadFrame: the client violates the protocol. End the link with INVALID_ARGUMENT and the error's message.
         """
-        await ClientStream(self._node, link, self._limits, permit).run()
+        await ClientStream(self.dispatcher, link, permit).run()
 
     async def call(self, request: bytes, permit: Permit | None = None) -> bytes:
         """Execute an encoded pb.CallRequest, and return the encoded pb.CallReply.
@@ -51,4 +50,4 @@ class Service:
         Raises:
             CallRefused: the request is invalid or not allowed, and had no effect.
         """
-        return await answer_call(self._node, self._machine, self._limits, request, permit, self._gateway)
+        return await answer_call(self.dispatcher, self._machine, request, permit)

@@ -41,6 +41,8 @@ ISOLATED_SECONDS = 3.0
 """Seconds without a leader after which subscribers are redirected, since this node may be missing events."""
 MAX_SUBSCRIBERS = 1_024
 """Max subscribers per node."""
+_MAX_REQUEST_BYTES = 2 << 20
+"""Enough for the longest key as a prefix."""
 _UNKNOWN_MACHINE = EventsFrame(
     refusal="this node does not know that state machine, and has no leader to ask", elsewhere=True
 )
@@ -66,6 +68,10 @@ class EventService:
         frame = await link.receive()
         if frame is None:
             return
+        if len(frame) > _MAX_REQUEST_BYTES:
+            raise BadFrame(
+                f"{len(frame)} bytes are over the limit of {_MAX_REQUEST_BYTES} for a subscription"
+            )
         request = decode_subscribe_frame(frame)
         if request.protocol_version != PROTOCOL_VERSION:
             raise BadFrame(

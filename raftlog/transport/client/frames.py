@@ -120,6 +120,15 @@ def encode_rows(rows: Sequence[object]) -> bytes:
     return _encode(rows) if rows else b""
 
 
+def count_rows(rows: bytes) -> int:
+    """Return the length that a MessagePack array claims in its header, without decoding the array. 0 if it is none."""
+    if not rows:
+        return 0
+    if rows[0] >> 4 == 0x9:
+        return rows[0] & 0xF
+    return int.from_bytes(rows[1:3] if rows[0] == 0xDC else rows[1:5] if rows[0] == 0xDD else b"")
+
+
 def decode_rows(decoder: msgspec.msgpack.Decoder[list[T]], rows: bytes) -> list[T]:
     """Decode a MessagePack array from a frame. Empty bytes decode as no rows.
 

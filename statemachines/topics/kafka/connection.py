@@ -233,8 +233,9 @@ class Connection:
             await self._sent.wait()
 
     async def _send(self, answer: bytes | bytearray) -> None:
-        self._writer.write(_SIZE.pack(len(answer)))
-        self._writer.write(answer)
+        if self._writer.is_closing():
+            raise ConnectionResetError
+        self._writer.writelines((_SIZE.pack(len(answer)), answer))
         await self._writer.drain()
 
 

@@ -10,9 +10,9 @@ from raftlog.core.membership import Membership
 from raftlog.machine.calls import call_error
 from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.pb import client_pb2 as pb
+from raftlog.server.services import Service
 from raftlog.server.services.gateway import Gateway
-from raftlog.server.services.limits import ServiceLimits
-from raftlog.server.services.unary import CallRefused, answer_call
+from raftlog.server.services.unary import CallRefused
 from statemachines.kv import Changed, KeyValue
 from statemachines.kv_copy import LiveCopy
 from statemachines.kv_http import _watch_events
@@ -116,9 +116,7 @@ async def test_a_unary_call_runs_in_all_shards(world):
         async def call(method, *words, machine="carts", level="", key=""):
             json = pb.JsonCall(method=method, words=words, idempotency_key=key, all_shards=True)
             request = pb.CallRequest(machine=machine, level=level, json=json).SerializeToString()
-            return pb.CallReply.FromString(
-                await answer_call(node, None, ServiceLimits(), request, None, gateway)
-            )
+            return pb.CallReply.FromString(await Service(node, gateway=gateway).call(request))
 
         assert (await call("clear")).outcome == pb.OUTCOME_ERROR
         await client.call_many(Carts.add, [*zip(IN_SHARD.values())])

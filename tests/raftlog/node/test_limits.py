@@ -27,4 +27,4 @@ def test_limits_are_consistent() -> None:
     assert settings.max_append < transport.frame_bytes
     assert transport.frame_bytes > MAX_REPLY_BYTES + 1024
     assert ServiceLimits().frame_bytes < transport.message_bytes
-    assert limits.command <= ServiceLimits().command_bytes
+    assert ServiceLimits().command_bytes <= limits.command < transport.frame_bytes - 1024

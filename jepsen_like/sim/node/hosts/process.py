@@ -37,6 +37,7 @@ from raftlog.server.context import ServerContext
 from raftlog.server.front_end.own_node import OwnNode
 from raftlog.server.readdress import agree_on_new_addresses
 from raftlog.server.services import EventService, Service
+from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import Gateway
 from raftlog.storage import (
     DirectoryIdentity,
@@ -375,6 +376,7 @@ async def run_links(context: NodeTierContext, node: Node, id: NodeId, log: Calla
     dialer = SimDialer(context.network, context.plan.names[id - 1])
     server = SimpleNamespace(
         gateway=Gateway(node, dialer),
+        dispatcher=Dispatcher(node),
         directory=SimpleNamespace(node=id),
         front_end_warnings={},
         front_end_gauges={},

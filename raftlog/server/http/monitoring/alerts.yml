@@ -213,6 +213,14 @@ groups:
           summary: "{{ $value }} placed groups of {{ $labels.job }} are short of replicas."
           description: "`raftlog placement` names them, and says what delays their repair."
 
+      - alert: RaftlogInternalErrors
+        expr: sum by (job, instance) (increase(raftlog_internal_errors_total[15m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} failed requests with internal errors."
+          description: "The node keeps running. Search its log for `internal error`: the cause is a bug in raftlog or in a front end."
+
       - alert: RaftlogCertificateEnds
         expr: raftlog_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         labels:

@@ -52,9 +52,9 @@ ROUTES = [
 ]
 
 
-def port(access=None, *, at=0, fail=None):
+def port(access=None, *, at=0, on_error=None):
     guard = HttpGuard(access or Access(), frozenset(["node.example"]))
-    return HttpPort(Address("127.0.0.1", at), ROUTES, guard, fail=fail)
+    return HttpPort(Address("127.0.0.1", at), ROUTES, guard, on_error=on_error)
 
 
 async def fetch(server, method, path, **headers):
@@ -94,7 +94,7 @@ async def test_cross_site_requests_are_refused():
 
 async def test_errors_are_json_and_a_defect_reaches_the_server():
     defects = []
-    async with port(fail=defects.append) as server:
+    async with port(on_error=defects.append) as server:
         assert await fetch(server, "GET", "/nothing") == (404, {"error": "there is nothing at /nothing"})
         assert (await fetch(server, "GET", "/write"))[0] == 405
         assert (await fetch(server, "GET", "/read?defect"))[0] == 500
@@ -102,7 +102,9 @@ async def test_errors_are_json_and_a_defect_reaches_the_server():
         with pytest.raises(CannotListen, match="in use"):
             await port(at=server.address.port).__aenter__()
     with pytest.raises(CannotListen, match="it is not a valid host name"):
-        await HttpPort(Address("a..b", 0), ROUTES, HttpGuard(Access(), frozenset()), fail=None).__aenter__()
+        await HttpPort(
+            Address("a..b", 0), ROUTES, HttpGuard(Access(), frozenset()), on_error=None
+        ).__aenter__()
 
 
 async def send_raw(server, request):

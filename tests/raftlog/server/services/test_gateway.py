@@ -9,6 +9,7 @@ import pytest
 from raftlog import Compacted, OwnNode, Position, shard_of_key
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.services import CallRefused, Service
+from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import Gateway
 from raftlog.testing.client_link import SimDialer
 from statemachines.counter import Counter
@@ -45,6 +46,7 @@ def own_node_at(world, host, group):
     context = SimpleNamespace(
         directory=SimpleNamespace(node=host.id),
         gateway=gateway_of(world, host),
+        dispatcher=Dispatcher(host.node),
         front_end_warnings={},
         front_end_gauges={},
         log=lambda text, **fields: world.note(host.name, text, fields),

@@ -1,0 +1,234 @@
+"""`Dispatcher`, the one path of a call from any entrance to a state machine.
+
+An entrance parses its protocol, finds the state machine with `routing`, and builds a `Request`. The dispatcher limits,
+authorizes and routes the request, runs it in each of its groups, and merges the results. The entrance renders the
+result, or the failure that `failures.classify` returns.
+
+The stream and `OwnNode` serve one known group at high rates. They build no `Request`, and call the same steps.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import NamedTuple, Protocol
+
+import msgspec
+
+from raftlog.core.entry import Command
+from raftlog.core.ids import GroupId, Index
+from raftlog.machine.calls import CallFailed, CallForbidden, CallTooLarge
+from raftlog.machine.idempotency import NO_KEYS_YET, key_fields
+from raftlog.machine.result import Kind, Refusal, Result, refusal
+from raftlog.machine.sharding import call_in, merge_results
+from raftlog.machine.state_machine import MACHINE
+from raftlog.node import Node
+from raftlog.server.access import AccessRole, Permit
+from raftlog.server.services.failures import CallFailure, FailureKind, user_code
+from raftlog.server.services.limits import ServiceLimits
+from raftlog.server.services.routing import (
+    RunningMachine,
+    groups_of_all_shards,
+    groups_of_call,
+    is_placed,
+    name_of,
+)
+from raftlog.transport.client.consistency import Level
+from raftlog.transport.client.frames import Query
+from raftlog.util.event_loop import future_of_callback
+
+_MAX_JSON_FACTOR = 8
+"""How many times larger than its encoded call the JSON of arguments may be. An escaped byte takes six characters."""
+
+
+class Request(msgspec.Struct, frozen=True, kw_only=True):
+    """An encoded command or query, with its state machine, caller and options."""
+
+    machine: RunningMachine
+    body: bytes
+    level: Level | None
+    """The consistency level of a query; None for a command."""
+    permit: Permit | None
+    """Authorizes the call. None allows every call."""
+    version: int = 1
+    """The version of the class that encoded `body`."""
+    key: str = ""
+    """The idempotency key of a command; empty if there is none."""
+    session: tuple[int, int, int] = (0, 0, 0)
+    """The `client_id`, `sequence` and `answered_below` of a command without a key."""
+
+
+class Response(NamedTuple):
+    """The result of a call, and an index beyond which the result reflects no entry; 0 if there is no such index."""
+
+    result: Result
+    reflected: Index = 0
+
+
+Executor = Callable[[GroupId, Request], Awaitable[Response]]
+"""Runs an admitted request in one group. Only an executor with a session may retry a command that may have run."""
+
+
+class Forwarder(Protocol):
+    """Runs calls of placed groups on a node that has a replica."""
+
+    async def run(self, group: GroupId, call: Command | Query) -> Response: ...
+
+
+class Dispatcher:
+    """Admits and runs the calls of one node's clients.
+
+    Invariant: a call's size is checked before anything decodes its body, and its role before it has any effect.
+    """
+
+    def __init__(
+        self, node: Node, limits: ServiceLimits | None = None, gateway: Forwarder | None = None
+    ) -> None:
+        """Create the dispatcher. Without a `gateway`, `run_once` reaches only this node's replicas."""
+        self.node = node
+        self.limits = limits or ServiceLimits()
+        self._gateway = gateway
+        self.front_end_writes: dict[GroupId, Index] = {}
+        """For each group, an index that covers the commands which front ends have had applied on other nodes."""
+
+    # -- whole requests
+
+    async def run(self, request: Request, execute: Executor | None = None) -> Response:
+        """Run a call in its group. A query that merges runs in all shards. The default executor is `run_once`.
+
+        Raises:
+            One of the `CALL_FAILURES`: the call was rejected, or the shards' results cannot be merged.
+        """
+        machine, body, execute = request.machine, request.body, execute or self.run_once
+        self.admit(request)
+        is_routed = is_placed(self.node, machine.group)
+        groups = groups_of_call(self.node, machine, body, request.level) if is_routed else [machine.group]
+        if len(groups) == 1:
+            return await execute(groups[0], request)
+        responses = await asyncio.gather(*(execute(group, request) for group in groups))
+        with user_code(FailureKind.FAULT, "the shards' results cannot be merged"):
+            results = [response.result for response in responses]
+            return Response(merge_results(call_in(machine.kind, body), body, results))
+
+    async def run_in_all_shards(self, request: Request, execute: Executor | None = None) -> list[Response]:
+        """Run a call without a shard key in every shard, and return the responses in the order of the shards.
+
+        Raises:
+            One of the `CALL_FAILURES`: the call was rejected.
+        """
+        self.admit(request)
+        groups = groups_of_all_shards(request.machine, request.body, request.level)
+        return await asyncio.gather(*((execute or self.run_once)(group, request) for group in groups))
+
+    async def run_once(self, group: GroupId, request: Request) -> Response:
+        """Run an admitted request here or on a holder. A command that may have run is never retried."""
+        node, level, body = self.node, request.level, request.body
+        gateway = self._gateway if is_placed(node, group) else None
+        if gateway is None and not node.serves(group):
+            raise CallFailure(FailureKind.INVALID, f"this node has no group {group}")
+        if level is not None:
+            if gateway is not None:
+                return await gateway.run(group, Query(level.promise, MACHINE, 1, body, level.bound or 0))
+            return self._local_response(group, await self.query(group, level, body))
+        identity = key_fields(request.key, body) if request.key else request.session
+        command = Command(*identity, MACHINE, request.version, body)
+        if request.permit is not None:
+            [command] = request.permit.authenticate([command])
+        if gateway is not None:
+            response = await gateway.run(group, command)
+        elif (malformed := node.check(group, command)) is not None:
+            response = self._local_response(group, Result(Kind.FAILED, malformed.body))
+        else:
+            response = self._local_response(group, await self.submit(group, command))
+        # A group of an earlier feature level takes a key for the id of a session.
+        is_unsupported = request.key and response.result.kind is Kind.SESSION_EXPIRED
+        return Response(NO_KEYS_YET, response.reflected) if is_unsupported else response
+
+    def _local_response(self, group: GroupId, result: Result) -> Response:
+        is_running = self.node.serves(group)  # the group may have been removed during the call
+        return Response(result, self.node.status_frame(group).reflected if is_running else 0)
+
+    # -- admission
+
+    def admit(self, request: Request) -> None:
+        """Raise `CallTooLarge` or `CallForbidden` unless the request may run."""
+        role = AccessRole.WRITE if request.level is None else AccessRole.READ
+        if (error := self.rejection(request.machine.group, role, request.body, request.permit)) is not None:
+            raise error
+
+    def admit_size(self, size: int) -> None:
+        """Raise `CallTooLarge` if a message of `size` bytes cannot hold a valid call. Call this before parsing it."""
+        if size > _MAX_JSON_FACTOR * self.limits.command_bytes:
+            raise CallTooLarge("", size, self.limits.command_bytes)
+
+    def admit_json(self, text: bytes) -> None:
+        """Raise `CallTooLarge` if JSON arguments have too many values. Parsing can take 30 times the text's size."""
+        limit = self.limits.command_bytes
+        # Each comma and each opening bracket stands for at least one byte of the encoded call.
+        if len(text) > limit and sum(map(text.count, b",[{")) > limit:
+            raise CallTooLarge("", len(text), limit)
+
+    def rejection(
+        self,
+        group: GroupId,
+        role: AccessRole,
+        body: bytes,
+        permit: Permit | None,
+        *,
+        target: int = MACHINE,
+        limit: int = 0,
+        method: str = "",
+    ) -> CallFailed | None:
+        """Return the error for a call that is too large or not allowed, or None.
+
+        Args:
+            role: WRITE for a command, READ for a query.
+            target: the user's state machine, or a built-in table of the group.
+            limit: the max size of `body`; by default that for clients.
+            method: the name of the call in the error's message.
+        """
+        if len(body) > (limit := limit or self.limits.command_bytes):
+            return CallTooLarge(method, len(body), limit)
+        if permit is None:
+            return None
+        name, kind = name_of(self.node, group), self.node.machines.class_of(group)
+        reason = permit.why_call_denied(role, name, kind, body, target)
+        return None if reason is None else CallForbidden(method, Refusal(reason))
+
+    def rejections(
+        self,
+        group: GroupId,
+        role: AccessRole,
+        calls: Sequence[Command | Query],
+        permit: Permit | None,
+        size: int,
+    ) -> dict[int, Result]:
+        """Return the `rejection`s of a batch as results, by position. `size` is at least that of each body."""
+        if permit is not None and permit.why_denied(role) is None:
+            permit = None  # a cluster-wide role allows every call
+        if permit is None and size <= self.limits.command_bytes:
+            return {}
+        errors = (self.rejection(group, role, call.body, permit, target=call.machine) for call in calls)
+        return {
+            position: refusal(Kind.FAILED, error.refusal.reason)
+            for position, error in enumerate(errors)
+            if error is not None
+        }
+
+    # -- admitted calls of this node's replicas
+
+    def submit(self, group: GroupId, command: Command) -> "asyncio.Future[Result]":
+        """Submit a command before returning, unless some member could not apply it. Return the future result."""
+
+        def start(done: Callable[[Result], None]) -> None:
+            if rejections := self.node.rejections(group, [command]):
+                done(rejections[0])
+            else:
+                self.node.submit(group, [command], lambda results: done(results[0]))
+
+        return future_of_callback(start)
+
+    async def query(self, group: GroupId, level: Level, body: bytes) -> Result:
+        """Run a query once the local state meets its consistency level."""
+        rejection: Result | None = await future_of_callback(partial(self.node.read, group, level))
+        answer = rejection or self.node.query(group, MACHINE, body)
+        return answer if isinstance(answer, Result) else await answer
