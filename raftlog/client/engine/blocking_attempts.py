@@ -38,6 +38,8 @@ class _PooledLink:
     """The engine's routing when the link was opened."""
     closing: asyncio.Event
     """Set on the event loop to close the link."""
+    call_number: int = 0
+    """The number of the latest call on the link. A result with another number is a duplicate."""
 
 
 class BlockingAttempts:
@@ -78,18 +80,21 @@ class BlockingAttempts:
         run_on_loop: RunOnLoop,
     ) -> Result | None:
         """Run a call and return its result. Return None if nothing was sent, so that the engine must send the call."""
-        engine = self._engine
+        engine, pooled = self._engine, None
+        # The link is borrowed inside the `try`: a link that an interrupt left neither idle nor closed would count
+        # against `blocking_links` for as long as the engine stays connected.
         try:
-            pooled, _ = self._idle.popitem()
-        except KeyError:
-            self._count_miss()
-            return None
-        # Check the route again, because the link may have been opened for a newer directory than the caller saw.
-        if pooled.closing.is_set() or not is_routed_here():
-            self._call_soon(pooled.closing.set)
-            return None
-        try:
-            if (frame := engine.frame_of(call, pooled.routing)) is None:
+            try:
+                pooled, _ = self._idle.popitem()
+            except KeyError:
+                self._count_miss()
+                return None
+            # Check the route again, because the link may have been opened for a newer directory than the caller saw.
+            if pooled.closing.is_set() or not is_routed_here():
+                self._call_soon(pooled.closing.set)
+                return None
+            pooled.call_number += 1
+            if (frame := engine.frame_of(call, pooled.routing, pooled.call_number)) is None:
                 self._idle[pooled] = None
                 return None
             response, result = self._exchange(pooled, call, frame)
@@ -104,8 +109,9 @@ class BlockingAttempts:
                     raise
             return pending_calls.client_closed(call)
         except BaseException:
-            self._call_soon(engine.abandon, call)
-            self._call_soon(pooled.closing.set)
+            if pooled is not None:
+                self._call_soon(engine.abandon, call)
+                self._call_soon(pooled.closing.set)
             raise
 
     def _exchange(
@@ -126,12 +132,12 @@ class BlockingAttempts:
                 now = engine.time
                 if received is not None:
                     response = decode_node_frame(received)
-                    if runs := decode_runs(response.replies):
+                    if (own_result := _result_in(response, pooled.call_number)) is not None:
                         engine.record_progress(response)
                         self._idle[pooled] = None
                         if response.leader or response.members:
                             self._call_soon(engine.follow_hints, response)
-                        return response, runs[0][1][0]
+                        return response, own_result
                     received_at, delay_reason = now, response.held_up_by
                 elif now - received_at >= limits.silence_timeout:
                     self._call_soon(self._leave_silent_node, pooled)
@@ -196,3 +202,11 @@ class BlockingAttempts:
         """Make the engine try another node, instead of waiting out the same silence on its own link."""
         if not pooled.closing.is_set():
             self._engine.disconnect(f"the node was silent for {self._limits.silence_timeout:g} s")
+
+
+def _result_in(response: NodeFrame, call_number: int) -> Result | None:
+    """Return the result of the call with this number, or None if the response has no such result."""
+    for first, results in decode_runs(response.replies):
+        if 0 <= call_number - first < len(results):
+            return results[call_number - first]
+    return None

@@ -302,11 +302,14 @@ class Engine:
     def ping_frame(self) -> bytes:
         return encode_client_frame(ClientFrame(group=self._frames.group, cluster_id=self.cluster_id))
 
-    def frame_of(self, call: PendingCall, routing: Routing) -> bytes | None:
-        """Number a new call and return its frame, or return None if the call must be queued. Thread-safe."""
+    def frame_of(self, call: PendingCall, routing: Routing, call_number: int) -> bytes | None:
+        """Return the frame of a new call, or None if the call must be queued. Thread-safe.
+
+        A command gets its sequence number here. `call_number` identifies the call's result on the link.
+        """
         if self._closed or call.size > self._call_bytes:
             return None
-        return self._frames.single_frame(call, routing, self.reflected)
+        return self._frames.single_frame(call, routing, call_number, self.reflected)
 
     def release(self, call: PendingCall) -> None:
         """Release the sequence number of a call whose caller has the outcome. Thread-safe."""
@@ -791,7 +794,9 @@ class FrameBuilder:
             )
         )
 
-    def single_frame(self, call: PendingCall, routing: Routing, reflected: Index) -> bytes | None:
+    def single_frame(
+        self, call: PendingCall, routing: Routing, call_number: int, reflected: Index
+    ) -> bytes | None:
         """Return a frame for one call that bypasses the queues, or None if the session cannot number the call now."""
         commands = queries = b""
         if call.level is COMMAND:
@@ -812,6 +817,7 @@ class FrameBuilder:
                 group=self.group,
                 routing=routing,
                 cluster_id=self.cluster_id,
+                first_call=call_number,
                 commands=commands,
                 queries=queries,
             )
@@ -859,6 +865,9 @@ class FrameBuilder:
                     self._resolve(call, EXPIRED)
                     continue
                 if free_sequences <= 0:
+                    # A retry further back may hold the oldest number. It must overtake, or no number is ever freed.
+                    if self._queues.move_numbered_to_front(session_id):
+                        continue
                     break
                 free_sequences -= 1
                 session.assign_number(call)

@@ -18,7 +18,7 @@ class CallQueues:
     until it reaches the front or resolved calls are the majority.
     """
 
-    __slots__ = ("_in_session", "commands", "finished", "plain")
+    __slots__ = ("_has_numbered_behind", "_in_session", "commands", "finished", "plain")
 
     def __init__(self, *, session: bool) -> None:
         """Create empty queues. `session` says whether commands are sent in a session."""
@@ -29,6 +29,8 @@ class CallQueues:
         """Queries, commands outside the session, and the commands that open, renew and close the session."""
         self.finished = 0
         """The number of calls in both queues that are already resolved."""
+        self._has_numbered_behind = False
+        """Whether a command with a sequence number may be queued behind a command without a number."""
 
     def in_session(self, call: PendingCall) -> bool:
         """Return whether a call is a command that is sent in the session."""
@@ -55,6 +57,20 @@ class CallQueues:
         for call in calls:
             call.state = CallState.QUEUED
             (self.commands if self.in_session(call) else self.plain).append(call)
+            self._has_numbered_behind = True
+
+    def move_numbered_to_front(self, session_id: int) -> bool:
+        """Move the commands that have a number in the session ahead of the others, keeping the order within both.
+
+        Return False, without scanning the queue, if no call was queued again since the last move.
+        """
+        if not self._has_numbered_behind:
+            return False
+        self._has_numbered_behind = False
+        reordered = sorted(self.commands, key=lambda call: call.client_id != session_id)
+        self.commands.clear()
+        self.commands.extend(reordered)
+        return True
 
     def queue_first(self, calls: Iterable[PendingCall]) -> None:
         """Put the calls of a lost link at the front of their queues, in their original order."""

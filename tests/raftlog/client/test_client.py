@@ -170,6 +170,16 @@ def test_a_session_is_closed_with_its_client() -> None:
     assert run_scenario(scenario).log.sessions.count() == 0
 
 
+@client_test(limits=ClientLimits(spread=4))
+async def test_rejected_commands_overtake_those_that_wait_for_their_sequence_numbers(
+    cluster: FakeCluster, client: Client
+) -> None:
+    cluster.answer_next(refusal(Kind.FAILED, "busy", retry_after=10_000))
+    outcomes = await asyncio.gather(*(client.outcome(Register.add, f"{n}") for n in range(10)))
+    assert all(isinstance(outcome, Ok) for outcome in outcomes)
+    assert sorted(cluster.applied) == [f"{n}" for n in range(10)]
+
+
 @client_test(limits=ClientLimits(spread=1_000))
 async def test_a_slow_call_limits_how_far_sequences_run_ahead(cluster: FakeCluster, client: Client) -> None:
     held: list[tuple[Sequence[Command], Done]] = []
