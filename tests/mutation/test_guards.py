@@ -13,9 +13,10 @@ TABLE = read_table(find_table(None))
 CHECKERS = read_table(ROOT / "tests/jepsen_like/check/mutants.toml")
 ARCHIVES = read_table(ROOT / "tests/mutation/archive_mutants.toml")
 PLACEMENT = read_table(ROOT / "tests/mutation/placement_mutants.toml")
+MODELS = read_table(ROOT / "tests/mutation/model_mutants.toml")
 GUARDED = [
     mutant
-    for mutant in TABLE.mutants + CHECKERS.mutants + PLACEMENT.mutants
+    for mutant in TABLE.mutants + CHECKERS.mutants + PLACEMENT.mutants + MODELS.mutants
     if mutant.scripts or mutant.tests
 ]
 UNGUARDED = [
