@@ -91,7 +91,7 @@ class CallForbidden(CallFailed):
 
 
 class CallTooLarge(CallFailed):
-    """The call had no effect: its encoded arguments have `size` bytes, over `limit`. `OwnNode` raises this error."""
+    """The call had no effect: its encoded arguments have `size` bytes, over `limit`. Only nodes see this class."""
 
     def __init__(self, method: str, size: int, limit: int) -> None:
         super().__init__(method, Refusal(f"{size} bytes are over the limit of {limit} for one call"))

@@ -12,7 +12,7 @@ import msgspec
 from raftlog.client import Compacted
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
-from raftlog.machine.calls import CallFailed, decode_result, encode_call, is_query, version_of
+from raftlog.machine.calls import CallFailed, CallForbidden, decode_result, encode_call, is_query, version_of
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
@@ -281,8 +281,8 @@ class OwnNode:
 
         Raises:
             MachineError: the method raised one of its declared errors.
-            CallFailed: the call had no effect. The subclass `CallForbidden` means that the client lacks the role,
-                and `CallTooLarge` that the arguments exceed 11 MiB.
+            CallFailed: the call had no effect, for example because it exceeds 11 MiB. The subclass `CallForbidden`
+                means that the client lacks the role.
             CallUnknown: the command may or may not have been applied.
         """
         local, body = self._running(group), encode_call(method, *args, **kwargs)
@@ -293,7 +293,9 @@ class OwnNode:
             self._group, role, body, CURRENT_PERMIT.get(), limit=node.limits.command, method=method.call.where
         )
         if error is not None:
-            return _raise(error)
+            return _raise(
+                error if isinstance(error, CallForbidden) else CallFailed(error.method, error.refusal)
+            )
         if is_query(method):
             if local and node.applied(self._group) >= dispatcher.front_end_writes.get(self._group, 0):
                 return _decode_answer(method, node.query(self._group, MACHINE, body))

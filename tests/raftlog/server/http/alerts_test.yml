@@ -117,6 +117,7 @@ tests:
       - {series: 'raftlog_leader_changes_total{job="raftlog", instance="n1", group="0"}', values: '0+1x80'}
       - {series: 'raftlog_refused_calls_total{job="raftlog", instance="n1", call="command", reason="busy"}', values: '0+15x80'}
       - {series: 'raftlog_certificate_expiry_timestamp_seconds{job="raftlog", instance="n1"}', values: '90000x80'}
+      - {series: 'raftlog_internal_errors_total{job="raftlog", instance="n1", entrance="http"}', values: '0x40 1x40'}
       - {series: 'raftlog_archive_lag_seconds{job="raftlog", instance="n1", archive="1", place="/a"}', values: '0+15x80'}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -126,6 +127,7 @@ tests:
           - {labels: '{alertname="RaftlogCommitsSlow"}', value: 1}
           - {labels: '{alertname="RaftlogLeaderChanges"}', value: 1}
           - {labels: '{alertname="RaftlogBusy"}', value: 1}
+          - {labels: '{alertname="RaftlogInternalErrors"}', value: 1}
           - {labels: '{alertname="RaftlogCertificateEnds"}', value: 1}
           - {labels: '{alertname="RaftlogArchiveLags"}', value: 1}
 
