@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
-from raftlog import CallError, CallFailed, CallForbidden, CallTooLarge, CallUnknown, MachineError
+from raftlog import CallError, CallFailed, CallForbidden, CallUnknown, MachineError
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.schema import Message
 
@@ -30,9 +30,7 @@ async def response_of(
     except CallForbidden as error:
         return {"error": forbidden, "message": error.refusal.reason}
     except (MachineError, CallError) as error:
-        has_no_answer = (
-            no_answer is not None and isinstance(error, CallError) and not isinstance(error, CallTooLarge)
-        )
+        has_no_answer = no_answer is not None and isinstance(error, CallError)
         reason = error.reason if isinstance(error, TopicsError) else str(error)
         return {
             "error": no_answer if has_no_answer else code_of(error),
@@ -93,8 +91,6 @@ def code_of(error: BaseException) -> Code:
             return Code(code)
         case CallUnknown():
             return Code.REQUEST_TIMED_OUT
-        case CallTooLarge():
-            return Code.MESSAGE_TOO_LARGE
         case CallFailed():
             return Code.NOT_ENOUGH_REPLICAS
         case _:
