@@ -71,6 +71,10 @@ class Schedule:
     def __init__(self, seed, *, recoverable):
         self.random = Random(seed)
         self.recoverable = recoverable
+        # Consecutive seeds rotate through the faults, so that a few seeds exercise all of them.
+        self.faults = (
+            RECOVERABLE if recoverable else [FAULTS[seed % len(FAULTS)], *self.random.sample(FAULTS, 2)]
+        )
         self.journal = Journal()
         self.history = []
         self.started = 0
@@ -79,7 +83,7 @@ class Schedule:
         """Run and check the schedule, and return how often each fault and outcome occurred."""
         random = self.random
         nodes = UnreliableNodes(random, self.journal)
-        nodes.faults = RECOVERABLE if self.recoverable else random.sample(FAULTS, 4)
+        nodes.faults = self.faults
         # With a small spread, a sequence number that is never released soon blocks all commands.
         limits = ClientLimits(
             spread=random.choice((2, 4, 8)),
@@ -164,16 +168,25 @@ def check(seed, *, recoverable):
         raise
 
 
+def check_until_exercised(expected, *, min_seeds, recoverable):
+    """Check at least `min_seeds` schedules, and more until each expected fault and outcome has occurred three times.
+
+    Interrupts count source lines, so any change of the client shifts what a seed exercises.
+    """
+    seen = Counter()
+    for seed in range(5 * min_seeds):
+        seen += check(seed, recoverable=recoverable)
+        if seed + 1 >= min_seeds and all(seen[each] >= 3 for each in expected):
+            return
+    pytest.fail(f"the schedules did not exercise all of {expected}: {seen}")
+
+
 @pytest.mark.medium
 def test_outcomes_match_the_model_under_all_faults():
-    seen = sum((check(seed, recoverable=False) for seed in range(40)), Counter())
-    rare = [
-        each for each in (*FAULTS, "Ok", "CallFailed", "CallUnknown", "KeyboardInterrupt") if seen[each] < 3
-    ]
-    assert not rare, f"the schedules hardly exercised {rare}: {seen}"
+    outcomes = ("Ok", "CallFailed", "CallUnknown", "KeyboardInterrupt")
+    check_until_exercised((*FAULTS, *outcomes), min_seeds=40, recoverable=False)
 
 
 @pytest.mark.medium
 def test_every_call_succeeds_if_retries_can_save_it():
-    seen = sum((check(seed, recoverable=True) for seed in range(15)), Counter())
-    assert all(seen[fault] for fault in RECOVERABLE), seen
+    check_until_exercised(RECOVERABLE, min_seeds=15, recoverable=True)

@@ -298,8 +298,11 @@ class UnreliableNodes:
             results = [refusal(kind, fault, **hints)] * (len(commands) + len(queries))
             later(0.001, connection.deliver, response(results))
 
-        fault = random.choice(self.faults) if random.random() < self.fault_rate else "none"
-        if isinstance(connection, SimSocket):
+        # Most faults close a blocking link for the next ten calls, so these links need a higher rate.
+        is_socket = isinstance(connection, SimSocket)
+        is_faulty = random.random() < self.fault_rate * (4 if is_socket else 1)
+        fault = random.choice(self.faults) if is_faulty else "none"
+        if is_socket:
             self.on_sockets[fault] += 1
         soon, late = random.choice((0.001, 0.002, 0.01)), random.choice(LATE)
         match fault:
