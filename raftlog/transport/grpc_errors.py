@@ -19,6 +19,23 @@ the reader. Pass the caught exception to `end_reason`, which re-raises a real ca
 DENIED = (grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNAUTHENTICATED)
 """The status codes of calls whose caller lacks the required role."""
 
+_MAX_DETAILS_BYTES = 7 << 10
+"""The max size of status details on the wire. By default, clients start to reject metadata at 8 KiB."""
+_UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")
+"""The bytes that gRPC sends as they are. Every other byte is percent-encoded, which makes three bytes."""
+
+
+def fit_details(text: str) -> str:
+    """Return `text` as the details of a status, shortened in the middle if necessary. Use this for every `abort`.
+
+    Details often quote the request. If they are too long, the client gets RESOURCE_EXHAUSTED instead of our status.
+    """
+    encoded = text.encode(errors="backslashreplace")
+    if len(encoded) + 2 * len(encoded.translate(None, _UNESCAPED)) > _MAX_DETAILS_BYTES:
+        kept = _MAX_DETAILS_BYTES // 7
+        encoded = encoded[:kept] + b"..." + encoded[-kept:]
+    return encoded.decode(errors="ignore")
+
 
 def raise_if_cancelled() -> None:
     """Re-raise the current task's cancellation in case gRPC swallowed it. Call this after awaiting gRPC.

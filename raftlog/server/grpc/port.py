@@ -4,14 +4,17 @@
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
 from functools import partial
+from typing import TypeVar
 
 import grpc
 import grpc.aio
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
 from grpc_health.v1 import health_pb2 as pb
 from grpc_reflection.v1alpha import reflection
+from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest
 
 from raftlog.pb import admin_pb2, client_pb2, raft_pb2  # noqa: F401 - server reflection finds them by their names
 from raftlog.server.access.grpc_guard import GrpcGuard
@@ -22,6 +25,7 @@ from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.log_service import LOG, LogService, answer_unary
 from raftlog.server.status import DirectLinks
 from raftlog.transport.direct import DirectPort
+from raftlog.transport.grpc_errors import fit_details
 from raftlog.transport.grpc_options import server_options
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.peer.grpc_bulk import GrpcBulk
@@ -38,6 +42,7 @@ _STATUS = {
 _Context = grpc.aio.ServicerContext[bytes, bytes]
 PEER = "raftlog.pb.Peer"
 _STOP_SECONDS = 0.5
+M = TypeVar("M", bound=Message)
 
 
 class GrpcPort:
@@ -85,8 +90,11 @@ class GrpcPort:
         )
         services = (self.transport, self.bulk, self.log, self.health)
         admin = admin_handlers(OperatorService(server, self.bulk.read_piece), partial(report, "admin"))
-        self._server.add_generic_rpc_handlers((admin, *(service.handlers() for service in services)))
-        reflection.enable_server_reflection((LOG, ADMIN, PEER, HEALTH, reflection.SERVICE_NAME), self._server)
+        reflector = _reflection_handlers((LOG, ADMIN, PEER, HEALTH, reflection.SERVICE_NAME))
+        self._server.add_generic_rpc_handlers(
+            (admin, reflector, *(service.handlers() for service in services))
+        )
+        logging.getLogger("grpc._cython.cygrpc").addFilter(_is_worth_logging)
 
     @property
     def advertised(self) -> str:
@@ -221,13 +229,15 @@ class Health:
         return grpc.method_handlers_generic_handler(HEALTH, {"Check": check, "Watch": watch})
 
     async def _check(self, request: bytes, context: _Context) -> bytes:
-        service = await _service_of(request, context)
+        service = (await _parse(pb.HealthCheckRequest, request, context)).service
         if service not in self._serving:
-            await context.abort(grpc.StatusCode.NOT_FOUND, f"there is no service {service!r} here")
+            await context.abort(
+                grpc.StatusCode.NOT_FOUND, fit_details(f"there is no service {service!r} here")
+            )
         return self._answer(service)
 
     async def _watch(self, request: bytes, context: _Context) -> None:
-        service = await _service_of(request, context)
+        service = (await _parse(pb.HealthCheckRequest, request, context)).service
         sent = b""
         while True:
             changed, response = self._changed, self._answer(service)
@@ -247,11 +257,30 @@ class Health:
         self._changed = asyncio.Event()
 
 
-async def _service_of(request: bytes, context: _Context) -> str:
+def _reflection_handlers(services: Iterable[str]) -> grpc.GenericRpcHandler:
+    """Return the standard reflection service, without gRPC's deserializer, which logs a traceback for bad input."""
+    servicer = reflection.aio.ReflectionServicer(services)
+
+    async def reflect(requests: AsyncIterator[bytes], context: _Context) -> None:
+        parsed = (await _parse(ServerReflectionRequest, request, context) async for request in requests)
+        # The stubs declare a coroutine, but the method is an asynchronous generator.
+        async for response in servicer.ServerReflectionInfo(parsed, context):  # type: ignore[attr-defined]
+            await context.write(response.SerializeToString())
+
+    handler: grpc.RpcMethodHandler[bytes, bytes] = grpc.stream_stream_rpc_method_handler(reflect)
+    return grpc.method_handlers_generic_handler(reflection.SERVICE_NAME, {"ServerReflectionInfo": handler})
+
+
+async def _parse(kind: type[M], request: bytes, context: _Context) -> M:
     try:
-        return pb.HealthCheckRequest.FromString(request).service
+        return kind.FromString(request)
     except DecodeError:
         await context.abort(
-            grpc.StatusCode.INVALID_ARGUMENT, f"these {len(request)} bytes are not a valid HealthCheckRequest"
+            grpc.StatusCode.INVALID_ARGUMENT, f"these {len(request)} bytes are not a valid {kind.__name__}"
         )
         raise AssertionError("abort raises") from None
+
+
+def _is_worth_logging(record: logging.LogRecord) -> bool:
+    """Drop gRPC's traceback about a header that is not UTF-8. The request works, and the header may be a token."""
+    return record.msg != "Invalid encoding on %s"

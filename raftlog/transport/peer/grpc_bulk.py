@@ -10,7 +10,13 @@ import grpc
 import grpc.aio
 
 from raftlog.core.ids import NodeId
-from raftlog.transport.grpc_errors import GRPC_FAILURES, connection_lost, end_reason, raise_if_cancelled
+from raftlog.transport.grpc_errors import (
+    GRPC_FAILURES,
+    connection_lost,
+    end_reason,
+    fit_details,
+    raise_if_cancelled,
+)
 from raftlog.transport.grpc_options import open_channel
 from raftlog.transport.limits import Lane, TransportLimits
 from raftlog.transport.peer.bulk import (
@@ -126,10 +132,10 @@ class GrpcBulk:
         try:
             hello, wanted = decode_fetch(request)
         except BadFrame as error:
-            return await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
+            return await context.abort(grpc.StatusCode.INVALID_ARGUMENT, fit_details(str(error)))
         verdict = self._admission.admit(hello)
         if isinstance(verdict, StreamRefused):
-            return await context.abort(grpc.StatusCode.FAILED_PRECONDITION, verdict.reason)
+            return await context.abort(grpc.StatusCode.FAILED_PRECONDITION, fit_details(verdict.reason))
         content = await self.read_piece(wanted)
         if content is None:
             return await context.abort(grpc.StatusCode.NOT_FOUND, "this node does not have the snapshot")

@@ -13,7 +13,7 @@ import grpc.aio
 
 from raftlog.core.ids import NodeId
 from raftlog.transport.direct import SWITCH, DirectPort, Offer
-from raftlog.transport.grpc_errors import GRPC_ERRORS
+from raftlog.transport.grpc_errors import GRPC_ERRORS, fit_details
 from raftlog.transport.limits import Lane, TransportLimits
 from raftlog.transport.peer.codec import WANTS_RECEIPT, decode_packet, encode_welcome
 from raftlog.transport.peer.connection_log import ConnectionLog
@@ -115,7 +115,7 @@ class PeerService:
         self._serving += 1
         try:
             if (abort := await self._serve(context)) is not None:
-                await context.abort(abort.code, str(abort))
+                await context.abort(abort.code, fit_details(str(abort)))
         finally:
             self._serving -= 1
             if not self._serving:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.transport.grpc_errors import simplify_details
+from raftlog.transport.grpc_errors import fit_details, simplify_details
 
 LAST = "failed to connect to all addresses; last error: "
 
@@ -36,3 +36,12 @@ LAST = "failed to connect to all addresses; last error: "
 )
 def test_grpc_errors_are_reworded_for_people(details: str | None, message: str) -> None:
     assert simplify_details(details) == message
+
+
+def test_details_are_shortened_only_if_they_do_not_fit():
+    assert fit_details("a" * 7_000) == "a" * 7_000
+    assert fit_details("caf\u00e9 \udcff") == "caf\u00e9 \\udcff"
+    shortened = fit_details("no key " + "%" * 7_000 + " here")
+    assert shortened.startswith("no key %")
+    assert shortened.endswith("% here")
+    assert 3 * len(shortened) < 7_000
