@@ -76,7 +76,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
     key_alias: ClassVar[KeyId | None] = None
 
 
-class AuthenticatedCommand(Command, frozen=True, forbid_unknown_fields=False, omit_defaults=True):
+class AuthenticatedCommand(Command, frozen=True, forbid_unknown_fields=False):
     """A command to which the receiving node has added who sent it, so that sessions can belong to their callers.
 
     Earlier releases ignore the additional fields.

@@ -163,12 +163,12 @@ def _key_of(command: Command) -> KeyId:
     return command.caller, command.client_id, command.sequence
 
 
-class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="keys", omit_defaults=True):
+class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="keys"):
     """Idempotency keys in a snapshot, each with the hash of its call, its age and its result."""
 
     rows: list[tuple[tuple[int, int, int], int, Micros, Result]]
     aliases: dict[int, KeyId] = {}
-    """The aliases by row number. Below `SHARES_KEYS` there are none, and the chunk is that of earlier releases."""
+    """The aliases by row number."""
 
 
 _decode_chunk = msgspec.msgpack.Decoder(_Chunk).decode
@@ -181,6 +181,11 @@ def is_chunk_of_keys(chunk: bytes) -> bool:
     return chunk.startswith(_CHUNK_PREFIXES)
 
 
+def _encode_chunk(chunk: _Chunk) -> bytes:
+    # Without aliases, as below `SHARES_KEYS`, the bytes must equal those of earlier releases: replicas compare them.
+    return msgspec.msgpack.encode(chunk if chunk.aliases else ("keys", chunk.rows))
+
+
 def _chunks(keys: list[KeyId], records: list[_Record], now: Micros) -> Iterator[bytes]:
     chunk, size = _Chunk([]), 0
     for key, record in zip(keys, records, strict=True):
@@ -189,7 +194,7 @@ def _chunks(keys: list[KeyId], records: list[_Record], now: Micros) -> Iterator[
         chunk.rows.append((key, record.call, now - record.stored_at, record.result))
         size += 48 + len(record.result.body)
         if size >= _CHUNK_BYTES:
-            yield msgspec.msgpack.encode(chunk)
+            yield _encode_chunk(chunk)
             chunk, size = _Chunk([]), 0
     if chunk.rows:
-        yield msgspec.msgpack.encode(chunk)
+        yield _encode_chunk(chunk)

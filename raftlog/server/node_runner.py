@@ -148,7 +148,10 @@ class NodeRunner:
         self.node = node
         machine = self._context.options.machine
         service = Service(
-            node, machine=machine if issubclass(machine, Machine) else None, gateway=self._context.gateway
+            node,
+            machine=machine if issubclass(machine, Machine) else None,
+            gateway=self._context.gateway,
+            on_error=partial(self._context.internal_errors.report, "grpc"),
         )
         self._context.dispatcher = service.dispatcher
         self._port.log.open(service, EventService(node))

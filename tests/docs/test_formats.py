@@ -18,7 +18,8 @@ _SIZE = re.compile(r"(\d+) ([KM]iB)")
 def test_the_documented_limits_equal_those_of_the_code() -> None:
     settings, node, service, transport = Settings(), NodeLimits(), ServiceLimits(), TransportLimits()
     rows = {
-        "command or query": (node.command, service.command_bytes),
+        "command or query": (service.command_bytes,),
+        "command or query of a TCP front end": (node.command,),
         "result": (MAX_REPLY_BYTES,),
         "gRPC message": (transport.message_bytes,),
         "events of one command": (event.MAX_BYTES_PER_COMMAND,),

@@ -22,6 +22,7 @@ from raftlog.server.errors import CannotServe
 from raftlog.server.front_end.own_node import CURRENT_PERMIT, OwnNode
 from raftlog.server.internal_errors import is_disconnect
 from raftlog.server.services.routing import RunningMachine, is_placed, running_machines
+from raftlog.transport.tls_grpc import HANDSHAKE_SECONDS
 from raftlog.util.text import describe_error
 
 _CHECK_SECONDS = 0.1
@@ -93,6 +94,7 @@ class FrontEndPort:
                 self._listen.host,
                 self._listen.port,
                 ssl=None if tls is None else tls.http_context,
+                ssl_handshake_timeout=None if tls is None else HANDSHAKE_SECONDS,
             )
         except (OSError, UnicodeError):  # UnicodeError: a malformed host name
             reason = why_not_bound(self._listen)

@@ -21,7 +21,7 @@ from raftlog.server.services import CallRefused, Code, EventService, Service
 from raftlog.storage import DiskError, DiskFull
 from raftlog.transport.client.link import Link, LinkBroken, Purpose
 from raftlog.transport.direct import SWITCH, DirectConnection, DirectPort, Offer
-from raftlog.transport.grpc_errors import GRPC_ERRORS, raise_if_cancelled
+from raftlog.transport.grpc_errors import GRPC_ERRORS, fit_details, raise_if_cancelled
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.resource_errors import describe_shortage
 
@@ -36,7 +36,6 @@ _CODES = {
 }
 LOG = "raftlog.pb.Log"
 _CLOSE_SECONDS = 1.0
-_MAX_DETAILS = 2_000
 _LINK_ERRORS = (*GRPC_ERRORS, ConnectionError)
 
 
@@ -309,8 +308,5 @@ async def _abort_unexpected(
 
 
 async def _abort(context: _Context, code: grpc.StatusCode, reason: object) -> Never:
-    # The reason may quote the request. It travels in a header, and a client drops a call whose headers exceed 8 KiB.
-    await context.abort(
-        code, str(reason).encode(errors="backslashreplace")[:_MAX_DETAILS].decode(errors="ignore")
-    )
+    await context.abort(code, fit_details(str(reason)))
     raise AssertionError("abort raises")

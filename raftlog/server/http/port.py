@@ -27,6 +27,7 @@ from raftlog.server.http.error_responses import EVENT_STREAM, HttpConnection, an
 from raftlog.server.http.request_body import MAX_BODY_BYTES as MAX_BODY_BYTES
 from raftlog.server.http.request_body import DecodedBody
 from raftlog.server.http.routing import CALLER_ROLE, PERMIT, STILL_ALLOWED, Handler, HttpRefused, Route
+from raftlog.transport.tls_grpc import HANDSHAKE_SECONDS
 
 _FOR_HEAD: web.RequestKey[bool] = web.RequestKey("for HEAD")
 _REQUEST_SECONDS = 1.0
@@ -102,7 +103,12 @@ class HttpPort:
         await self._runner.setup()
         assert self._runner.server is not None, "`setup` creates the server"
         self._runner.server.request_factory = partial(_with_decoded_body, self._runner.server.request_factory)
-        listen = partial(asyncio.get_running_loop().create_server, self._accept, ssl=self._tls)
+        listen = partial(
+            asyncio.get_running_loop().create_server,
+            self._accept,
+            ssl=self._tls,
+            ssl_handshake_timeout=None if self._tls is None else HANDSHAKE_SECONDS,
+        )
         try:
             self._server = await (
                 listen(self._listen.host, self._listen.port)

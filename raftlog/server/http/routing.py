@@ -67,6 +67,7 @@ _STATUSES = {
     FailureKind.TOO_LARGE: 413,
     FailureKind.KEY_REUSED: 422,
     FailureKind.FAULT: 500,
+    FailureKind.INTERNAL: 500,
     FailureKind.UNAVAILABLE: 503,
     FailureKind.UNKNOWN: 504,
 }

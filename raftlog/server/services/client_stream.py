@@ -340,6 +340,7 @@ class CallChecks:
 
     def __init__(self, dispatcher: Dispatcher, permit: Permit | None) -> None:
         self._dispatcher = dispatcher
+        self.internal_error = dispatcher.internal_error
         self._node = dispatcher.node
         self._limits = dispatcher.limits
         self._permit = permit
@@ -385,6 +386,16 @@ class CallChecks:
 
     def command_refusals(self, received: ReceivedFrame, commands: Sequence[Command]) -> dict[int, Result]:
         """Return error results for the commands that must not enter the log, by position."""
+        try:
+            return self._command_refusals(received, commands)
+        except Exception as error:  # noqa: BLE001 - reported
+            if len(commands) == 1:
+                return {0: self.internal_error(error)}
+        # The stream may carry the calls of many callers, so find the one that causes the error.
+        alone = (self.command_refusals(received, [command]) for command in commands)
+        return {position: refused[0] for position, refused in enumerate(alone) if refused}
+
+    def _command_refusals(self, received: ReceivedFrame, commands: Sequence[Command]) -> dict[int, Result]:
         refused = self.call_refusals(received, AccessRole.WRITE, commands)
         positions: Sequence[int] = range(len(commands))
         if refused:  # the node's checks decode bodies, so they get only the admitted commands
@@ -484,10 +495,19 @@ class StreamQueries:
         deliver = partial(
             self._deliver_results, received, first, queries, self._node.position(received.group)
         )
-        if isinstance(answers := self._run_queries(received, queries[:_SLICE_QUERIES]), list):
+        if isinstance(answers := self._run_guarded(received, queries[:_SLICE_QUERIES]), list):
             deliver(answers)
         else:
             answers.add_done_callback(lambda future: deliver(future.result()))
+
+    def _run_guarded(self, received: ReceivedFrame, queries: Sequence[Query]) -> Answers:
+        """Run a prefix of `queries`. An unexpected error fails only the query that causes it."""
+        try:
+            return self._run_queries(received, queries)
+        except Exception as error:  # noqa: BLE001 - reported
+            if len(queries) == 1:
+                return [self._checks.internal_error(error)]
+        return self._run_guarded(received, queries[:1])
 
     def _run_queries(self, received: ReceivedFrame, queries: Sequence[Query]) -> Answers:
         """Run a prefix of `queries`, stopping at the first deferred result or after `SLICE_BYTES` of results."""

@@ -23,6 +23,7 @@ from raftlog.machine.sharding import call_in, merge_results
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node import Node
 from raftlog.server.access import AccessRole, Permit
+from raftlog.server.internal_errors import INTERNAL_ERROR
 from raftlog.server.services.failures import CallFailure, FailureKind, user_code
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.routing import (
@@ -81,9 +82,17 @@ class Dispatcher:
     """
 
     def __init__(
-        self, node: Node, limits: ServiceLimits | None = None, gateway: Forwarder | None = None
+        self,
+        node: Node,
+        limits: ServiceLimits | None = None,
+        gateway: Forwarder | None = None,
+        on_error: Callable[[Exception], None] | None = None,
     ) -> None:
-        """Create the dispatcher. Without a `gateway`, `run_once` reaches only this node's replicas."""
+        """Create the dispatcher. Without a `gateway`, `run_once` reaches only this node's replicas.
+
+        `on_error` receives the errors that `internal_error` answers. Without it, as in the simulator, they propagate.
+        """
+        self._on_error = on_error
         self.node = node
         self.limits = limits or ServiceLimits()
         self._gateway = gateway
@@ -213,6 +222,13 @@ class Dispatcher:
             for position, error in enumerate(errors)
             if error is not None
         }
+
+    def internal_error(self, error: Exception) -> Result:
+        """Report an unexpected error of a call that has had no effect, and return the call's result."""
+        if self._on_error is None:
+            raise error
+        self._on_error(error)
+        return refusal(Kind.FAILED, INTERNAL_ERROR)
 
     # -- admitted calls of this node's replicas
 

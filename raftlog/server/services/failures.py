@@ -18,6 +18,7 @@ from raftlog.machine.calls import (
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import partial_command_reason
+from raftlog.server.internal_errors import INTERNAL_ERROR
 from raftlog.server.services.routing import MachineNotReady, UnclearMachine
 from raftlog.util.text import describe_error
 
@@ -38,6 +39,8 @@ class FailureKind(Enum):
     UNKNOWN = auto()
     FAULT = auto()
     """The user's code raised an undeclared exception."""
+    INTERNAL = auto()
+    """The node's own code raised an exception before the call had any effect."""
 
 
 class CallFailure(Exception):
@@ -87,6 +90,8 @@ def classify(error: Exception, *, is_query: bool = False, has_key: bool = False)
             return CallFailure(FailureKind.KEY_REUSED, str(error))
         case BadCommand() if not error.refusal.retry_after:
             return CallFailure(FailureKind.INVALID, str(error))
+        case CallFailed() if INTERNAL_ERROR in error.refusal.reason:
+            return CallFailure(FailureKind.INTERNAL, str(error))
         case CallFailed():
             return CallFailure(FailureKind.UNAVAILABLE, str(error))
         case AnswerGone() if has_key:  # a retry would only get this response again

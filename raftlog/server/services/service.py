@@ -1,5 +1,7 @@
 """`Service`, the transport-independent entry point for clients' call streams and unary calls."""
 
+from collections.abc import Callable
+
 from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
 from raftlog.server.access import Permit
@@ -21,12 +23,13 @@ class Service:
         limits: ServiceLimits | None = None,
         machine: type[Machine] | None = None,
         gateway: Gateway | None = None,
+        on_error: Callable[[Exception], None] | None = None,
     ) -> None:
         """Create the service. `machine` is the class of group 0, if unary calls can name its methods.
 
-        Without a `gateway`, unary calls of placed state machines are rejected.
+        Without a `gateway`, unary calls of placed state machines are rejected. `Dispatcher` explains `on_error`.
         """
-        self.dispatcher = Dispatcher(node, limits, gateway)
+        self.dispatcher = Dispatcher(node, limits, gateway, on_error)
         self._machine = machine
 
     async def serve_link(self, link: Link, permit: Permit | None = None) -> None:

@@ -218,6 +218,9 @@ class Connection:
                 await first.send(await first.response)
                 self._pending.popleft()
                 self._sent.set()
+        except Exception:
+            self.end()  # else the client waits for ever, and `serve` never gets to raise the error
+            raise
         finally:
             self._sent.set()
 

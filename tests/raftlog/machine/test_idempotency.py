@@ -3,6 +3,7 @@
 import asyncio
 from random import Random
 
+import msgspec
 import pytest
 
 from raftlog import (
@@ -16,10 +17,17 @@ from raftlog import (
     command,
     query,
 )
-from raftlog.core.entry import AuthenticatedCommand, Command
+from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command, encode_commands
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import encode_call
-from raftlog.machine.idempotency import KEY_REUSED, MIN_RETENTION, RETENTION, TABLE_FULL, key_fields
+from raftlog.machine.idempotency import (
+    KEY_REUSED,
+    MIN_RETENTION,
+    RETENTION,
+    TABLE_FULL,
+    key_alias,
+    key_fields,
+)
 from raftlog.machine.result import Kind
 from raftlog.machine.sessions import EXPIRED, GONE, SessionLimits
 from raftlog.machine.state_machine import MACHINE
@@ -77,6 +85,52 @@ def test_callers_have_separate_keys():
     )
     assert first == again != other
     assert applier.machine.marks == ["x", "x"]
+
+
+def over_http(key, mark="x", caller=0, owner=7):
+    plain = keyed(f"{owner:x} {key}", mark)
+    return AuthenticatedCommand(*msgspec.structs.astuple(plain), OWN_NODE, True, key_alias(key, caller))
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_command_is_recognized_at_another_entrance_also_after_a_snapshot(order):
+    log, applier = started()
+    first, second = [over_http("k", caller=2), keyed("k", caller=2)][::order]
+    result = applier.apply(log.entry(first))
+    applier.restore(list(applier.write(applier.capture())))
+    assert applier.apply(log.entry(second)) == result
+    assert applier.machine.marks == ["x"]
+    assert applier.apply(log.entry(second, step=RETENTION)) != result
+
+
+def test_entrances_share_only_the_same_command_of_the_same_caller():
+    log, applier = started()
+    calls = over_http("k", "a"), keyed("k", "b"), keyed("k", "a", caller=2), over_http("k", "a", owner=8)
+    applier.apply(log.entry(*calls))
+    assert applier.machine.marks == ["a", "b", "a", "a"]
+
+
+def test_below_level_8_an_alias_changes_neither_results_nor_snapshots():
+    """Nodes of the earlier release do not see the alias, and must stay equal. Their keys outlast the upgrade."""
+    log, new, old = Log(), Applier(Journal), Applier(Journal)
+    rise, seen = log.rise(level=7), log.entry(over_http("k"), keyed("k"))
+    without_alias = [msgspec.structs.replace(over_http("k"), key_alias=None), keyed("k")]
+    for applier, entry in (
+        (new, seen),
+        (old, msgspec.structs.replace(seen, payload=encode_commands(without_alias))),
+    ):
+        applier.apply(rise)
+        results = applier.apply(entry)
+    [chunk] = new.sessions.keys.capture(new.sessions.time)()
+    assert [chunk] == list(old.sessions.keys.capture(old.sessions.time)())
+    assert len(msgspec.msgpack.decode(chunk)) == 2
+    new.apply(log.rise())
+    assert new.apply(log.entry(over_http("k"), keyed("k"))) == results
+    assert new.machine.marks == ["x", "x"]
+
+
+def test_only_a_node_can_send_an_alias():
+    assert AuthenticatedCommand.of(over_http("k", caller=2), 6, True).key_alias is None
 
 
 def test_a_group_below_level_7_rejects_a_key_as_an_earlier_release_does():

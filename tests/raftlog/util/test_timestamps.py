@@ -146,3 +146,7 @@ def test_garbled_text_is_parsed_or_rejected() -> None:
             assert isinstance(parse_time(text, NOW), int | Day)
         except ValueError as error:
             assert "is no moment" in str(error)  # noqa: PT017
+
+
+def test_a_number_beyond_the_calendar_is_shown_as_it_is() -> None:
+    assert time_text(2**62) == f"{2**62} microseconds after 1970"

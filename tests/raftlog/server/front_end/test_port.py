@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -9,8 +10,11 @@ from raftlog import Machine, command, query
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.admin.certificates import Authority
 from raftlog.client.cluster_file import reserve_ports
+from raftlog.core.settings import Settings
+from raftlog.node.limits import NodeLimits
 from raftlog.server import Address, BadOptions, CannotServe, ServeOptions, Server
 from raftlog.transport.tls import TlsFiles
+from tests.support.polling import until
 from tests.support.servers import HERE
 from tests.support.servers import options as node_options
 
@@ -122,3 +126,48 @@ async def test_invalid_front_end_options_are_refused(tmp_path):
         with pytest.raises(CannotServe, match="in use; choose another port"):
             async with Server(ServeOptions(data_dir=tmp_path / "other", machine=Lines, front_end=taken)):
                 pass
+
+
+class Blobs(Machine):
+    tcp_front_end = f"{__name__}:BlobsFrontEnd"
+    total: int = 0
+
+    @command
+    def add(self, data: bytes) -> int:
+        self.total += len(data)
+        return self.total
+
+
+class BlobsFrontEnd:
+    """Adds as many bytes as it is told."""
+
+    def __init__(self, node):
+        self.node = node
+
+    async def run(self):
+        """Nothing is due."""
+
+    async def serve(self, reader, writer):
+        writer.write(b"%d" % await self.node.call(0, Blobs.add, bytes(int(await reader.readline()))))
+
+
+@pytest.mark.slow
+async def test_the_largest_command_of_a_front_end_reaches_every_node(tmp_path):
+    addresses = tuple(f"127.0.0.1:{port}" for port in reserve_ports(3))
+    async with AsyncExitStack() as stack:
+        servers = []
+        for number, address in enumerate(addresses):
+            more = {
+                "listen": Address.parse(address),
+                "initial": InitialCluster(addresses, 3),
+                "front_end": HERE,
+            }
+            settings = Settings(election_timeout=3_000_000)
+            server = Server(node_options(tmp_path / f"n{number}", Blobs, settings=settings, **more))
+            servers.append(await stack.enter_async_context(server))
+        await until(lambda: all(server.node and server.node.serving for server in servers), timeout=60)
+        size = NodeLimits().command - 16
+        for number, server in enumerate(servers, 1):
+            assert await exchange(port_of(server), f"{size + 16}\n") == ""
+            assert await exchange(port_of(server), f"{size}\n") == str(number * size)
+        await until(lambda: len({server.node.applied(0) for server in servers}) == 1, timeout=60)

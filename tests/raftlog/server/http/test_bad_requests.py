@@ -7,13 +7,15 @@ from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
 
+import aiohttp
 import pytest
 
 from raftlog import MachineError, query
 from raftlog.pb import client_pb2 as pb
+from raftlog.server import Server
 from raftlog.transport.client.grpc_link import GrpcDialer, UnaryCallFailed
 from statemachines.kv import KeyValue
-from tests.support.servers import HERE, member
+from tests.support.servers import HERE, member, options
 
 pytestmark = [pytest.mark.medium, pytest.mark.real]
 
@@ -115,3 +117,53 @@ async def test_malformed_headers_positions_and_console_actions(tmp_path):
             ("Authorization: Bearer \xff", 200),
         ]:
             assert (await send(server, "POST /call/count", header=header))[0] == status, header
+
+
+async def test_a_condition_that_a_route_would_ignore_is_rejected(tmp_path):
+    async with member(tmp_path / "n1", Store, http=HERE) as server:
+        for path, body in [("/v1/put", b'{"key": "k", "value": "v"}'), ("/call/put", b'["k", ""]')]:
+            for header in ('If-Match: "7"', "If-None-Match: *"):
+                assert (await send(server, f"POST {path}", body, header))[0] == 400
+        assert await send(server, "POST /v1/count", header='If-Match: "7"') == (200, {"result": 0})
+        assert (await send(server, "PUT /kv/k", b"v"))[0] == 200
+        status, error = await send(server, "PUT /kv/k", b"v", 'If-Match: W/"1"')
+        assert (status, "weak ETag" in error["message"]) == (412, True)
+
+
+@pytest.mark.parametrize("order", ["", "&reverse"])
+async def test_a_listing_gets_past_the_empty_key(tmp_path, order):
+    async with member(tmp_path / "n1", Store, http=HERE) as server:
+        for key in (b"", b"a", b"b"):
+            await send(server, "POST /call/put", b'["%b", ""]' % key)
+        keys, after = [], ""
+        while after is not None and len(keys) < 9:
+            _, page = await send(server, f"GET /kv?limit=1&after={after}{order}")
+            keys, after = keys + [entry["key"] for entry in page["entries"]], page["after"]
+        assert sorted(keys) == ["", "a", "b"]
+
+
+async def test_a_stream_never_waits_for_a_position_beyond_the_log(tmp_path):
+    async with (
+        member(tmp_path / "n1", Store, http=HERE) as server,
+        aiohttp.ClientSession(f"http://{server.http_address}") as http,
+    ):
+        index = int((await http.put("/kv/k", data="v")).headers["Raftlog-Index"])
+        for path in ("/events", "/v1/events"):
+            assert (await send(server, f"GET {path}?from=500"))[0] == 400
+        async with http.get("/kv-watch?from=500") as watch:
+            assert await watch.content.readline() == b"event: reset\n"
+        for path in ("/events", "/kv-watch"):
+            async with http.get(f"{path}?from={index + 1}") as stream:
+                assert (await stream.content.readline()).startswith(b"id: ")
+
+
+async def test_a_starting_node_lets_a_browser_reconnect(tmp_path):
+    async with (
+        Server(options(tmp_path, Store, http=HERE)) as server,
+        aiohttp.ClientSession(f"http://{server.http_address}") as http,
+    ):
+        for path in ("/events", "/v1/events", "/kv-watch"):
+            assert (await http.get(path)).status == 503
+            response = await http.get(path, headers={"Accept": "text/event-stream"})
+            assert (response.status, response.content_type) == (200, "text/event-stream")
+            assert (await response.text()).startswith("retry: 1000\n: this node is still starting")

@@ -297,7 +297,17 @@ async def test_a_waiting_node_refuses_calls_and_names_raftlog_init() -> None:
         assert "raftlog init" in reason((await receive_answers(connection.client, 1))[1])
 
 
-@pytest.mark.parametrize("garbage", [b"\xff\xff\xff", frame([b"a"], version=2), b"\x22\x01\xc1", b"\x0a\x00"])
+@pytest.mark.parametrize(
+    "garbage",
+    [
+        b"\xff\xff\xff",
+        frame([b"a"], version=2),
+        b"\x22\x01\xc1",
+        b"\x0a\x00",
+        frame([b"a"], [b"b"], first=2**64 - 1),
+        pytest.param(frame([b""] * 70_000), id="too many calls to decode"),
+    ],
+)
 async def test_a_client_that_does_not_speak_the_protocol_is_refused_in_one_sentence(garbage: bytes) -> None:
     connection = MemoryConnection()
     await connection.client.send(garbage)

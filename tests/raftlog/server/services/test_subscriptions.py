@@ -133,3 +133,13 @@ async def test_a_subscriber_with_another_protocol_version_is_refused() -> None:
             await clients.served[0]
         other = await receive_frame(await clients.subscribe(SubscribeFrame(group=GroupId(3))))
         assert (other.refusal, other.elsewhere) == ("this node has no group 3", False)
+
+
+async def test_a_subscriber_ahead_of_its_node_gets_nothing_earlier() -> None:
+    async with event_service() as (_emitter, node, clients):
+        connection = await clients.subscribe(SubscribeFrame(start=Position(3)))
+        for index in (1, 2, 3):
+            assert (frame := await receive_frame(connection)).next == Position(3)
+            assert not frame.events
+            node.events.add_events(index, [Emitted(index, 0, 0, "Added", "", b"\x90")], 10)
+        assert [row.index for row in decode_events((await receive_frame(connection)).events)] == [3]

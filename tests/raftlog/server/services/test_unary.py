@@ -152,3 +152,21 @@ def test_a_session_works_through_unary_calls_too() -> None:
     request = pb.CallRequest(client_id=session, sequence=1, method="add", arguments_json='["x"]')
     assert ask(request, node).result_json == ask(request, node).result_json
     assert node.log.register.applied == ["x"]
+
+
+@pytest.mark.parametrize(
+    "arguments", ["[" + "[]," * 101 + "[]]", f'["{"x" * 900}"]'], ids=["values", "bytes"]
+)
+def test_json_that_cannot_fit_into_a_call_is_not_parsed(arguments, monkeypatch) -> None:
+    monkeypatch.delattr("raftlog.server.services.unary._body")
+    for request in (
+        pb.CallRequest(method="add", arguments_json=arguments),
+        pb.CallRequest(json=pb.JsonCall(method="add", arguments=arguments)),
+    ):
+        with pytest.raises(CallRefused, match="over the limit of 100"):
+            ask(request, limits=ServiceLimits(command_bytes=100))
+
+
+def test_json_may_be_larger_than_its_call() -> None:
+    request = pb.CallRequest(method="add", arguments_json=json.dumps(["\0" * 90]))
+    assert ask(request, limits=ServiceLimits(command_bytes=100)).outcome == pb.OUTCOME_OK

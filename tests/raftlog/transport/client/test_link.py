@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from random import Random
 from typing import Any, cast
 
@@ -21,7 +21,7 @@ from raftlog.transport.address import Address
 from raftlog.transport.client.grpc_link import DialedLink, GrpcDialer, UnaryCallFailed
 from raftlog.transport.client.link import Dialer, Link, LinkBroken, Purpose
 from raftlog.transport.client.relay import RelayDialer
-from raftlog.transport.direct import DirectPort
+from raftlog.transport.direct import LENGTH, DirectPort
 from raftlog.transport.grpc_options import server_options
 from tests.raftlog.transport.client.link_contract import SCENARIOS, LinkScenario, Serve, echo, within_timeout
 from tests.raftlog.transport.peer.contract_environments import check_no_tasks_left
@@ -270,3 +270,20 @@ async def test_a_single_call_fails_with_a_code_and_a_sentence() -> None:
         with pytest.raises(UnaryCallFailed) as nothing:
             await dialer.call(address, "/raftlog.pb.Admin/Status", b"", timeout=10)
         assert nothing.value.code is grpc.StatusCode.UNIMPLEMENTED
+
+
+@pytest.mark.medium
+@pytest.mark.real
+async def test_an_oversized_direct_frame_ends_the_stream_with_its_reason() -> None:
+    async def serve(link: Link) -> None:
+        with suppress(LinkBroken):  # as the stream of calls does
+            await echo(link)
+
+    async with AsyncExitStack() as stack:
+        world = DirectLinkEnvironment(stack, PatientDialer)
+        link = await world.dialer().dial(await world.serve(serve))
+        await link.send(b"switch")
+        assert await link.receive() == b"re: switch"
+        link._direct._transport.write(LENGTH.pack(LIMITS.message_bytes + 1))
+        assert await within_timeout(link._call.code()) is grpc.StatusCode.INVALID_ARGUMENT
+        assert "over the limit" in await link._call.details()
