@@ -4,7 +4,7 @@ To test your own state machine, use `simulate` or the pytest mark of the same na
 
 - `user`: the implementation of `simulate`. `pytest_plugin` adds the marks and fixtures.
 - `sim`: the seeded simulator and its invariants. `faults` defines the faults that it injects.
-- `real`: clusters of real processes under a nemesis. `workloads` defines what their clients do.
+- `real`: real processes under a nemesis, and the production rehearsal. `workloads` defines what their clients do.
 - `check`: models and checkers for recorded histories.
 - `mutants`: mutation tests, which show that the simulator finds planted bugs.
 - `report`: traces, timelines and HTML reports.

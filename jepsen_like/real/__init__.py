@@ -7,5 +7,6 @@
 - `network/`: the links between nodes, which can be cut, delayed and made to lose packets.
 - `faults/`: fault schedules, and the nemesis that injects them. `jepsen_like.faults` defines the faults.
 - `runs/`: a single run with its clients and checks, and matrices of runs.
+- `rehearsal/`: the production rehearsal, which runs the deployment guide's cluster under untidy traffic.
 - `raft_cluster`: the cluster behind the pytest fixture of the same name.
 """

@@ -5,7 +5,6 @@
 
 import asyncio
 import shutil
-import signal
 import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import Mapping, Sequence
@@ -15,17 +14,15 @@ from pathlib import Path
 import msgspec
 
 from jepsen_like.real.control import ControlMessage, Done, Setting
+from jepsen_like.real.nodes.child_process import ChildProcess
 from jepsen_like.real.system import HostFailed
 from raftlog.util.worker import refuse_if_importing
 
 COMMAND = (sys.executable, "-m", "jepsen_like.real.nodes.node_process")
 
 
-class Host:
-    """A node that runs as a local child process. Implements `NodeUnderTest`.
-
-    Invariant: the node has at most one process at a time.
-    """
+class Host(ChildProcess):
+    """A node that runs as a local child process. Implements `NodeUnderTest`."""
 
     def __init__(
         self,
@@ -39,17 +36,16 @@ class Host:
         The process runs `command` with `setting` as the last argument. Both attributes may be changed between
         starts. If `environment` is None, the process inherits the environment of this process.
         """
+        super().__init__()
         self.setting = setting
         self._environment = environment
         self.command = tuple(command)
         self.within: Sequence[str] = ()
         """The command prefix that runs `command` in a network namespace, from `Network.within`."""
-        self._process: Process | None = None
         self._response_reader: asyncio.Task[None] | None = None
         self._pending: dict[int, asyncio.Future[str]] = {}
         self._last_message_number = 0
         self.wiped = False
-        self.paused = False
 
     @property
     def name(self) -> str:
@@ -69,27 +65,7 @@ class Host:
 
     @property
     def log(self) -> Path:
-        """The file that collects the node's standard error across restarts."""
         return self.directory.with_suffix(".log")
-
-    @property
-    def runs(self) -> bool:
-        """Whether the node has a live process, paused or not."""
-        return self._process is not None and self._process.returncode is None
-
-    @property
-    def pid(self) -> int:
-        """The process id. The node must be running."""
-        assert self._process is not None, f"{self.name} does not run"
-        return self._process.pid
-
-    @property
-    def exit_code(self) -> int | None:
-        """The exit code of a process that exited by itself.
-
-        The value is None while the process runs, and after `wait` has returned.
-        """
-        return None if self._process is None else self._process.returncode
 
     # -- the process
 
@@ -116,27 +92,6 @@ class Host:
         )
         self.paused = False
 
-    async def kill(self) -> None:
-        """Send SIGKILL, and wait until the process has ended."""
-        self._signal(signal.SIGKILL)
-        await self.wait()
-
-    async def stop(self) -> None:
-        """Send SIGTERM, and wait until the process has ended."""
-        await self.resume()
-        self._signal(signal.SIGTERM)
-        await self.wait()
-
-    async def pause(self) -> None:
-        """Suspend the process with SIGSTOP."""
-        self.paused = self.runs
-        self._signal(signal.SIGSTOP)
-
-    async def resume(self) -> None:
-        """Resume the process with SIGCONT."""
-        self.paused = False
-        self._signal(signal.SIGCONT)
-
     async def wait(self) -> int | None:
         """Wait for the process to exit and return the exit code, or return None if there is no process."""
         process, response_reader = self._process, self._response_reader
@@ -158,15 +113,6 @@ class Host:
         await self.kill()
         shutil.rmtree(self.directory)
         self.wiped = True
-
-    def last_words(self, characters: int = 2_000) -> str:
-        """Return the end of the node's log file."""
-        return self.log.read_text(errors="replace")[-characters:] if self.log.exists() else "nothing"
-
-    def _signal(self, number: signal.Signals) -> None:
-        if self._process is not None and self.runs:
-            with suppress(ProcessLookupError):
-                self._process.send_signal(number)
 
     # -- control messages
 
