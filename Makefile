@@ -56,8 +56,8 @@ test-pythons: $(STAMP) ## the demonstration and some tests on each other Python 
 sim: $(STAMP) ## whole clusters under 200 seeds of faults (ARGS="--tier node --seeds 50 --workers 2")
 	@$(RUN) -m jepsen_like sim $(ARGS)
 
-soak: $(STAMP) ## the same on both tiers until told to stop; ledgers in .soak (ARGS="--workers 2")
-	@$(RUN) -m jepsen_like soak $(ARGS)
+soak: $(STAMP) ## the same on both tiers until told to stop (ARGS="--workers 2"); REHEARSE=8h runs the production rehearsal instead
+	@$(RUN) -m jepsen_like $(if $(REHEARSE),rehearse --duration $(REHEARSE),soak) $(ARGS)
 
 accept: $(STAMP) ## the judged points in full length
 	@$(RUN) -m pytest -m accept -o faulthandler_timeout=3600 $(ARGS)
