@@ -20,6 +20,9 @@ from msgspec import inspect as shapes
 from raftlog.core.versions import SENDS_WHOLE
 from raftlog.machine.object_fields import field_names
 
+USER_ERRORS = (Exception, SystemExit)
+"""What decoding a call may raise. It runs the user's code, such as `__post_init__` or an enum's `_missing_`."""
+
 
 class MachineRefused(TypeError):
     """A class is not a valid state machine. The message names the class, method and parameter, and suggests a fix."""

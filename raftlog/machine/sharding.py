@@ -15,6 +15,7 @@ import msgspec
 from raftlog.core.versions import LEVEL
 from raftlog.machine.method import Call, Method
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
@@ -59,7 +60,7 @@ def shard_of(call: Call, body: bytes, shards: int) -> int | None:
         return call.shard_rule.shard_of(_arguments(call, body), shards)
     except NotShardable:
         raise
-    except Exception as error:  # noqa: BLE001 - the class's own code must not end a node
+    except USER_ERRORS as error:
         raise NotShardable(f"the shard key cannot be computed: {error!r}") from None
 
 

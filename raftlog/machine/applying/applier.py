@@ -61,6 +61,7 @@ from raftlog.machine.saving.stream_format import (
     SnapshotHead,
     write_stream,
 )
+from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.sessions import SessionLimits, Sessions
 from raftlog.machine.state_machine import (
     GROUPS,
@@ -669,6 +670,8 @@ class CommandChecks:
     Each body is decoded once: on arrival if it could stop a replica (`rejections`), otherwise when it is proposed
     (`find_malformed`). Only `explain_rejection` produces a detailed reason, also for a command that was applied
     with the result BAD_COMMAND.
+
+    The checks run in the node's own tasks. Whatever the user's code raises there rejects only that command.
     """
 
     def __init__(self, machine: Callable[[int], StateMachine | None], class_versions: ClassVersions) -> None:
@@ -713,8 +716,8 @@ class CommandChecks:
             if command.machine == MACHINE and len(command.body) < decoded_from:
                 try:
                     decode(command.body)
-                except (ValueError, RecursionError):
-                    if level < FILLS_DEFAULTS or table.decode_with_defaults(command.body) is None:
+                except USER_ERRORS:
+                    if level < FILLS_DEFAULTS or not _decodes_with_defaults(machine, command.body):
                         malformed.append(position)
         return malformed
 
@@ -727,13 +730,18 @@ class CommandChecks:
                 Kind.BAD_COMMAND, f"this group has no machine {number}: 0 is the session table, 1 the machine"
             )
         is_user_machine, class_versions = number == MACHINE, self._class_versions
-        problem = target.check(body, query=is_query)
+        try:
+            problem = target.check(body, query=is_query)
+        except USER_ERRORS as error:
+            problem = f"{target.name}: checking the arguments raised {describe_error(error)}"
         known_version = class_versions.version if is_user_machine else target.version
         is_newer = version > known_version
         if is_newer and problem is None and is_user_machine and class_versions.catalog and not is_query:
             # Decoding ignores unknown fields, so `check` does not notice that a newer client sent some.
             problem = unknown_part(class_versions.catalog, body)
-        if is_newer and (problem is not None or not class_versions.encoded_catalog):
+        # The leader lowers the version only for the user's state machine. The session table would stop every replica.
+        keeps_version = number == SESSIONS or not class_versions.encoded_catalog
+        if is_newer and (problem is not None or keeps_version):
             reason = f"the client speaks version {version} of {target.name}, this node runs version {known_version}"
             return unknown_call_refusal(
                 Kind.BAD_COMMAND,
@@ -746,3 +754,10 @@ class CommandChecks:
             if problem is None
             else unknown_call_refusal(Kind.BAD_COMMAND, problem, known_parameters(target, body))
         )
+
+
+def _decodes_with_defaults(machine: Machine, body: bytes) -> bool:
+    try:
+        return machine._commands.decode_with_defaults(body) is not None
+    except USER_ERRORS:
+        return False

@@ -17,6 +17,7 @@ from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
 from raftlog.core.group_list import without_shard
 from raftlog.machine.calls import method_named
 from raftlog.machine.method import Method
+from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS, TIMERS, StateMachine
 from raftlog.machine.typed_machine import Machine
@@ -292,7 +293,7 @@ def _required_roles(
             (AccessRole[role.upper()], Scope(other_machine[0] if other_machine else name, part))
             for role, part, *other_machine in requirements
         ]
-    except Exception:  # noqa: BLE001 - user code: a retried call would crash one node after another
+    except USER_ERRORS:
         return None
 
 
@@ -306,7 +307,7 @@ def _decode(
     table = kind._queries if is_query else kind._commands
     try:
         call = table.decode(body)
-    except (ValueError, RecursionError):
+    except USER_ERRORS:
         return None
     return _method(kind, table.rows[type(call)].ids[0]), msgspec.structs.asdict(call)
 

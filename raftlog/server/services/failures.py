@@ -16,6 +16,7 @@ from raftlog.machine.calls import (
     IdempotencyKeyReused,
 )
 from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import partial_command_reason
 from raftlog.server.internal_errors import INTERNAL_ERROR
@@ -126,7 +127,7 @@ def user_code(
     """
     try:
         yield
-    except Exception as error:
+    except USER_ERRORS as error:
         if isinstance(error, (CallFailure, *passes)):
             raise
         raise CallFailure(kind, f"{context}: {describe_error(error)}", applied) from None

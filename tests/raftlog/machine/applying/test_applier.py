@@ -367,6 +367,37 @@ def test_each_body_is_decoded_once_before_it_enters_the_log(monkeypatch: pytest.
     assert sorted(decoded) == sorted([len(each.body) for each in commands] + [5])
 
 
+@pytest.mark.parametrize("error", [AssertionError, KeyError, SystemExit])
+def test_an_argument_that_raises_while_it_is_decoded_rejects_only_its_command(error: type) -> None:
+    class Order(msgspec.Struct):
+        def __post_init__(self) -> None:
+            raise error("no stock")
+
+    class Shop(Till):
+        @command
+        def buy(self, order: Order, note: str) -> None: ...
+
+    checks = Applier(Shop).checks
+    short, long = (sessionless(msgspec.msgpack.encode(["buy", {}, "x" * size])) for size in (1, 1_000))
+    assert checks.find_malformed([sessionless(ADD), short]) == [1]
+    [(position, rejection)] = checks.rejections([sessionless(ADD), long]).items()
+    assert position == 1
+    assert b"no stock" in rejection.body
+
+
+def test_a_check_that_raises_rejects_only_its_command() -> None:
+    class Buggy(Till):
+        def check(self, body: bytes, *, query: bool = False) -> str | None:
+            return {ADD: None}[body]
+
+    assert set(Applier(Buggy).checks.rejections([sessionless(ADD), sessionless(NEW)])) == {1}
+
+
+def test_a_newer_version_of_the_session_table_never_enters_the_log() -> None:
+    newer = msgspec.structs.replace(opening(), machine_version=2)
+    assert set(Applier(Till).checks.rejections([opening(), newer])) == {1}
+
+
 class Place(msgspec.Struct):
     """Its unknown fields are passed over in decoding, however deep they nest."""
 

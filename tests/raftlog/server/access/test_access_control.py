@@ -29,6 +29,7 @@ from statemachines.topics.link_state import EventsLink, FillLink, TableLink
 from statemachines.topics.messages import Commit, Part
 from tests.integration.groups.machines import Notes, Written
 from tests.raftlog.server.front_end.test_port import port_of
+from tests.raftlog.server.fuzz.machines import Shop
 from tests.statemachines.topics.raw_client import Connection
 from tests.statemachines.topics.record_batches import batch
 from tests.support.processes import raftlog
@@ -482,3 +483,15 @@ async def test_librdkafka_produces_and_consumes_with_limited_roles(tmp_path):
 
     async with guarded(tmp_path) as server:
         await asyncio.to_thread(use, port_of(server))
+
+
+def test_arguments_that_raise_while_they_are_decoded_need_the_role_for_the_whole_machine(tmp_path):
+    (tmp_path / "access.toml").write_text('["write:shop/a"]\nnames = ["*"]\n')
+    permit = Permit(Access(tmp_path / "access.toml"), identify_caller([], ""))
+
+    def denial(count):
+        body = msgspec.msgpack.encode(["buy", {"user": "a", "count": count}])
+        return permit.why_call_denied(AccessRole.WRITE, "shop", Shop, body)
+
+    assert denial(1) is None
+    assert "needs the role write:shop," in denial(-1)
