@@ -424,8 +424,8 @@ class Sessions(Machine):
                 continue
             seen = self.time + row.left - row.ttl * 1_000
             session = Session(row.id, ordered=row.ordered, used=row.used, ttl=row.ttl, seen=seen)
-            session.floor = row.floor
-            session.next = row.next
+            session.floor = row.floor or _END_OF_SEQUENCES
+            session.next = row.next or _END_OF_SEQUENCES
             session.bound = row.bound
             session.owner = row.owner
             session.answers.restore(row.answers)
@@ -457,6 +457,8 @@ class _OwnedRow(_Row, frozen=True):
 
 _LOST = 0
 """The `ttl` that marks the row of a session which ended with something bound to it."""
+_END_OF_SEQUENCES = 1 << 64
+"""The number after the highest sequence number. MessagePack cannot encode it, so a row has 0 instead."""
 _decode_row = msgspec.msgpack.Decoder(_OwnedRow).decode
 
 
@@ -465,8 +467,8 @@ def _row(session: Session, time: Micros) -> _Row:
         session.id,
         session.ordered,
         session.used,
-        session.floor,
-        session.next,
+        session.floor % _END_OF_SEQUENCES,
+        session.next % _END_OF_SEQUENCES,
         session.answers.rows(),
         session.ttl,
         session.due - time,

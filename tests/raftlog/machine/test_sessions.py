@@ -40,6 +40,15 @@ def note(session: int, sequence: int, below: int = 1) -> Command:
     )
 
 
+@pytest.mark.parametrize("max_answers", [0, 8], ids=["evicted", "stored"])
+def test_the_highest_sequence_number_survives_a_snapshot(max_answers: int) -> None:
+    log, applier = Log(), Applier(Journal, limits=SessionLimits(session_answers=max_answers))
+    last = note(open_session(log, applier), 2**64 - 1)
+    [result] = applier.apply(log.entry(last))
+    applier.restore(list(applier.write(applier.capture())))
+    assert applier.apply(log.entry(last)) == [result if max_answers else GONE]
+
+
 def test_out_of_order_retries_of_a_pipelined_session() -> None:
     """C8: a filter that keeps the highest sequence only answers 3 for 1, or applies 1 again."""
     log, applier = Log(), Applier(Journal)
