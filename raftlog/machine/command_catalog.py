@@ -17,11 +17,12 @@ from msgspec import inspect as types
 from raftlog.machine.method import Call, CommandMethod
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
+from raftlog.machine.typed_machine import Machine, is_nested_deeper, machine_methods, method_name_in
 
 Shape: TypeAlias = Any
 """None, a map of field shapes, or a list with the items' shape. Typed `Any`: msgspec has no recursive aliases."""
 
+_MAX_DEPTH = 200
 _TAGS: set[str] = set()
 """The names of the tag fields of all tagged structs seen in this process. Shapes do not include tag fields."""
 
@@ -33,6 +34,20 @@ def encode_catalog(machine: type[StateMachine]) -> bytes:
     calls = [method.call for method in machine_methods(machine).values() if isinstance(method, CommandMethod)]
     known = {wire_id: _parameters(call.shapes[0]) for call in calls for wire_id in call.ids}
     return msgspec.msgpack.encode(known, order="deterministic")
+
+
+def decode_catalog(encoded: bytes) -> dict[str, list[Shape]]:
+    """Decode the result of `encode_catalog`. Raises ValueError if the bytes are no catalog."""
+    return msgspec.msgpack.decode(encoded, type=dict[str, list[Shape]])
+
+
+def is_catalog(encoded: bytes) -> bool:
+    """Return whether every node can decode these bytes as a catalog, however deep its stack is at that moment."""
+    try:
+        decode_catalog(encoded)
+    except (ValueError, RecursionError):
+        return False
+    return not is_nested_deeper(encoded, _MAX_DEPTH)
 
 
 def known_parameters(machine: StateMachine, body: bytes) -> dict[str, list[Shape]]:

@@ -12,9 +12,11 @@ from raftlog.admin.bootstrap import InitialCluster, form_cluster
 from raftlog.admin.members import CannotJoin, Members, join
 from raftlog.core.ids import META_GROUP, ClusterId
 from raftlog.core.membership import Member, Membership
+from raftlog.machine.command_catalog import is_catalog
 from raftlog.server.admin_service import AlreadyInitialised
 from raftlog.server.build_info import runtime_versions
 from raftlog.server.context import ServerContext
+from raftlog.server.internal_errors import INTERNAL_ERROR
 from raftlog.server.node_runner import NodeRunner
 from raftlog.storage import DiskError, StorageRefused
 from raftlog.storage.directory.identity import has_log
@@ -46,7 +48,7 @@ class Enrollment:
 
         Raises:
             AlreadyInitialised: the node belongs to another cluster, or to this cluster with different members.
-            ValueError: this node is not among the voters.
+            ValueError: this node is not among the voters, or cannot run with the membership's versions.
             DiskError: a write failed; the node is still waiting to be initialised.
         """
         work = self._context.tasks.create_task(self._initialise(cluster, membership), name="initialise")
@@ -64,6 +66,11 @@ class Enrollment:
                 )
             if not directory.waiting:
                 return self._why_initialised(cluster, membership)
+            # The record is permanent, so a node that could not start with it would never start again.
+            if reason := self._context.options.can.why_unsupported(membership.versions):
+                return ValueError(f"{self._context.node_label} was not initialised: {reason}")
+            if membership.calls and not is_catalog(membership.calls):
+                return ValueError("the catalog of commands is malformed: copy it from a node's status")
             try:
                 await directory.begin_cluster(cluster, membership)
             except DiskError as error:
@@ -133,6 +140,12 @@ class Enrollment:
             if end_if_refused:
                 raise
             return self._report_problem(f"cannot join: {error}")
+        except Exception as error:
+            if end_if_refused:
+                raise
+            # A request chose whom the node asks, and nothing has been written yet.
+            self._context.internal_errors.report("admin", error)
+            return self._report_problem(f"cannot join: {INTERNAL_ERROR}")
         directory = self._context.directory
         async with self._bootstrap_lock:
             if directory.waiting:  # `raftlog init` may have been faster

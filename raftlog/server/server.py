@@ -293,7 +293,7 @@ class Server:
         Raises:
             AlreadyInitialised: the node belongs to a different cluster or membership, or is a member that is still
                 starting.
-            ValueError: this node is not among the voters.
+            ValueError: this node is not among the voters, or cannot run with the membership's versions.
             DiskError: a write failed; the node is still waiting to be initialised.
         """
         if not self.waiting and self.node is None:

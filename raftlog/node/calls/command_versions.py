@@ -9,7 +9,7 @@ from raftlog.core.entry import Command
 from raftlog.core.membership import Membership
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.command_catalog import Shape, unknown_part
+from raftlog.machine.command_catalog import Shape, decode_catalog, unknown_part
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import MACHINE, MALFORMED_VERSION
 from raftlog.machine.typed_machine import method_name_in
@@ -46,9 +46,7 @@ class CommandVersions:
         catalog_differs = (
             membership.calls and membership.calls != self._applier.class_versions.encoded_catalog
         )
-        self._calls = (
-            msgspec.msgpack.decode(membership.calls, type=dict[str, list[Shape]]) if catalog_differs else None
-        )
+        self._calls = decode_catalog(membership.calls) if catalog_differs else None
         return True
 
     def rejections(self, commands: Sequence[Command]) -> Mapping[int, Result]:

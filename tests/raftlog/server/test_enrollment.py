@@ -8,15 +8,18 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.admin import StatusReply
+from raftlog.admin import Joining, Operator, Refused, StatusReply
 from raftlog.admin.bootstrap import CannotInitialise, InitialCluster, NotReady, plan_initial_cluster
 from raftlog.client.cluster_file import reserve_ports
+from raftlog.core.membership import Member, Membership
 from raftlog.core.settings import Settings
+from raftlog.core.versions import LEVEL, Versions
 from raftlog.server import Address, ServeOptions, Server
+from raftlog.server.internal_errors import STRICT_VARIABLE
 from tests.raftlog.cli.commands.test_init import initialised, nodes, waiting
 from tests.support.polling import until
+from tests.support.servers import CLUSTER, serving
 from tests.support.servers import options as node_options
-from tests.support.servers import serving
 
 HOSTS = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
 
@@ -94,3 +97,36 @@ def test_no_cluster_is_formed_with_fewer_or_more_nodes_than_expected() -> None:
         plan_initial_cluster(two, 1)
     with pytest.raises(ValueError, match="2 addresses cannot be those of 3 nodes"):
         InitialCluster(("a:1", "b:1"), 3)
+
+
+@pytest.mark.real
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"versions": Versions(LEVEL + 1, 1)},
+        {"versions": Versions(LEVEL, 2)},
+        {"calls": b"\x01"},
+        {"calls": b"\x81\xa1a" + b"\x91" * 500 + b"\xc0"},
+    ],
+    ids=["level", "version", "no catalog", "deep catalog"],
+)
+async def test_a_record_that_the_node_could_not_start_with_is_rejected(tmp_path: Path, fields: dict) -> None:
+    async with Server(node_options(tmp_path / "n1")) as server, Operator() as operator:
+        me = Member(server.node_id, "n1", server.advertised, server.advertised)
+        membership = Membership(voters=(me.id,), members=(me,), **fields)
+        with pytest.raises(Refused):
+            await operator.initialise(server.advertised, CLUSTER, membership)
+        assert server.waiting
+
+
+@pytest.mark.real
+async def test_an_unexpected_error_ends_only_the_requested_attempt_to_join(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv(STRICT_VARIABLE)
+    monkeypatch.setattr("raftlog.server.enrollment.join", lambda *args, **kwargs: 1 / 0)
+    async with Server(node_options(tmp_path / "n1")) as server:
+        server.join(Joining(via=(server.advertised,)))
+        await until(
+            lambda: any("cannot join: internal error" in text for text in server.status().impairments)
+        )
