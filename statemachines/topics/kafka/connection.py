@@ -8,7 +8,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from struct import Struct
 from typing import Any, NamedTuple
 
@@ -175,7 +175,9 @@ class Connection:
         self._last_key = key
         if key in _PIPELINED:
             has_response = key != _PRODUCE or request["acks"]
-            self._pipeline(handler(request), send if has_response else self._end_on_error, len(frame))
+            self._pipeline(
+                partial(handler, request), send if has_response else self._end_on_error, len(frame)
+            )
         else:
             await send(await handler(request))
         if api.name in _TO_EVERY_BROKER and self._departures != self._routing.departures:
@@ -198,12 +200,12 @@ class Connection:
             self.end()
 
     def _pipeline(
-        self, answer: Awaitable[Message], send: Callable[[Message], Awaitable[None]], size: int
+        self, handle: Callable[[], Awaitable[Message]], send: Callable[[Message], Awaitable[None]], size: int
     ) -> None:
         """Start a pipelined request, and queue its response behind those of earlier requests."""
 
         async def respond() -> Message:
-            return await answer
+            return await handle()  # called here, because the task may be cancelled before it starts
 
         if not self._pending:
             self._sender = asyncio.create_task(self._send_pending())
