@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Iterable
+from collections.abc import Coroutine, Iterable
 from contextlib import suppress
 
 import msgspec
@@ -54,19 +54,19 @@ class RecordRequests:
             for topic in request["topics"]:
                 for part in topic["partitions"]:
                     part["records"] = await _fix_header(part["records"] or b"")
-            topics = [
-                {
-                    "name": topic["name"],
-                    "partitions": [
-                        {**part, "offset": self._append(topic["name"], part["partition"], part["records"])}
-                        for part in topic["partitions"]
-                    ],
-                }
-                for topic in request["topics"]
-            ]
-        return await by_partition(topics, self._appended)
+            appends = []
+            for topic in request["topics"]:
+                for part in topic["partitions"]:
+                    part["offset"] = self._append(topic["name"], part["partition"], part["records"])
+                    appends.append(part["offset"])
+        try:
+            return await by_partition(request["topics"], self._appended)
+        except asyncio.CancelledError:  # the client has left, and Python would warn of each unawaited result
+            for append in appends:
+                append.close()
+            raise
 
-    def _append(self, topic: str, partition: int, batch: bytes) -> Awaitable[int]:
+    def _append(self, topic: str, partition: int, batch: bytes) -> Coroutine[object, object, int]:
         log = self._routing.log_of_partition(topic, partition)
         if self._node.leader(log) != self._node.id:
             return _reject(Code.NOT_LEADER_OR_FOLLOWER, "another node leads this partition")

@@ -22,7 +22,8 @@ async def serve(keys, handler):
         frame = pack(">hhih", key, 3, number, -1) + BODIES[key]
         reader.feed_data(pack(">i", len(frame)) + frame)
     reader.feed_eof()
-    writer = SimpleNamespace(write=written.extend, drain=AsyncMock())
+    writer = Mock(writelines=lambda pieces: written.extend(b"".join(pieces)), drain=AsyncMock())
+    writer.is_closing.return_value = False
     routing = SimpleNamespace(node=Mock(client_refusal=lambda: None), departures=0, is_cut_off=False)
     handlers = {APIS[key].name: lambda request, key=key: handler(key) for key in BODIES}
     connection = Connection(reader, writer, handlers, "host", routing)
