@@ -20,17 +20,23 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import grpc
+import grpc.aio
 
 HANDSHAKE_SECONDS = 10
 """The time after which the server closes an unfinished handshake, including the handshake that pins a factory."""
 _SWAP_SECONDS = 2.0
 """The max age of the pin when a swap starts. The old factory outlives the swap by the rest of `HANDSHAKE_SECONDS`."""
+_TRIAL_HOST = "127.0.0.1"
 _HANDSHAKE_RECORD = b"\x16"
 """The first byte of a TLS record with a ServerHello. A server that gives up sends an alert record instead."""
 
 
 class CertificateNotReplaced(ValueError):
     """A gRPC server could not be switched to a new certificate. Trying again is safe."""
+
+
+class CertificateUnusable(CertificateNotReplaced):
+    """gRPC cannot complete a handshake with a certificate that Python's `ssl` accepts."""
 
 
 class _Offer(NamedTuple):
@@ -50,6 +56,7 @@ class GrpcCertificate:
             self._fetch,  # type: ignore[arg-type]  # the stubs omit the documented None
             require_client_authentication=mutual,
         )
+        self._mutual = mutual
         self._offer: _Offer | None = None
         self._addresses: list[tuple[str, int]] = []
         self._handshakes: set[asyncio.BaseTransport] = set()
@@ -62,10 +69,12 @@ class GrpcCertificate:
         """Make the running server use `certificate` for new connections. Calls must not overlap.
 
         Raises:
+            CertificateUnusable: gRPC does not support the certificate.
             CertificateNotReplaced: the server does not accept our connections, for example at its connection limit.
         """
-        deadline = time.monotonic() + _SWAP_SECONDS
         try:
+            await self._try_out(certificate)
+            deadline = time.monotonic() + _SWAP_SECONDS
             async with asyncio.timeout(_SWAP_SECONDS):
                 # The pin stays open, whatever happens next, until the server's handshake timeout closes it.
                 await self._start_handshake()
@@ -86,6 +95,28 @@ class GrpcCertificate:
         """Close the unfinished handshakes. Call this only after the server has stopped."""
         for transport in tuple(self._handshakes):
             transport.close()
+
+    async def _try_out(self, certificate: grpc.ServerCertificateConfiguration) -> None:
+        """Start a handshake with a temporary server that has `certificate` and no services.
+
+        gRPC silently keeps the old certificate if it cannot load the new one. It also loads keys with which it cannot
+        sign, and after that no pin could be opened to replace them.
+        """
+        trial, server = GrpcCertificate(certificate, mutual=self._mutual), grpc.aio.server()
+        try:
+            try:
+                trial.set_address(_TRIAL_HOST, server.add_secure_port(f"{_TRIAL_HOST}:0", trial.credentials))
+            finally:
+                await server.start()  # gRPC frees only servers that have been started
+            async with asyncio.timeout(_SWAP_SECONDS):
+                await trial._start_handshake()
+        except (RuntimeError, ConnectionAbortedError):
+            raise CertificateUnusable(
+                "a trial handshake over loopback failed: gRPC supports keys of the types RSA, P-256 and P-384"
+            ) from None
+        finally:
+            trial.close()
+            await server.stop(None)
 
     def _fetch(self) -> grpc.ServerCertificateConfiguration | None:
         """Return the offered certificate once, and otherwise None. gRPC's threads call this, one at a time."""
@@ -108,7 +139,9 @@ class GrpcCertificate:
                 continue
             await handshake.responded.wait()
             if handshake.first_byte != _HANDSHAKE_RECORD:
-                raise OSError("the port closed the connection, as it does at its connection limit")
+                raise ConnectionAbortedError(
+                    "the port closed the connection, as it does at its connection limit"
+                )
             return transport
         raise failure
 

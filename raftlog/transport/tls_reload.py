@@ -1,14 +1,18 @@
 """TLS credentials that are reloaded from their files, so that certificates can be renewed without a restart."""
 
 import ssl
+import time
 from contextlib import suppress
 from typing import Any
 
 import grpc
 
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
-from raftlog.transport.tls_grpc import GrpcCertificate
+from raftlog.transport.tls_grpc import CertificateUnusable, GrpcCertificate
 from raftlog.util.file_watcher import WatchedFiles
+
+_UNUSABLE_SECONDS = 60.0
+"""How long to wait before trying the same unusable files again. gRPC prints errors at each attempt."""
 
 
 class DialerTls:
@@ -60,6 +64,8 @@ class ServerTls:
     def __init__(self, files: TlsFiles) -> None:
         """Load the files, and raise `BadTlsFiles` if a file is missing or invalid."""
         self._files = files
+        self._watched = WatchedFiles(files.paths)
+        self._unusable_reason, self._unusable_until = "", 0.0
         self.grpc = GrpcCertificate(files.server_certificate(), mutual=files.mutual)
         """The certificate of the gRPC port."""
         self.http_context = _ReplaceableContext(ssl.PROTOCOL_TLS_SERVER)
@@ -75,13 +81,21 @@ class ServerTls:
             BadTlsFiles: the new files are invalid. The old credentials stay in use.
             CertificateNotReplaced: the gRPC port could not be switched, so the other ports were not switched either.
         """
+        if self._watched.have_changed():
+            self._unusable_until = 0.0
+        if time.monotonic() < self._unusable_until:
+            raise CertificateUnusable(self._unusable_reason)
         files = self._files
         certificate, http, expires_at = (
             files.server_certificate(),
             files.http_context(),
             files.certificate_ends(),
         )
-        await self.grpc.replace(certificate)
+        try:
+            await self.grpc.replace(certificate)
+        except CertificateUnusable as error:
+            self._unusable_reason, self._unusable_until = str(error), time.monotonic() + _UNUSABLE_SECONDS
+            raise
         self.http_context.latest, self.expires_at = http, expires_at
 
 

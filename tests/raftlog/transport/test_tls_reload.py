@@ -9,6 +9,7 @@ import pytest
 from raftlog.admin.certificates import Authority
 from raftlog.transport import tls
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
+from raftlog.transport.tls_grpc import CertificateUnusable
 from raftlog.transport.tls_reload import DialerTls, ServerTls
 
 
@@ -52,6 +53,25 @@ def test_a_dialer_tries_again_after_a_failed_reload(files, monkeypatch):
     new = dialer.credentials()
     assert new is not old
     assert dialer.credentials() is new
+
+
+async def test_unusable_files_are_tried_again_at_once_only_if_they_change(files, monkeypatch):
+    attempts = []
+
+    async def reject(certificate):
+        attempts.append(certificate)
+        raise CertificateUnusable("an odd key")
+
+    server_tls = ServerTls(files)
+    context = server_tls.http_context.latest
+    monkeypatch.setattr(server_tls.grpc, "replace", reject)
+    for expected_attempts in (1, 2):
+        Authority(files.ca.parent).certify_node("node", (), days=1)
+        for _ in range(2):
+            with pytest.raises(CertificateUnusable, match="an odd key"):
+                await server_tls.reload()
+        assert len(attempts) == expected_attempts
+    assert server_tls.http_context.latest is context
 
 
 def shake_hands(client_context, server_context, session=None):
