@@ -21,6 +21,7 @@ from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import partial_command_reason
 from raftlog.server.internal_errors import INTERNAL_ERROR
 from raftlog.server.services.routing import MachineNotReady, UnclearMachine
+from raftlog.util.picklable_error import Portable
 from raftlog.util.text import describe_error
 
 Applied = Literal["no", "yes", "unknown"]
@@ -44,7 +45,7 @@ class FailureKind(Enum):
     """The node's own code raised an exception before the call had any effect."""
 
 
-class CallFailure(Exception):
+class CallFailure(Portable, Exception):
     """A classified failure. The message is one sentence for the caller, and `applied` refers to the command."""
 
     def __init__(

@@ -38,7 +38,9 @@ def real_labels():
     async def scenario(world):
         leader = node_of(await wait_for_leader(world))
         await submit(leader, additions(1)).wait()
-        now = ServerMetrics(labels={"name": "n1"}, serving=True, node=leader.measures())
+        now = ServerMetrics(
+            labels={"name": "n1"}, serving=True, node=leader.measures(), internal_errors={"http": 0}
+        )
         for family in families(now):
             for name in {family.name, *(sample.name for sample in family.samples)}:
                 found[name]  # also without a sample
