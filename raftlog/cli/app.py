@@ -19,6 +19,7 @@ from raftlog.cli.output import print_json
 from raftlog.cli.plugins import ENTRY_POINT_GROUP as ENTRY_POINT_GROUP
 from raftlog.cli.plugins import plugin_command, plugins
 from raftlog.machine.errors import MachineError
+from raftlog.util.process_limits import enlarge_main_stack
 from raftlog.util.text import printable
 
 _BUILTIN_COMMANDS = {
@@ -113,12 +114,19 @@ def app(ctx: click.Context, debug: bool) -> None:
         ctx.with_resource(invocation.clean_up_on_sigterm())
 
 
+_REPLAYING_COMMANDS = frozenset(("archive", "at", "backup", "history", "restore", "salvage"))
+"""The commands that apply entries on the main thread. Others start users' programs, which would inherit the limit."""
+
+
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the `raftlog` command and exit the process with its exit code."""
     # Escape characters that the encoding lacks, as standard error does.
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")
-    sys.exit(run(list(sys.argv[1:] if arguments is None else arguments)))
+    words = list(sys.argv[1:] if arguments is None else arguments)
+    if _REPLAYING_COMMANDS.intersection(words[:1]):
+        enlarge_main_stack()
+    sys.exit(run(words))
 
 
 def run(arguments: list[str]) -> int:

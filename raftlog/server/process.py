@@ -25,7 +25,6 @@ from raftlog.storage import DiskError, LogDamaged, StorageRefused
 from raftlog.transport.tls import BadTlsFiles
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import describe_error, error_location
-from raftlog.util.thread_stacks import enlarge_thread_stacks
 
 EXPECTED_ERRORS = (
     CannotServe,
@@ -67,7 +66,6 @@ def run(options: ServeOptions, *, log_json: bool = False, parent_fd: int | None 
     """
     sys.setswitchinterval(_SWITCH_SECONDS)
     raise_file_limit()
-    enlarge_thread_stacks()
     configure_logging(as_json=log_json, name=options.display_name)
     if rules := options.failpoints.rules:
         log_warning("FAILPOINTS ARE ARMED: this node fails on purpose", rules="; ".join(map(str, rules)))

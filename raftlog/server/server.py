@@ -33,6 +33,7 @@ from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.client.local_link import LocalDialer, ShortcutDialer
 from raftlog.transport.peer.connection_log import OnEvent, ignore
 from raftlog.util.clock import Clock, SystemClock
+from raftlog.util.process_limits import enlarge_thread_stacks
 
 if TYPE_CHECKING:
     from raftlog.client import Client
@@ -59,6 +60,7 @@ class Server:
     - `sys.setswitchinterval(0.0005)` and uvloop make the node faster. `raftlog serve` uses both.
     - A full garbage collection pauses the node in proportion to the size of the heap. To keep the pauses short, wrap
       the program in `async with raftlog.node.gc_tuning.GcTuner():`.
+    - The server raises `threading.stack_size`, because SQLite can recurse deeply. This uses address space, not memory.
     - Once an hour, the node forks to compute a digest of its state. The node captures the state on the event loop
       instead if a command or query is running, or if NumPy is loaded, because OpenBLAS deadlocks when a process
       forks during a computation. See `owns_process`.
@@ -169,6 +171,7 @@ class Server:
             yield await stack.enter_async_context(client)
 
     async def __aenter__(self) -> Self:
+        enlarge_thread_stacks()
         async with AsyncExitStack() as stack:
             directory = await stack.enter_async_context(open_directory(self.options, self._clock))
             self._context = ServerContext(

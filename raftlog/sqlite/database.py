@@ -8,6 +8,7 @@ import sqlite3
 import weakref
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
+from functools import cache
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -34,6 +35,7 @@ from raftlog.sqlite.sql_text import normalise
 from raftlog.sqlite.statements import DEFAULT_APPLICATION_ID, TRANSACTION_PRAGMAS
 from raftlog.sqlite.transactions import Transactions
 from raftlog.sqlite.user_functions import SqlFunction, UserFunctions
+from raftlog.util.process_limits import memory_limit
 
 _PAGE_BYTES = 4096
 _WAL_CHECKPOINT_PAGES = 1000
@@ -125,6 +127,9 @@ class Database(Transactions):
         try:
             if file is not None:
                 keep_temporary_files_in(file.parent, self._connection)
+            self._connection.execute(f"pragma hard_heap_limit = {_heap_limit()}")
+            # Page caches stop growing at the soft limit, which leaves the rest to statements.
+            self._connection.execute(f"pragma soft_heap_limit = {_heap_limit() // 2}")
             self._apply_settings(restored=restored)
             self._connection.execute("create temp table raftlog_zero (id integer primary key)")
         except sqlite3.Error:  # such as a full disk
@@ -392,3 +397,12 @@ def _remove(
     functions.close()
     if file is not None:
         remove_database(file)
+
+
+@cache
+def _heap_limit() -> int:
+    """Return the max bytes that SQLite may allocate in this process. Python needs as much again to copy a row.
+
+    Beyond the limit a statement raises MemoryError. Otherwise the kernel would kill the node.
+    """
+    return max(memory_limit() // 3, 8 * CACHE_BYTES)

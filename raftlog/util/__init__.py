@@ -3,7 +3,7 @@
 - `clock`, `timestamps`, `units`: the system clocks; parsing and formatting of times, durations and sizes.
 - `text`, `file_watcher`, `fsync`: reading text files, detecting file changes, durable syncs.
 - `event_loop`, `native_threads`, `worker`: asyncio helpers, OS threads under gevent, worker processes.
-- `thread_stacks`: stacks that are large enough for SQLite's recursion.
+- `process_limits`: the memory limit, and stacks that are large enough for SQLite's recursion.
 - `picklable_error`, `resource_errors`: exceptions that cross processes; exhausted threads and file descriptors.
 - `failpoints`: fault injection for tests.
 - `lazy_import`, `aliases`, `alias_table`: lazy package attributes; old import paths and names.

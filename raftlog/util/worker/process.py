@@ -18,6 +18,7 @@ from typing import BinaryIO, Self, TypeVar, cast
 import msgspec
 
 from raftlog.util.picklable_error import Portable
+from raftlog.util.process_limits import enlarge_main_stack
 from raftlog.util.worker.machine_import import refuse_if_importing
 
 T = TypeVar("T")
@@ -192,6 +193,7 @@ class ParentProcess:
         os.dup2(null_device, 0)
         os.dup2(null_device, 1)
         os.close(null_device)
+        enlarge_main_stack()  # workers replay commands on their main thread
 
     def receive(self, type: type[T]) -> T | None:
         """Wait for the next message and decode it as `type`. Return None once the parent has closed the channel."""

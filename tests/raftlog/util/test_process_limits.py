@@ -7,7 +7,7 @@ import pytest
 
 pytestmark = [pytest.mark.medium, pytest.mark.real, pytest.mark.linux]
 
-START = "import resource, sqlite3, threading\nfrom raftlog.util.thread_stacks import enlarge_thread_stacks\n"
+START = "import resource, sqlite3, threading\nfrom raftlog.util.process_limits import *\n"
 DEEP_VALUES = """
 def run():
     db = sqlite3.connect(":memory:")
@@ -23,7 +23,11 @@ def run():
     print("survived")
 
 enlarge_thread_stacks()
-threading.Thread(target=run).start()
+thread = threading.Thread(target=run)
+thread.start()
+thread.join()
+enlarge_main_stack()
+run()
 """
 
 
@@ -34,9 +38,24 @@ def output_of(script):
 
 
 def test_sqlite_survives_the_deepest_values_that_fit_into_a_command():
-    assert output_of(DEEP_VALUES) == "survived\n"
+    assert output_of(DEEP_VALUES) == "survived\n" * 2
 
 
 def test_stacks_stay_small_under_a_limit_on_address_space():
     limit = "resource.setrlimit(resource.RLIMIT_AS, (1 << 30, 1 << 30))\n"
     assert output_of(limit + "enlarge_thread_stacks()\nprint(threading.stack_size())") == "0\n"
+
+
+def test_a_query_that_needs_too_much_memory_fails_alone():
+    script = """
+import raftlog.sqlite.database
+from statemachines.sql import Sql, Statement
+
+raftlog.sqlite.database.memory_limit = lambda: 0
+sql = Sql()
+try:
+    sql.select([Statement("select " + ",".join(f"zeroblob({16_000_000 + n})" for n in range(500)))])
+except MemoryError:
+    print(sql.select([Statement("select 7")])[0].rows[0][0], resource.getrusage(0).ru_maxrss < 2 << 20)
+"""
+    assert output_of(script) == "7 True\n"
