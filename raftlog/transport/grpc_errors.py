@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from typing import Any
 
 import grpc
 import grpc.aio
@@ -48,6 +49,7 @@ def raise_if_cancelled() -> None:
     """
     task = asyncio.current_task()
     if task is not None and task.cancelling():
+        del task  # the task keeps the exception, whose traceback keeps this frame
         raise asyncio.CancelledError
 
 
@@ -92,3 +94,13 @@ def simplify_details(details: str | None) -> str:
     if match := _TLS.match(text):
         return f"the TLS handshake failed ({match['why']})"
     return text
+
+
+def set_status(context: "grpc.aio.ServicerContext[Any, Any]", code: grpc.StatusCode, reason: object) -> None:
+    """Make a call fail once its handler returns.
+
+    `context.abort` stores its exception in the call. That cycle keeps the handler's frames, and with them a request of
+    megabytes, until a garbage collection, or for ever if `GcTuner` has frozen the call.
+    """
+    context.set_code(code)
+    context.set_details(fit_details(str(reason)))

@@ -10,6 +10,7 @@ import grpc
 import grpc.aio
 
 from raftlog.server.access import Access, AccessRole, Caller, Permit, identify_caller
+from raftlog.transport.grpc_errors import set_status
 
 ROLES: Mapping[str, AccessRole] = {
     # READ only opens these. `Permit` then authorizes each call and subscription for its state machine.
@@ -82,22 +83,29 @@ class GrpcGuard(grpc.aio.ServerInterceptor):
         if any(stream.refusal for stream in self._streams):  # gRPC swallows a cancellation now and then
             asyncio.get_running_loop().call_later(_RECANCEL_SECONDS, self.cancel_revoked_streams)
 
-    async def _authorize(self, context: _Context, role: AccessRole) -> Caller:
+    def _authorize(self, context: _Context, role: AccessRole) -> Caller | None:
+        """Return the caller, or else set the call's error status and return None."""
         caller = caller_of(context)
-        if (refusal := self._access.why_denied_within(caller, role)) is not None:
-            await _deny(context, caller, refusal)
-        return caller
+        if (refusal := self._access.why_denied_within(caller, role)) is None:
+            return caller
+        _deny(context, caller, refusal)
+        return None
 
     def _unary(self, behaviour: Callable[..., Any], role: AccessRole) -> Callable[..., Awaitable[Any]]:
         async def guarded(request: Any, context: _Context) -> Any:
-            await self._authorize(context, role)
+            if self._authorize(context, role) is None:
+                del (
+                    request
+                )  # see `set_status`; we cannot return, because only the method knows its response's type
+                await context.abort(context.code(), context.details())
             return await behaviour(request, context)
 
         return guarded
 
     def _stream(self, behaviour: Callable[..., Any], role: AccessRole) -> Callable[..., Awaitable[None]]:
         async def guarded(requests: Any, context: _Context) -> None:
-            caller = await self._authorize(context, role)
+            if (caller := self._authorize(context, role)) is None:
+                return
             task = asyncio.current_task()
             assert task is not None, "a stream is served by a task"
             stream = _OpenStream(caller, role, task)
@@ -113,7 +121,7 @@ class GrpcGuard(grpc.aio.ServerInterceptor):
             finally:
                 self._streams.discard(stream)
             if stream.refusal is not None:
-                await _deny(context, caller, stream.refusal)
+                _deny(context, caller, stream.refusal)
 
         return guarded
 
@@ -147,8 +155,10 @@ async def _serve(behaviour: Callable[..., Any], requests: Any, context: _Context
         await responses
 
 
-async def _deny(context: _Context, caller: Caller, refusal: str) -> None:
+def _deny(context: _Context, caller: Caller, refusal: str) -> None:
     has_credentials = caller.names or caller.token
-    await context.abort(
-        grpc.StatusCode.PERMISSION_DENIED if has_credentials else grpc.StatusCode.UNAUTHENTICATED, refusal
+    set_status(
+        context,
+        grpc.StatusCode.PERMISSION_DENIED if has_credentials else grpc.StatusCode.UNAUTHENTICATED,
+        refusal,
     )

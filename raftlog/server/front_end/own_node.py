@@ -370,7 +370,10 @@ class OwnNode:
 
 
 async def _raise(error: Exception) -> Never:
-    raise error
+    try:
+        raise error
+    finally:
+        del error  # else the error and this frame form a cycle, which keeps the caller's request
 
 
 async def _decode_answer(method: Method[..., P, R], result: Result | Awaitable[Result]) -> R:

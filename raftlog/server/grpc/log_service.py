@@ -7,7 +7,6 @@ errors to gRPC status codes, for this service and for pb.Admin.
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Never
 
 import grpc
 import grpc.aio
@@ -21,7 +20,7 @@ from raftlog.server.services import CallRefused, Code, EventService, Service
 from raftlog.storage import DiskError, DiskFull
 from raftlog.transport.client.link import Link, LinkBroken, Purpose
 from raftlog.transport.direct import SWITCH, DirectConnection, DirectPort, Offer
-from raftlog.transport.grpc_errors import GRPC_ERRORS, fit_details, raise_if_cancelled
+from raftlog.transport.grpc_errors import GRPC_ERRORS, raise_if_cancelled, set_status
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.resource_errors import describe_shortage
 
@@ -132,27 +131,28 @@ class LogService:
         )
 
     async def _call(self, request: bytes, context: _Context) -> bytes:
-        service = self._service or await context.abort(*self._refusal)
-        call = partial(service.call, permit=permit_of(self._access, context))
+        if self._service is None:
+            set_status(context, *self._refusal)
+            return b""
+        call = partial(self._service.call, permit=permit_of(self._access, context))
         return await answer_unary(call, request, context, self._on_error)
 
     async def _stream(self, _: object, context: _Context) -> None:
-        service = self._service or await context.abort(*self._refusal)
-        serve_link = partial(service.serve_link, permit=permit_of(self._access, context))
-        await self._serve(serve_link, context, self.direct_port)
+        await self._serve(self._service, context, self.direct_port)
 
     async def _subscribe(self, _: object, context: _Context) -> None:
-        events = self._events or await context.abort(*self._refusal)
-        await self._serve(partial(events.serve_link, permit=permit_of(self._access, context)), context)
+        await self._serve(self._events, context)
 
     async def _serve(
         self,
-        serve_link: Callable[[Link], Awaitable[None]],
+        service: Service | EventService | None,
         context: _Context,
         direct_port: DirectPort | None = None,
     ) -> None:
+        if service is None:
+            return set_status(context, *self._refusal)
         if (reason := self._connections.why_full()) is not None:
-            await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, reason)
+            return set_status(context, grpc.StatusCode.RESOURCE_EXHAUSTED, reason)
         serving = asyncio.current_task()
         assert serving is not None, "a stream is served by a task"
         offer = None if direct_port is None else direct_port.offer(context.invocation_metadata())
@@ -161,23 +161,24 @@ class LogService:
             # Tells the client that it is connected, before either side has sent a frame.
             await context.send_initial_metadata(() if offer is None else offer.metadata)
             raise_if_cancelled()
-            await serve_link(link)
-            if link.failure is not None:
-                raise link.failure
+            await service.serve_link(link, permit=permit_of(self._access, context))
+            if link.protocol_error:
+                set_status(context, grpc.StatusCode.INVALID_ARGUMENT, link.protocol_error)
+            elif link.draining:
+                set_status(context, *self._refusal)
         except BadFrame as bad:
-            await _abort(context, grpc.StatusCode.INVALID_ARGUMENT, bad)
+            set_status(context, grpc.StatusCode.INVALID_ARGUMENT, bad)
         except LinkBroken as broken:  # a direct connection can break while its gRPC stream is still open
-            await _abort(context, grpc.StatusCode.UNAVAILABLE, broken)
+            set_status(context, grpc.StatusCode.UNAVAILABLE, broken)
         except GRPC_ERRORS:
             raise
         except Exception as error:  # noqa: BLE001 - reported
-            await _abort_unexpected(context, error, self._on_error)
+            _set_unexpected_status(context, error, self._on_error)
         finally:
             del self._streams[serving]
             if offer is not None:
                 offer.close()
-        if link.draining:
-            await context.abort(*self._refusal)
+        return None
 
 
 class ServedLink:
@@ -198,8 +199,11 @@ class ServedLink:
         self._interrupted = False
         """Whether `drain` has cancelled the receiving task and the cancellation is still to be undone."""
         self._drained = asyncio.Event()
-        self.failure: BadFrame | None = None
+
+    @property
+    def protocol_error(self) -> str:
         """The protocol violation that ended the direct connection, which only the gRPC stream can report."""
+        return "" if self._direct is None else self._direct.protocol_error
 
     @property
     def draining(self) -> bool:
@@ -246,8 +250,6 @@ class ServedLink:
                 frame = await self._direct.receive()
         except _LINK_ERRORS as error:
             self._undo_cancellation()
-            if self._direct is not None and self._direct.protocol_error:
-                self.failure = BadFrame(self._direct.protocol_error)
             raise LinkBroken(f"the client is gone: {error}") from None
         except asyncio.CancelledError:
             if not self._undo_cancellation():
@@ -285,28 +287,23 @@ async def answer_unary(
     try:
         return await method(request)
     except CallRefused as refused:
-        await _abort(context, _CODES[refused.code], refused)
+        set_status(context, _CODES[refused.code], refused)
     except NoSuchGroup as refused:  # the group was removed during the call
-        await _abort(context, grpc.StatusCode.FAILED_PRECONDITION, refused)
+        set_status(context, grpc.StatusCode.FAILED_PRECONDITION, refused)
     except DiskError as refused:
         full = isinstance(refused, DiskFull)
-        await _abort(
-            context, grpc.StatusCode.RESOURCE_EXHAUSTED if full else grpc.StatusCode.INTERNAL, refused
-        )
+        set_status(context, grpc.StatusCode.RESOURCE_EXHAUSTED if full else grpc.StatusCode.INTERNAL, refused)
     except Exception as error:  # noqa: BLE001 - reported
-        await _abort_unexpected(context, error, on_error)
+        _set_unexpected_status(context, error, on_error)
+    return b""
 
 
-async def _abort_unexpected(
+def _set_unexpected_status(
     context: _Context, error: Exception, on_error: Callable[[BaseException], None]
-) -> Never:
-    """End a call after an error that its handler did not expect. A command may have run."""
+) -> None:
+    """Fail a call after an error that its handler did not expect. A command may have run."""
     if (shortage := describe_shortage(error)) is not None:
-        await _abort(context, grpc.StatusCode.RESOURCE_EXHAUSTED, shortage)
-    on_error(error)
-    await _abort(context, grpc.StatusCode.INTERNAL, f"{INTERNAL_ERROR}; the outcome is unknown")
-
-
-async def _abort(context: _Context, code: grpc.StatusCode, reason: object) -> Never:
-    await context.abort(code, fit_details(str(reason)))
-    raise AssertionError("abort raises")
+        set_status(context, grpc.StatusCode.RESOURCE_EXHAUSTED, shortage)
+    else:
+        on_error(error)
+        set_status(context, grpc.StatusCode.INTERNAL, f"{INTERNAL_ERROR}; the outcome is unknown")

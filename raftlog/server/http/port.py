@@ -26,7 +26,7 @@ from raftlog.server.http.access_guard import HttpGuard
 from raftlog.server.http.error_responses import EVENT_STREAM, HttpConnection, answer_errors, retry_later
 from raftlog.server.http.request_body import MAX_BODY_BYTES as MAX_BODY_BYTES
 from raftlog.server.http.request_body import DecodedBody
-from raftlog.server.http.routing import CALLER_ROLE, PERMIT, STILL_ALLOWED, Handler, HttpRefused, Route
+from raftlog.server.http.routing import CALLER_ROLE, PERMIT, Handler, HttpRefused, Route
 from raftlog.transport.tls_grpc import HANDSHAKE_SECONDS
 
 _FOR_HEAD: web.RequestKey[bool] = web.RequestKey("for HEAD")
@@ -155,13 +155,11 @@ class HttpPort:
 
     def _guarded(self, route: Route) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
         async def handle(request: web.Request) -> web.StreamResponse:
-            def check() -> AccessRole:
-                return self._guard.check(request, route.role, takes_limited_roles=route.takes_limited_roles)
-
-            request[CALLER_ROLE] = check()
+            request[CALLER_ROLE] = self._guard.check(
+                request, route.role, takes_limited_roles=route.takes_limited_roles
+            )
             if route.takes_limited_roles:
                 request[PERMIT] = self._guard.permit(request)
-            request[STILL_ALLOWED] = check
             if not isinstance(request.content, DecodedBody):
                 return await route.handler(request)
             decoding = asyncio.create_task(request.content.decode(), name="request body")

@@ -28,8 +28,6 @@ from raftlog.server.services.routing import (
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import printable
 
-STILL_ALLOWED: web.RequestKey[Callable[[], object]] = web.RequestKey("still allowed")
-"""Request key of a function that raises `HttpRefused` if the caller has lost the role; for long responses."""
 CALLER_ROLE: web.RequestKey[AccessRole] = web.RequestKey("role")
 """Request key of the caller's cluster-wide role."""
 PERMIT: web.RequestKey[Permit] = web.RequestKey("permit")

@@ -98,7 +98,7 @@ class ClientStream:
         Raises:
             BadFrame: the client violates the protocol. The link stays open, so that the caller can send the message.
         """
-        protocol_error: BadFrame | None = None
+        protocol_error = ""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._write())
@@ -107,13 +107,16 @@ class ClientStream:
                 except LinkBroken:
                     self._link_ended = True
                 except BadFrame as error:
-                    protocol_error, self._link_ended = error, True
+                    protocol_error, self._link_ended = str(error), True
                 self._client_done = True
                 self._has_work.set()
         finally:
             self._link_ended = True
-        if protocol_error is not None:
-            raise protocol_error
+            del (
+                self._queries
+            )  # it refers back to the stream, and a cycle that `GcTuner` has frozen is never freed
+        if protocol_error:
+            raise BadFrame(protocol_error)
         await self._link.close()
 
     # Reading.

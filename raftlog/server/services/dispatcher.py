@@ -162,7 +162,10 @@ class Dispatcher:
         """Raise `CallTooLarge` or `CallForbidden` unless the request may run."""
         role = AccessRole.WRITE if request.level is None else AccessRole.READ
         if (error := self.rejection(request.machine.group, role, request.body, request.permit)) is not None:
-            raise error
+            try:
+                raise error
+            finally:
+                del error  # else this frame and the error, with the request, form a cycle
 
     def admit_size(self, size: int) -> None:
         """Raise `CallTooLarge` if a message of `size` bytes cannot hold a valid call. Call this before parsing it."""

@@ -88,10 +88,11 @@ async def answer_call(
         message = _decode(encoded)
         return (await _answer(dispatcher, first, message, permit)).SerializeToString()
     except CALL_FAILURES as error:
-        failure = classify(error)
-    match failure.kind:
+        # Keep no reference to the error: its traceback leads back to this frame, which holds the request.
+        kind, reason = classify(error).kind, str(classify(error))
+    match kind:
         case FailureKind.FAULT:
-            return pb.CallReply(outcome=pb.OUTCOME_FAULT, reason=str(failure)).SerializeToString()
+            return pb.CallReply(outcome=pb.OUTCOME_FAULT, reason=reason).SerializeToString()
         case FailureKind.FORBIDDEN:
             code = Code.PERMISSION_DENIED
         case FailureKind.UNAVAILABLE:
@@ -100,7 +101,7 @@ async def answer_call(
             code = Code.FAILED_PRECONDITION if has_json else Code.UNAVAILABLE
         case _:
             code = Code.INVALID_ARGUMENT
-    raise CallRefused(code, str(failure))
+    raise CallRefused(code, reason)
 
 
 async def _answer(

@@ -16,53 +16,58 @@ _WINDOW = 16
 """The max number of unread frames in each direction. `send` waits at this limit."""
 
 
+class _Direction:
+    """The unread frames that one end has sent to the other."""
+
+    def __init__(self) -> None:
+        self.frames: deque[bytes] = deque()
+        self.is_closed = False
+        self.wake_receiver = asyncio.Event()
+        """Wakes the receiving end, which may wait for a frame here, or for room in the opposite direction."""
+
+
 class LocalLink:
     """One end of an in-memory `Link`.
 
     Closing either end closes both directions. Frames that were already sent are still delivered.
     """
 
-    def __init__(self) -> None:
-        self._frames: deque[bytes] = deque()
-        self._changed = asyncio.Event()
-        self._closed = False
-        self._other_end = self
+    def __init__(self, incoming: _Direction, outgoing: _Direction) -> None:
+        # The ends share these, and do not refer to each other: a cycle that `GcTuner` has frozen is never freed.
+        self._incoming = incoming
+        self._outgoing = outgoing
 
     @staticmethod
     def pair() -> "tuple[LocalLink, LocalLink]":
         """Create a link and return its two ends."""
-        first, second = LocalLink(), LocalLink()
-        first._other_end, second._other_end = second, first
-        return first, second
+        there, back = _Direction(), _Direction()
+        return LocalLink(back, there), LocalLink(there, back)
 
     async def send(self, frame: bytes) -> None:
-        while not self._has_ended and len(self._other_end._frames) >= _WINDOW:
+        outgoing = self._outgoing
+        while not outgoing.is_closed and len(outgoing.frames) >= _WINDOW:
             await self._wait_for_change()
-        if self._has_ended:
+        if outgoing.is_closed:
             raise LinkBroken("the connection was closed")
-        self._other_end._frames.append(frame)
-        self._other_end._changed.set()
+        outgoing.frames.append(frame)
+        outgoing.wake_receiver.set()
 
     async def receive(self) -> bytes | None:
-        while not self._frames:
-            if self._has_ended:
+        while not self._incoming.frames:
+            if self._incoming.is_closed:
                 return None
             await self._wait_for_change()
-        self._other_end._changed.set()
-        return self._frames.popleft()
+        self._outgoing.wake_receiver.set()
+        return self._incoming.frames.popleft()
 
     async def close(self) -> None:
-        self._closed = True
-        self._changed.set()
-        self._other_end._changed.set()
-
-    @property
-    def _has_ended(self) -> bool:
-        return self._closed or self._other_end._closed
+        for direction in (self._incoming, self._outgoing):
+            direction.is_closed = True
+            direction.wake_receiver.set()
 
     async def _wait_for_change(self) -> None:
-        self._changed.clear()
-        await self._changed.wait()
+        self._incoming.wake_receiver.clear()
+        await self._incoming.wake_receiver.wait()
 
 
 class LocalDialer:

@@ -1,7 +1,7 @@
 """SASL authentication (PLAIN and OAUTHBEARER), with which a Kafka client presents a token from the access list."""
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 
 from raftlog import OwnNode
 from statemachines.topics.errors import Code
@@ -40,7 +40,11 @@ class Login:
         self._failure: str | None = None
         self.awaits_bare_message = False
         """Whether the next frame is a raw SASL message without a request header, as after SaslHandshake v0."""
-        self.handlers = {"SaslHandshake": self._handshake, "SaslAuthenticate": self._authenticate}
+
+    @property
+    def handlers(self) -> Mapping[str, Callable[[Message], Awaitable[Message]]]:
+        """The handlers of the login requests, by name. Storing them would put every connection into a cycle."""
+        return {"SaslHandshake": self._handshake, "SaslAuthenticate": self._authenticate}
 
     @property
     def has_role(self) -> bool:
