@@ -6,6 +6,8 @@ like the flags, and the command line overrides them.
 
 import difflib
 import functools
+import os
+import sys
 import tomllib
 from collections.abc import Callable
 from pathlib import Path
@@ -113,6 +115,13 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
         settings = _read_config(path)
         flags = _options_by_setting(ctx.command)
         ctx.default_map = dict(_convert_setting(path, key, value, flags) for key, value in settings.items())
+        # An operator's shell often has the variables of a client. A program that reads the log expects no plain text.
+        for key, value in settings.items() if sys.stderr.isatty() else ():
+            variable = flags[key].envvar
+            if isinstance(variable, str) and (os.environ.get(variable) or str(value)) != str(value):
+                click.echo(
+                    f"warning: {variable} overrides {key} in {path}: unset it to use the file", err=True
+                )
 
 
 @click.command("serve")
@@ -122,8 +131,8 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
     is_eager=True,
     expose_value=False,
     callback=_load_config,
-    help="TOML file (UTF-8 or UTF-16) with top-level keys named like these flags; flags override it. Paths in the "
-    "file are relative to the working directory, and may start with ~.",
+    help="TOML file (UTF-8 or UTF-16) with top-level keys named like these flags; flags and their "
+    "environment variables override it. Paths in the file are relative to the working directory, and may start with ~.",
 )
 @click.option("--data-dir", type=DIRECTORY, required=True, help="The node's data directory.")
 @click.option(

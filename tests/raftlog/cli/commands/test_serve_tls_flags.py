@@ -33,3 +33,13 @@ def test_dir_ignores_the_tls_files_of_the_environment(tmp_path, monkeypatch, wor
     monkeypatch.setenv("RAFTLOG_TLS_CA", "missing.pem")
     assert "missing.pem cannot be read" in raftlog(*words, "--dir", tmp_path, "--tls-ca", "missing.pem").error
     assert raftlog(*words, "--dir", tmp_path).code == Exit.UNREACHABLE
+
+
+def test_an_operator_is_warned_of_a_variable_that_overrides_the_file(tmp_path, monkeypatch, capsys):
+    (tmp_path / "node.toml").write_text('data-dir = "n1"\ntls-ca = "ca.pem"\ntls-cert = "n1.pem"\n')
+    monkeypatch.setenv("RAFTLOG_TLS_CA", "ca.pem")
+    monkeypatch.setenv("RAFTLOG_TLS_CERT", "ops.pem")
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    parse_options(command, "--config", str(tmp_path / "node.toml"))
+    [warning] = capsys.readouterr().err.splitlines()
+    assert "RAFTLOG_TLS_CERT overrides tls-cert" in warning
