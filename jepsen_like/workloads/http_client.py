@@ -147,4 +147,4 @@ class HttpClient:
             if monotonic() > deadline or (is_command and unknown and not retry_unknown):
                 break
             await asyncio.sleep(_BACKOFF_SECONDS)
-        raise (CallUnknown if is_command and unknown else CallFailed)(path)
+        raise (CallUnknown if is_command and unknown else CallFailed)(f"{path}: {unknown or 'unavailable'}")

@@ -27,7 +27,7 @@ class KafkaClient:
     """Sends one request at a time to the broker that leads a topic's partition 0, and never repeats a request."""
 
     def __init__(
-        self, brokers: Sequence[str], topic: str, random: Random, *, tls: SSLContext, timeout: float
+        self, brokers: Sequence[str], topic: str, random: Random, *, tls: SSLContext | None, timeout: float
     ) -> None:
         self._brokers = brokers
         self._topic = topic

@@ -47,7 +47,7 @@ gzip_min_length 0;
 """The main file around the guide's site. Relative paths replace all paths that are compiled into nginx."""
 
 
-def node_config(name: str, ports: Mapping[Port, int], cluster: Sequence[str]) -> str:
+def node_config(name: str, ports: Mapping[Port, int], cluster: Sequence[str], *, tls: bool = True) -> str:
     """Return the guide's `node.toml` for one node, with roles, a direct port and the further state machines."""
     settings = tomllib.loads(_example("3-configure-the-nodes", "toml"))
     settings |= {
@@ -68,6 +68,8 @@ def node_config(name: str, ports: Mapping[Port, int], cluster: Sequence[str]) ->
         "snapshot-entries": 1000,
         "keep-entries": 500,
     }
+    if not tls:
+        settings = {key: value for key, value in settings.items() if not key.startswith(("tls-", "access"))}
     return "".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items())
 
 

@@ -42,6 +42,7 @@ class Node:
 
     program: Program
     ports: Mapping[Port, int]
+    has_tls: bool = True
     is_serving: bool = False
     """Whether the node has become ready, and no restart has begun since."""
 
@@ -79,16 +80,21 @@ class Deployment:
             **{name: value for name, value in os.environ.items() if not name.startswith("RAFTLOG_")},
             "PYTHONUNBUFFERED": "1",
             "PYTHONFAULTHANDLER": "1",
+            # By default, each of glibc's arenas learns to keep freed buffers of up to 32 MiB. Oversized requests
+            # then raise a node's memory in steps for many minutes, which looks like a leak.
+            "MALLOC_MMAP_THRESHOLD_": str(1 << 20),
         }
 
-        self.proxy_port, *ports = reserve_ports(1 + len(_NODES) * len(PORTS))
-        self.nodes = [
+        self.proxy_port, *ports = reserve_ports(1 + (len(_NODES) + 1) * len(PORTS))
+        *self.nodes, self.plain_node = (
             Node(
                 self._program(name, python, "-m", "raftlog", "serve", "--config", f"{name}.toml"),
                 {port: ports.pop() for port in PORTS},
+                has_tls=name in _NODES,
             )
-            for name in _NODES
-        ]
+            for name in (*_NODES, "plain")
+        )
+        """`plain_node` is a cluster of its own without TLS, because a plain socket breaks with other errors."""
         self.proxy = self._program("nginx", nginx, "-p", f"{directory}/nginx", "-c", "nginx.conf")
         self.archiver = self._program(
             "archiver",
@@ -109,8 +115,9 @@ class Deployment:
         self.issue_certificates()
         (directory / "access.toml").write_text(configuration.access_list(self.tokens))
         shutil.copy(blobs.__file__, directory)
-        for node in self.nodes:
-            config = configuration.node_config(node.name, node.ports, self.addresses())
+        for node in self.all_nodes:
+            cluster = self.addresses() if node.has_tls else [node.address()]
+            config = configuration.node_config(node.name, node.ports, cluster, tls=node.has_tls)
             (directory / f"{node.name}.toml").write_text(config)
         upstream_ports = [node.ports["http"] for node in self.nodes]
         config = configuration.nginx_config(self.proxy_port, upstream_ports, self._certificates)
@@ -131,8 +138,12 @@ class Deployment:
         await asyncio.gather(*(program.kill() for program in self.programs))
 
     @property
+    def all_nodes(self) -> list[Node]:
+        return [*self.nodes, self.plain_node]
+
+    @property
     def programs(self) -> list[Program]:
-        return [*(node.program for node in self.nodes), self.archiver, self.proxy]
+        return [*(node.program for node in self.all_nodes), self.archiver, self.proxy]
 
     @property
     def proxy_url(self) -> str:
@@ -149,8 +160,8 @@ class Deployment:
 
     async def start(self) -> None:
         """Start all programs, and add the sharded store. Raises Violation."""
-        await asyncio.gather(*(node.program.start() for node in self.nodes))
-        for node in self.nodes:
+        await asyncio.gather(*(node.program.start() for node in self.all_nodes))
+        for node in self.all_nodes:
             await self.wait_until_ready(node)
         nodes = [word for address in self.addresses() for word in ("--node", address)]
         add = ("machine", "add", f"{STORE}=kv", "--shards", str(_SHARDS), *nodes, *self._operator_flags())
@@ -166,9 +177,9 @@ class Deployment:
         """Stop all programs as an operator would. Raises Violation."""
         await self.archiver.stop()
         await self.proxy.stop()
-        for node in self.nodes:
+        for node in self.all_nodes:
             node.is_serving = False
-        await asyncio.gather(*(node.program.stop() for node in self.nodes))
+        await asyncio.gather(*(node.program.stop() for node in self.all_nodes))
 
     async def wait_until_ready(self, node: Node) -> None:
         """Wait until a node's `/readyz` returns 200. Raises Violation."""
@@ -200,7 +211,8 @@ class Deployment:
 
     async def get(self, node: Node, path: str) -> tuple[int, str]:
         """Return the status and body of a GET with the read-only token. The status is 0 if there is no response."""
-        url, headers = f"https://{node.address('http')}{path}", {"Authorization": self.bearer("reader")}
+        url = f"{'https' if node.has_tls else 'http'}://{node.address('http')}{path}"
+        headers = {"Authorization": self.bearer("reader")} if node.has_tls else {}
         try:
             async with (
                 aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIME_LIMIT / 3)) as session,

@@ -45,7 +45,7 @@ class Monitor:
         """Scrape the nodes until cancelled. Raises Violation."""
         while True:
             await asyncio.sleep(_SCRAPE_SECONDS)
-            for node in self._deployment.nodes:
+            for node in self._deployment.all_nodes:
                 if node.is_serving:
                     await check_metrics(self._deployment, node)
 
@@ -64,7 +64,7 @@ class Monitor:
 
     def _sample(self) -> None:
         now, writes = monotonic(), self._count_writes()
-        nodes = (node.program for node in self._deployment.nodes if node.is_serving)
+        nodes = (node.program for node in self._deployment.all_nodes if node.is_serving)
         for program in (*nodes, self._deployment.archiver):
             if program.runs:
                 with suppress(ProcessLookupError):

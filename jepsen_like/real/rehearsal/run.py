@@ -45,7 +45,7 @@ async def rehearse(
     report = rehearsal.report(violations)
     (directory / REPORT).write_bytes(msgspec.json.format(msgspec.json.encode(report), indent=2))
     if report.outcome == "passed":
-        for name in (ARCHIVE, *(node.name for node in deployment.nodes)):
+        for name in (ARCHIVE, *(node.name for node in deployment.all_nodes)):
             shutil.rmtree(directory / name)
     return report
 
@@ -99,7 +99,7 @@ class _Rehearsal:
         )
 
     async def _run_phases(self) -> None:
-        self._progress("starting three nodes, nginx and an archiver")
+        self._progress("starting the nodes, nginx and an archiver")
         await self._deployment.start()
         for load in self._loads:
             await load.set_up()
@@ -120,7 +120,7 @@ class _Rehearsal:
         for load in self._loads:
             await load.read_all()
         await self._wait_for_archiver()
-        for node in self._deployment.nodes:
+        for node in self._deployment.all_nodes:
             await check_metrics(self._deployment, node)
         await self._deployment.stop()
         await self._verify_archive()

@@ -1,19 +1,28 @@
 """Connections that arrive together, and connections that break."""
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from itertools import product
 from random import Random
+from ssl import SSLContext
 
 from jepsen_like.real.rehearsal.configuration import STORE
-from jepsen_like.real.rehearsal.deployment import Deployment, until
+from jepsen_like.real.rehearsal.deployment import PORTS, Deployment, Node, until
 from jepsen_like.real.rehearsal.disturbances.requests import (
     count_successes,
     http_request,
     uploads,
     valid_request,
 )
-from jepsen_like.real.rehearsal.disturbances.wire import ENDINGS, TARGETS, Ending, Target, connect
+from jepsen_like.real.rehearsal.disturbances.wire import (
+    ENDINGS,
+    PLAIN_ENDINGS,
+    TARGETS,
+    Ending,
+    Target,
+    connect,
+)
 from jepsen_like.workloads.kafka_client import FETCH, KafkaClient, encode_request, fetch_request
 from raftlog import CallFailed
 
@@ -54,10 +63,11 @@ async def storm(deployment: Deployment, random: Random) -> int:
 
 
 async def break_connections(deployment: Deployment, random: Random) -> int:
-    """On every port, end a connection in every way at a random byte of every stage."""
-    node = deployment.pick_node(random)
+    """On every port, end a connection in every way at a random byte of every stage, with and without TLS."""
 
-    async def attempt(target: Target, stage: str, ending: Ending, request: bytes, share: float) -> None:
+    async def attempt(
+        node: Node, target: Target, stage: str, ending: Ending, request: bytes, share: float
+    ) -> None:
         async with connect(deployment, node, target) as wire:
             if stage != "before the handshake":
                 await wire.handshake(flights=2 * share if stage == "in the handshake" else 2)
@@ -74,9 +84,13 @@ async def break_connections(deployment: Deployment, random: Random) -> int:
                     pass
             await wire.end(ending)
 
+    plan = [
+        *product([deployment.pick_node(random)], TARGETS, _STAGES, ENDINGS),
+        *product([deployment.plain_node], PORTS, _STAGES[-2:], PLAIN_ENDINGS),
+    ]
     return await count_successes(
-        attempt(target, stage, ending, valid_request(deployment, target, random), random.random())
-        for target, stage, ending in product(TARGETS, _STAGES, ENDINGS)
+        attempt(node, target, stage, ending, valid_request(deployment, target, random), random.random())
+        for node, target, stage, ending in plan
     )
 
 
@@ -101,15 +115,9 @@ async def corrupt_uploads(deployment: Deployment, random: Random) -> int:
 
 
 async def break_fetches(deployment: Deployment, random: Random) -> int:
-    """End Kafka connections while their Fetch waits for a record."""
-    brokers, tls = deployment.addresses("kafka"), deployment.ssl_context("app")
-    try:
-        async with KafkaClient(brokers, _IDLE_TOPIC, random, tls=tls, timeout=10) as client:
-            leader = deployment.nodes[brokers.index(await client.leader())]
-    except CallFailed:
-        return 0
+    """End Kafka connections while their Fetch waits for a record, with and without TLS."""
 
-    async def attempt(ending: Ending) -> bool:
+    async def attempt(leader: Node, ending: Ending) -> bool:
         async with connect(deployment, leader, "kafka") as wire:
             await wire.handshake()
             await wire.send(encode_request(FETCH, fetch_request(_IDLE_TOPIC, 0, wait_ms=_FETCH_WAIT_MS)))
@@ -117,7 +125,20 @@ async def break_fetches(deployment: Deployment, random: Random) -> int:
             await wire.end(ending)
             return is_waiting
 
-    return await count_successes(attempt(ending) for ending in ENDINGS)
+    async def break_at_leader(nodes: list[Node], tls: SSLContext | None, endings: Sequence[Ending]) -> int:
+        brokers = [node.address("kafka") for node in nodes]
+        try:
+            async with KafkaClient(brokers, _IDLE_TOPIC, random, tls=tls, timeout=10) as client:
+                leader = nodes[brokers.index(await client.leader())]
+        except CallFailed:
+            return 0
+        return await count_successes(attempt(leader, ending) for ending in endings)
+
+    counts = [
+        await break_at_leader([deployment.plain_node], None, PLAIN_ENDINGS),
+        await break_at_leader(deployment.nodes, deployment.ssl_context("app"), ENDINGS),
+    ]
+    return sum(counts) if all(counts) else 0
 
 
 async def break_event_streams(deployment: Deployment, random: Random) -> int:

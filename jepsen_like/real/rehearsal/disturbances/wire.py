@@ -15,6 +15,7 @@ Target: TypeAlias = Port | Literal["proxy"]
 TARGETS: tuple[Target, ...] = (*PORTS, "proxy")
 Ending: TypeAlias = Literal["fin", "reset", "close-notify", "bad-record"]
 ENDINGS: tuple[Ending, ...] = get_args(Ending)
+PLAIN_ENDINGS: tuple[Ending, ...] = ("fin", "reset")
 CONNECTION_SECONDS = 30.0
 """The max lifetime of a connection."""
 _BAD_RECORD = b"\x17\x03\x03\x00\x20" + bytes(32)
@@ -111,6 +112,20 @@ class Wire:
         self._incoming.write(data)
 
 
+class PlainWire(Wire):
+    """A connection without TLS, which can end in the ways of `PLAIN_ENDINGS`."""
+
+    async def handshake(self, *, flights: float = 2) -> None:
+        pass
+
+    async def send(self, data: bytes, *, share: float = 1) -> None:
+        await self.send_raw(data[: int(len(data) * share)])
+
+    async def receive(self) -> bytes:
+        await self._fill()
+        return self._incoming.read()
+
+
 @asynccontextmanager
 async def connect(
     deployment: Deployment, node: Node, target: Target, *, certificate: str = "intruder"
@@ -128,4 +143,5 @@ async def connect(
         tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with asyncio.timeout(CONNECTION_SECONDS):
             await asyncio.get_running_loop().sock_connect(tcp, (HOST, port))
-            yield Wire(tcp, deployment.ssl_context(certificate, http2=target == "grpc"))
+            kind = Wire if node.has_tls or target == "proxy" else PlainWire
+            yield kind(tcp, deployment.ssl_context(certificate, http2=target == "grpc"))

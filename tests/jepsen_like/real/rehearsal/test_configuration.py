@@ -31,3 +31,8 @@ def test_a_node_keeps_the_guides_mutual_tls_on_loopback() -> None:
     assert {f"--{key}" for key in settings} <= {flag for option in command.params for flag in option.opts}
     assert set(re.findall(r"\d+\.\d+\.\d+\.\d+", config)) == {"127.0.0.1"}
     assert '"/' not in config
+
+
+def test_the_plain_node_has_no_tls_and_no_roles() -> None:
+    ports = {"grpc": 1, "direct": 2, "http": 3, "kafka": 4, "blobs": 5}
+    assert not re.search("tls|access", node_config("plain", ports, ["127.0.0.1:1"], tls=False))
