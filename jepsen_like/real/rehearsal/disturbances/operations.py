@@ -18,6 +18,8 @@ from raftlog.admin import Operator, Refused, Unreachable
 from raftlog.admin.values import ArchiveGap, ArchiveHealth, ArchiveReport
 from raftlog.core.ids import META_GROUP, ClusterId
 
+_DASHBOARDS = ("/machines/sql/nodes", "/console/state", "/status", "/metrics")
+_DASHBOARD_SECONDS = 0.7
 _STATUS_CACHE_SECONDS = 1.0
 """How long the console reuses the nodes' statuses."""
 
@@ -45,13 +47,26 @@ async def renew_certificates(deployment: Deployment, random: Random) -> int:
 
 
 async def restart_nodes(deployment: Deployment, random: Random) -> int:
-    """Restart the nodes one at a time, by the steps of the upgrade guide."""
-    for node in random.sample(deployment.nodes, len(deployment.nodes)):
+    """Restart the nodes one at a time, by the steps of the upgrade guide, while dashboards poll every node."""
+
+    async def poll(node: Node, restart: asyncio.Task[None]) -> None:
+        while not restart.done():
+            if node.program.runs:
+                await _open_dashboards(deployment, node)
+            await asyncio.wait([restart], timeout=_DASHBOARD_SECONDS)
+
+    async def restart(node: Node) -> None:
         await check_metrics(deployment, node)  # a restart resets the counters
         node.is_serving = False
         await node.program.stop()
         await node.program.start()
         await deployment.wait_until_ready(node)
+
+    for restarted in random.sample(deployment.nodes, len(deployment.nodes)):
+        async with asyncio.TaskGroup() as tasks:
+            restarting = tasks.create_task(restart(restarted))
+            for node in deployment.nodes:
+                tasks.create_task(poll(node, restarting))
     return len(deployment.nodes)
 
 
@@ -70,13 +85,19 @@ async def report_archive_gap(deployment: Deployment, random: Random) -> int:
                     node.address(), msgspec.structs.replace(report, health=health), 30
                 )
             await asyncio.sleep(_STATUS_CACHE_SECONDS)
-            statuses = {
-                path: (await deployment.get(node, path))[0]
-                for path in ("/console/state", "/status", "/metrics")
-            }
-            if 500 in statuses.values():
-                raise Violation(f"after an archive gap in nanoseconds, {node.name} responded with {statuses}")
+            has_console = await _open_dashboards(deployment, node)
             await operator.report_archive(node.address(), msgspec.structs.replace(report, ended=True), 30)
         except (Refused, Unreachable):
             return 0
-    return int(statuses["/console/state"] == 200)
+    return int(has_console)
+
+
+async def _open_dashboards(deployment: Deployment, node: Node) -> bool:
+    """Request the routes that describe the cluster, and return whether all succeeded. Raises Violation for a 500."""
+    statuses = []
+    for path in _DASHBOARDS:
+        status, body = await deployment.get(node, path)
+        if status == 500:
+            raise Violation(f"{node.name} responded to GET {path} with status 500: {body}")
+        statuses.append(status)
+    return set(statuses) == {200}
