@@ -14,6 +14,11 @@ INTERNAL_ERROR = "internal error: the node could not finish this request; its lo
 """The message for the caller. It has no details, which could reveal data that the caller may not read."""
 STRICT_VARIABLE = "RAFTLOG_STOP_ON_INTERNAL_ERROR"
 """The environment variable with which tests make an internal error stop the node, so that none goes unnoticed."""
+HANDLER_ERRORS = (Exception, SystemExit, asyncio.CancelledError)
+"""What a handler may raise. Libraries call `sys.exit`, and awaiting a cancelled task raises its cancellation.
+
+Call `raise_own_cancellation` first, so that the handler's own cancellation passes.
+"""
 _REPEAT_SECONDS = 60.0
 _RESTART_SECONDS = 5.0
 _WARN_SECONDS = 3_600.0
@@ -64,7 +69,8 @@ class InternalErrors:
         while True:
             try:
                 return await work()
-            except Exception as error:  # noqa: BLE001 - reported
+            except HANDLER_ERRORS as error:
+                raise_own_cancellation(error)
                 self.report(entrance, error)
             await asyncio.sleep(_RESTART_SECONDS)
 
@@ -92,3 +98,10 @@ def is_disconnect(error: BaseException, transport: asyncio.BaseTransport | None)
         return True
     is_closed = transport is None or transport.is_closing()
     return is_closed and (isinstance(error, OSError) or type(error) is RuntimeError)
+
+
+def raise_own_cancellation(error: BaseException) -> None:
+    """Raise `error` again if it is the cancellation of the current task."""
+    task = asyncio.current_task()
+    if isinstance(error, asyncio.CancelledError) and (task is None or task.cancelling()):
+        raise error

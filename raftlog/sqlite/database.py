@@ -113,6 +113,18 @@ class Database(Transactions):
             with scratch_file(folder) as file:
                 self._open(file)
 
+    @staticmethod
+    def why_truncated(header: bytes, size: int) -> str | None:
+        """Return a message if an SQLite file of `size` bytes ends within a page, or None. `header` is its start.
+
+        SQLite notices missing pages, but fills a partial page with zeros, which silently changes rows.
+        """
+        page_bytes, pages = int.from_bytes(header[16:18]), int.from_bytes(header[28:32])
+        page_bytes = page_bytes if page_bytes > 1 else 1 << 16
+        if size % page_bytes and size < pages * page_bytes:
+            return f"the file has only {size:,} of its {pages * page_bytes:,} bytes: copy it again"
+        return None
+
     def _open(self, file: Path | None, *, restored: bool = False) -> None:
         """Connect to `file` (None: memory), apply the settings and rules, and load the schema information."""
         self._file = file

@@ -92,7 +92,13 @@ def dump(database: sqlite3.Connection) -> Iterator[str]:
 
 
 def dump_file(content: bytes) -> Iterator[str]:
-    """Yield the statements that recreate the database in the content of an SQLite file."""
+    """Yield the statements that recreate the database in the content of an SQLite file.
+
+    Raises:
+        sqlite3.Error: the file is damaged or incomplete.
+    """
+    if reason := Database.why_truncated(content, len(content)):
+        raise sqlite3.DatabaseError(reason)
     with closing(sqlite3.Connection(":memory:")) as database:
         # Clear the header's WAL flags: an in-memory database cannot use a write-ahead log.
         database.deserialize(content[:18] + b"\1\1" + content[20:])

@@ -129,7 +129,7 @@ async def _nodes(node: FrontEndNode, request: web.Request) -> web.Response:
     took = time.monotonic() - began
     nodes = [
         {
-            "id": member["node"],
+            "id": member["node"] or member["address"],  # a starting node may not know the name
             "api_addr": member.get("http") or "",
             "addr": member["address"],
             "version": member.get("version") or "unknown",

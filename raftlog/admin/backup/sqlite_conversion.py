@@ -155,6 +155,8 @@ def _load_database(machine: SqlMachine, file: Path, folder: Path, now: int) -> N
     ):
         source.backup(target)
         (verdict,) = target.execute("pragma quick_check(1)").fetchone()
+        with file.open("rb") as original:
+            verdict = machine.db.why_truncated(original.read(100), file.stat().st_size) or verdict
         if verdict != "ok":
             raise NoDatabase(f"{file} is damaged: {verdict}")
         target.execute("pragma journal_mode = delete")

@@ -53,7 +53,7 @@ class OwnNode:
 
     Example:
         async def serve(self, reader, writer):
-            while line := await reader.readline():
+            while (line := await reader.readline()).endswith(b"\\n"):
                 total = await self.node.call(0, Counter.add, int(line))
                 writer.write(str(total).encode())
     """

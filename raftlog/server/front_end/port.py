@@ -20,7 +20,7 @@ from raftlog.server.address import Address, why_not_bound
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.front_end.own_node import CURRENT_PERMIT, OwnNode
-from raftlog.server.internal_errors import is_disconnect
+from raftlog.server.internal_errors import HANDLER_ERRORS, is_disconnect, raise_own_cancellation
 from raftlog.server.services.routing import RunningMachine, is_placed, running_machines
 from raftlog.transport.tls_grpc import HANDSHAKE_SECONDS
 from raftlog.util.text import describe_error
@@ -218,11 +218,11 @@ class FrontEndPort:
             pass
         except CallError as error:  # usually there is no leader, and the client tries another node
             self._log_refusal(str(error))
-        except asyncio.CancelledError:
-            if not (self._closing or (served is not None and served.has_ended)):
-                raise
-            # Until Python 3.12, asyncio reports a connection whose task ends as cancelled.
-        except Exception as error:  # noqa: BLE001 - reported
+        except HANDLER_ERRORS as error:
+            has_ended = self._closing or (served is not None and served.has_ended)
+            if has_ended and isinstance(error, asyncio.CancelledError):
+                return  # until Python 3.12, asyncio reports a connection whose task ends as cancelled
+            raise_own_cancellation(error)
             if not is_disconnect(error, writer.transport):
                 self._context.internal_errors.report("front_end", error)
         finally:

@@ -74,6 +74,24 @@ class CallOptions(NamedTuple):
             raise CallFailure(FailureKind.INVALID, str(error)) from None
 
 
+class _CommandKeys:
+    """Gives each command of one request its own idempotency key. With one key, equal commands would run only once."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self.unfinished: dict[bytes, str] = {}
+        """The keys of the commands that got no result, by body. The handler's retry of such a command keeps its key."""
+
+    def take(self, key: str, body: bytes) -> str:
+        if body in self.unfinished:
+            return self.unfinished.pop(body)
+        self._count += 1
+        return key if self._count == 1 else f"{key}\n{self._count}"  # no header has a line break
+
+
+_COMMAND_KEYS: web.RequestKey[_CommandKeys] = web.RequestKey("command keys")
+
+
 async def dispatch(
     request: web.Request,
     machine: TargetMachine,
@@ -89,7 +107,15 @@ async def dispatch(
     """
     call = _request(request, machine, options, method, arguments)
     execute = partial(_run_in_session, request, machine, options, method.call)
-    result, machine.shard_index = await machine.dispatcher.run(call, execute)
+    keys = request.setdefault(_COMMAND_KEYS, _CommandKeys()) if call.key and call.level is None else None
+    if keys is not None:
+        call = msgspec.structs.replace(call, key=keys.take(call.key, call.body))
+    result = None
+    try:
+        result, machine.shard_index = await machine.dispatcher.run(call, execute)
+    finally:
+        if keys is not None and (result is None or result.kind in (Kind.FAILED, Kind.UNKNOWN)):
+            keys.unfinished[call.body] = call.key
     return value_of(method, result)
 
 

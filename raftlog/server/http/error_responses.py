@@ -9,7 +9,12 @@ from aiohttp import web
 
 from raftlog.server.http.request_body import MAX_BODY_BYTES
 from raftlog.server.http.routing import TYPED_ERRORS, UNREADABLE_BODY, Handler, HttpRefused, json_response
-from raftlog.server.internal_errors import INTERNAL_ERROR, is_disconnect
+from raftlog.server.internal_errors import (
+    HANDLER_ERRORS,
+    INTERNAL_ERROR,
+    is_disconnect,
+    raise_own_cancellation,
+)
 from raftlog.server.services.failures import CALL_FAILURES, Applied, classify
 from raftlog.util.resource_errors import describe_shortage
 from raftlog.util.text import printable
@@ -22,7 +27,8 @@ async def answer_errors(request: web.Request, handler: Handler, on_error: OnErro
     """Run a handler, and respond to any exception. `on_error` receives the unexpected ones."""
     try:
         return await handler(request)
-    except Exception as error:  # noqa: BLE001 - `_rejection` reports the unexpected ones
+    except HANDLER_ERRORS as error:
+        raise_own_cancellation(error)
         if isinstance(error, web.HTTPException) and (request.method, request.path) == ("OPTIONS", "*"):
             return web.Response(status=204)  # about the server, not about a path
         if is_disconnect(error, request.transport):

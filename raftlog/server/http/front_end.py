@@ -88,8 +88,8 @@ class FrontEndNode:
     async def call(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a call as `/v1/METHOD` does: with the caller's roles, `timeout`, `level` and `Idempotency-Key`.
 
-        The key stands for one command, so run only one command per request. If the state machine's class overrides
-        the method, the override runs.
+        With a key, a repeated request must run the same commands in the same order, and each is applied once. If the
+        state machine's class overrides the method, the override runs.
 
         Raises:
             MachineError: the state machine raised this declared error. Unless you catch it, the response is a 409.

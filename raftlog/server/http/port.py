@@ -25,7 +25,7 @@ from raftlog.server.connection_limit import ConnectionLimit
 from raftlog.server.http.access_guard import HttpGuard
 from raftlog.server.http.error_responses import EVENT_STREAM, HttpConnection, answer_errors, retry_later
 from raftlog.server.http.request_body import MAX_BODY_BYTES as MAX_BODY_BYTES
-from raftlog.server.http.request_body import DecodedBody
+from raftlog.server.http.request_body import DecodedBody, receiving_body
 from raftlog.server.http.routing import CALLER_ROLE, PERMIT, Handler, HttpRefused, Route
 from raftlog.transport.tls_grpc import HANDSHAKE_SECONDS
 
@@ -160,14 +160,10 @@ class HttpPort:
             )
             if route.takes_limited_roles:
                 request[PERMIT] = self._guard.permit(request)
-            if not isinstance(request.content, DecodedBody):
+            if request.content.is_eof():
                 return await route.handler(request)
-            decoding = asyncio.create_task(request.content.decode(), name="request body")
-            try:
+            async with receiving_body(request, _IDLE_SECONDS):
                 return await route.handler(request)
-            finally:
-                decoding.cancel()
-                await asyncio.wait([decoding])  # aiohttp goes on to read the rest of the encoded body
 
         return handle
 

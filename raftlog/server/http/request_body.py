@@ -1,13 +1,13 @@
-"""Decodes the `Content-Encoding` of request bodies, for every route.
+"""Receives request bodies for every route: decodes their `Content-Encoding`, and gives up on those that stall.
 
-aiohttp can do that too, but takes a gzip stream that lacks its end for a whole one. A handler would then run the first
+aiohttp can decode too, but takes a gzip stream that lacks its end for a whole one. A handler would then run the first
 half of an SQL dump.
 """
 
 import asyncio
 import zlib
-from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing, asynccontextmanager
 
 import cramjam
 import zstandard
@@ -22,6 +22,36 @@ _ZSTD_INPUT_BYTES = 64
 _MAX_ZSTD_WINDOW = 1 << 27
 
 
+@asynccontextmanager
+async def receiving_body(request: web.Request, patience: float) -> AsyncIterator[None]:
+    """Decode a request's body while its handler runs. Fail the body once no byte has come for `patience` seconds."""
+    body = request.content
+    tasks = [asyncio.create_task(_fail_if_stalled(request, patience), name="request body's timeout")]
+    if isinstance(body, DecodedBody):
+        tasks.append(asyncio.create_task(body.decode(), name="request body"))
+    try:
+        yield
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)  # aiohttp goes on to read the rest of the encoded body
+
+
+async def _fail_if_stalled(request: web.Request, patience: float) -> None:
+    # aiohttp has no such timeout, and also waits for ever after a malformed chunk that arrives late.
+    body = request.content
+    sent = body.encoded if isinstance(body, DecodedBody) else body
+    while True:
+        received = sent.total_bytes
+        await asyncio.sleep(patience)
+        if sent.is_eof() or request.transport is None:
+            return None
+        if (
+            sent.total_bytes == received and request.transport.is_reading()
+        ):  # else the handler is the slow one
+            return body.set_exception(web.RequestPayloadError("the body has stalled"))
+
+
 class DecodedBody(StreamReader):
     """The decoded body of a request. Reading it raises `RequestPayloadError` if the body is damaged or incomplete."""
 
@@ -29,7 +59,7 @@ class DecodedBody(StreamReader):
         loop = asyncio.get_running_loop()
         self._flow = _FlowControl(loop)
         super().__init__(self._flow, _PIECE_BYTES, loop=loop)
-        self._encoded = encoded
+        self.encoded = encoded
         self._encoding = encoding
 
     @classmethod
@@ -41,7 +71,7 @@ class DecodedBody(StreamReader):
     async def decode(self) -> None:
         """Fill the stream as fast as the handler reads it. Run this as a task while the handler runs."""
         try:
-            async with aclosing(_DECODERS[self._encoding](self._encoded)) as pieces:
+            async with aclosing(_DECODERS[self._encoding](self.encoded)) as pieces:
                 async for piece in pieces:
                     self.feed_data(piece)
                     await self._flow.has_room.wait()

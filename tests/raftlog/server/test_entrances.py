@@ -6,6 +6,7 @@ Each entrance stores a text in a state machine that it can reach, and translates
 import asyncio
 import json
 import ssl
+import sys
 from contextlib import asynccontextmanager, closing
 from functools import partial
 from io import BytesIO
@@ -62,11 +63,28 @@ class Texts(Machine):
 
 
 async def add_text(node, request):
+    await raise_if_asked(await request.text())
     await node.call(Texts.add, await request.text())
     return web.Response()
 
 
-ROUTES = [FrontEndRoute("POST", "/texts", "write", add_text, name="add")]
+async def add_twice(node, request):
+    await asyncio.gather(node.call(Texts.add, "same"), node.call(Texts.add, "same"))
+    return web.Response()
+
+
+async def raise_if_asked(text):
+    if text == "exit":
+        sys.exit(1)
+    if text == "cancel":
+        (task := asyncio.create_task(asyncio.sleep(9))).cancel()
+        await task
+
+
+ROUTES = [
+    FrontEndRoute("POST", "/texts", "write", add_text, name="add"),
+    FrontEndRoute("POST", "/twice", "write", add_twice, name="twice"),
+]
 
 
 class TextsFrontEnd:
@@ -80,6 +98,7 @@ class TextsFrontEnd:
 
     async def serve(self, reader, writer):
         text = await reader.readexactly(int(await reader.readline()))
+        await raise_if_asked(text.decode())
         try:
             await self.node.call(0, Texts.add, text.decode())
             writer.write(b"ok")
@@ -253,6 +272,10 @@ async def test_an_idempotency_key_holds_at_every_entrance_and_across_them(tmp_pa
             assert await node.send(name, key=name) == ("ok", 0), name
             assert await node.send(name, "different", key=name) == ("key reused", 0), name
             assert await node.send(name, caller="other", key=name) == ("ok", 1), name
+        before = await node.stored()
+        for _ in range(2):
+            await node.http("POST", "/twice", "", "writer", "two commands")
+            assert await node.stored() == before + 2
         same_machine = WITH_KEYS[:6]
         for first in same_machine:
             assert await outcomes(node.send, same_machine, key=first) == dict.fromkeys(
@@ -280,4 +303,8 @@ async def test_an_internal_error_fails_only_its_request(tmp_path, monkeypatch):
         assert [isinstance(outcome, CallFailed) for outcome in in_one_frame] == [False, True, False]
         _, metrics = await node.http("GET", "/metrics", "", "reader", None)
         assert 'raftlog_internal_errors_total{entrance="front_end"} 2.0' in metrics
+        for text in ("exit", "cancel"):
+            names, before = ["route", "front_end"], sum(errors.counts.values())
+            assert await outcomes(node.send, names, text=text) == dict.fromkeys(names, ("internal error", 0))
+            assert sum(errors.counts.values()) == before + 2
         assert "internal errors" in (await node.http("GET", "/status", "", "reader", None))[1]

@@ -139,3 +139,14 @@ def test_dumps_and_files_are_loaded(url, tmp_path):
     assert b"some words" in post("query", b"""["select * from texts('words')"]""")
     assert b"no such table: t" in post("query", b'["select * from t"]')
     assert b"fts5" in post("backup?fmt=sql", None)
+
+
+@pytest.mark.parametrize("missing", [1, 1000, 4096])
+def test_a_file_without_its_end_is_not_loaded(missing):
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute("create table t(a)")
+        database.executemany("insert into t values (?)", [["x" * 100]] * 200)
+        content = database.serialize()
+    assert _script(content + b"\n") == _script(content)
+    with pytest.raises(sqlite3.DatabaseError):
+        _script(content[:-missing])

@@ -17,6 +17,7 @@ from raftlog.admin.certificates import Authority
 from raftlog.server.access import Access, AccessRole
 from raftlog.server.http.access_guard import HttpGuard
 from raftlog.server.http.port import HttpPort
+from raftlog.server.http.request_body import receiving_body
 from raftlog.server.http.routing import Route, json_response
 from raftlog.transport.tls import TlsFiles
 from tests.support.polling import until
@@ -125,4 +126,20 @@ async def test_a_tls_error_within_a_body_is_no_internal_error(tmp_path, both_eve
         os.write(writer.get_extra_info("socket").fileno(), b"\x17\x03\x03\x00\x20" + bytes(32))
         with suppress(OSError):
             assert await reader.read() == b""
+        writer.transport.abort()
+
+
+@pytest.mark.parametrize("header", [b"Accept: */*", b"Content-Encoding: gzip"])
+@pytest.mark.parametrize("is_secure", [False, True])
+async def test_a_body_that_stalls_is_rejected(tmp_path, both_event_loops, monkeypatch, header, is_secure):
+    monkeypatch.setattr(
+        "raftlog.server.http.port.receiving_body", lambda request, _: receiving_body(request, 0.05)
+    )
+    Authority(tmp_path).certify_node("n1", (), days=1)
+    files = TlsFiles(tmp_path / "ca.pem", tmp_path / "n1.pem", tmp_path / "n1.key")
+    async with served(files.http_context() if is_secure else None) as (port, _), asyncio.timeout(60):
+        context = files.client_context() if is_secure else None
+        reader, writer = await asyncio.open_connection("127.0.0.1", port.address.port, ssl=context)
+        writer.write(b"POST /read HTTP/1.1\r\nHost: h\r\n%b\r\nContent-Length: 9\r\n\r\n\x1f" % header)
+        assert await reader.readline() == b"HTTP/1.1 400 Bad Request\r\n"
         writer.transport.abort()
