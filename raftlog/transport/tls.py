@@ -120,6 +120,11 @@ class TlsFiles:
         context.num_tickets = 0
         return context
 
+    def certificate_chain(self) -> bytes:
+        """Return the PEM content of a server's certificate file. Raises `BadTlsFiles` if a file is invalid."""
+        (_, chain), _ = self._read_server_files()
+        return chain
+
     def certificate_ends(self) -> float:
         """Return the certificate's expiry in seconds since the Unix epoch, or infinity if it cannot be parsed.
 
@@ -128,7 +133,7 @@ class TlsFiles:
         """
         from cryptography import x509  # imported late: clients do not need it
 
-        (_, chain), _ = self._read_server_files()
+        chain = self.certificate_chain()
         try:
             return x509.load_pem_x509_certificate(chain).not_valid_after_utc.timestamp()
         except ValueError:  # `cryptography` is stricter than the TLS libraries

@@ -73,6 +73,8 @@ class ServerTls:
         self.http_context.latest = files.http_context()
         self.expires_at = files.certificate_ends()
         """The expiry of the current certificate, in seconds since the Unix epoch."""
+        self._is_trusted = _why_untrusted(files, self.http_context.latest) is None
+        self._chain = files.certificate_chain()
 
     async def reload(self) -> None:
         """Reload the TLS files for future connections.
@@ -91,12 +93,37 @@ class ServerTls:
             files.http_context(),
             files.certificate_ends(),
         )
+        # A change of the authorities alone always applies, because it may withdraw trust.
+        chain, distrust = files.certificate_chain(), _why_untrusted(files, http)
+        if distrust is not None and self._is_trusted and chain != self._chain:
+            raise BadTlsFiles(f"other nodes and clients would reject {files.cert}: {distrust}")
         try:
             await self.grpc.replace(certificate)
         except CertificateUnusable as error:
             self._unusable_reason, self._unusable_until = str(error), time.monotonic() + _UNUSABLE_SECONDS
             raise
         self.http_context.latest, self.expires_at = http, expires_at
+        self._chain, self._is_trusted = chain, distrust is None
+
+
+def _why_untrusted(files: TlsFiles, context: ssl.SSLContext) -> str | None:
+    """Return why a client that trusts `files.ca` would reject a server's certificate, whatever its names, or None."""
+    trusting = TlsFiles(files.ca).client_context()
+    trusting.check_hostname = False
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = trusting.wrap_bio(to_client, to_server)
+    server = context.wrap_bio(to_server, to_client, server_side=True)
+    try:
+        for side in (
+            client,
+            server,
+            client,
+        ):  # the client gets the certificate in response to its first message
+            with suppress(ssl.SSLWantReadError):
+                side.do_handshake()
+    except ssl.SSLError as error:
+        return getattr(error, "verify_message", None) or str(error)
+    return None
 
 
 class _ReplaceableContext(ssl.SSLContext):

@@ -3,6 +3,7 @@
 import errno
 import ssl
 from contextlib import suppress
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -109,3 +110,23 @@ def test_a_server_name_that_is_not_ascii_prints_no_traceback(files):
     server = ServerTls(files).http_context.wrap_bio(incoming, ssl.MemoryBIO(), server_side=True)
     with pytest.raises(ssl.SSLWantReadError):
         server.do_handshake()
+
+
+@pytest.mark.parametrize("mistake", ["a client's certificate", "another authority"])
+async def test_a_renewal_that_would_lock_everyone_out_is_not_used(files, tmp_path, monkeypatch, mistake):
+    server = ServerTls(files)
+    monkeypatch.setattr(server.grpc, "replace", AsyncMock())
+    if mistake == "another authority":
+        (folder := tmp_path / "other").mkdir()
+        Authority(folder).certify_node("wrong", (), days=1)
+    else:
+        Authority(folder := tmp_path).certify_client("wrong", days=1)
+    files.cert.write_bytes((folder / "wrong.pem").read_bytes())
+    files.key.write_bytes((folder / "wrong.key").read_bytes())
+    with pytest.raises(BadTlsFiles, match="would reject"):
+        await server.reload()
+    assert not server.grpc.replace.called
+    if mistake == "another authority":
+        files.ca.write_bytes((folder / "ca.pem").read_bytes())
+        await server.reload()
+        assert server.grpc.replace.called
