@@ -301,6 +301,7 @@ class UpgradeCheck:
         except asyncio.CancelledError:
             comparison.stop()
             await asyncio.wait([running])
+            running.exception()  # a stopped comparison raises, which asyncio would log
             raise
         finally:
             for timer in timers:
