@@ -12,7 +12,7 @@ CODE := $(wildcard raftlog statemachines jepsen_like tests bench examples hatch_
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv run test test-slow test-lowest test-pythons sim soak accept check fix bench docs site clean
+.PHONY: help venv run test test-slow test-lowest test-pythons sim rehearse soak accept check fix bench docs site clean
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -56,7 +56,10 @@ test-pythons: $(STAMP) ## the demonstration and some tests on each other Python 
 sim: $(STAMP) ## whole clusters under 200 seeds of faults (ARGS="--tier node --seeds 50 --workers 2")
 	@$(RUN) -m jepsen_like sim $(ARGS)
 
-soak: $(STAMP) ## the same on both tiers until told to stop (ARGS="--workers 2"); REHEARSE=8h runs the production rehearsal instead
+rehearse: $(STAMP) ## one minute of the deployment guide's cluster under untidy traffic; needs nginx
+	@$(RUN) -m pytest -m accept -o faulthandler_timeout=1200 tests/jepsen_like/cli/test_rehearse.py
+
+soak: $(STAMP) ## the simulator on both tiers until told to stop (ARGS="--workers 2"); REHEARSE=8h runs the production rehearsal instead
 	@$(RUN) -m jepsen_like $(if $(REHEARSE),rehearse --duration $(REHEARSE),soak) $(ARGS)
 
 accept: $(STAMP) ## the judged points in full length

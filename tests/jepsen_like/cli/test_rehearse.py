@@ -13,7 +13,7 @@ from jepsen_like.real.rehearsal.disturbances import DISTURBANCES
 from jepsen_like.util.exit_codes import Exit
 
 
-@pytest.mark.slow
+@pytest.mark.accept  # `make rehearse` runs it alone: beside other tests, it could exceed their time limit
 @pytest.mark.real
 @pytest.mark.linux
 @pytest.mark.skipif(deployment.find_nginx() is None, reason="nginx is not installed")
