@@ -282,5 +282,9 @@ async def _parse(kind: type[M], request: bytes, context: _Context) -> M:
 
 
 def _is_worth_logging(record: logging.LogRecord) -> bool:
-    """Drop gRPC's traceback about a header that is not UTF-8. The request works, and the header may be a token."""
-    return record.msg != "Invalid encoding on %s"
+    """Drop the tracebacks that gRPC logs for what a client did.
+
+    A request with a header that is not UTF-8 works, and the header may be a token. Sending a response fails if the
+    client has just left.
+    """
+    return not str(record.msg).startswith(("Invalid encoding on", "ExecuteBatchError raised in core"))

@@ -12,8 +12,8 @@ from typing import Self
 from raftlog.transport.client.link import Dialer, Link, LinkBroken, Purpose
 from raftlog.transport.struct_codec import BadFrame
 
-_WINDOW = 16
-"""The max number of unread frames in each direction. `send` waits at this limit."""
+_WINDOW, _WINDOW_BYTES = 16, 256 << 10
+"""The unread frames, and their bytes, at which `send` waits. Each stalled event stream of the HTTP port holds this."""
 
 
 class _Direction:
@@ -24,6 +24,10 @@ class _Direction:
         self.is_closed = False
         self.wake_receiver = asyncio.Event()
         """Wakes the receiving end, which may wait for a frame here, or for room in the opposite direction."""
+
+    @property
+    def is_full(self) -> bool:
+        return len(self.frames) >= _WINDOW or sum(map(len, self.frames)) >= _WINDOW_BYTES
 
 
 class LocalLink:
@@ -45,7 +49,7 @@ class LocalLink:
 
     async def send(self, frame: bytes) -> None:
         outgoing = self._outgoing
-        while not outgoing.is_closed and len(outgoing.frames) >= _WINDOW:
+        while not outgoing.is_closed and outgoing.is_full:
             await self._wait_for_change()
         if outgoing.is_closed:
             raise LinkBroken("the connection was closed")

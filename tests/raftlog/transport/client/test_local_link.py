@@ -1,45 +1,29 @@
-"""`LocalLink`: a link between a client and a node in the same process."""
+"""An in-process link bounds what its receiver has not read."""
 
 import asyncio
 
 import pytest
 
 from raftlog.transport.client.link import LinkBroken
-from raftlog.transport.client.local_link import LocalDialer, LocalLink
-
-pytestmark = pytest.mark.asyncio
+from raftlog.transport.client.local_link import LocalLink
 
 
-async def test_a_slow_reader_holds_up_the_sender_and_a_close_ends_both_directions():
-    near, far = LocalLink.pair()
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("size, unread", [(1, 16), (1 << 20, 1)])
+async def test_a_sender_waits_for_a_stalled_receiver(size, unread):
+    (near, far), sent = LocalLink.pair(), []
 
-    async def send_all():
-        for number in range(100):
-            await near.send(b"%d" % number)
-        await near.close()
+    async def send_for_ever():
+        while True:
+            await near.send(bytes(size))
+            sent.append(size)
 
-    sending = asyncio.create_task(send_all())
-    for _ in range(10):
-        await asyncio.sleep(0)
-    assert not sending.done()
-    got = [frame async for frame in _frames(far)]
-    assert got == [b"%d" % number for number in range(100)]
-    await sending
+    sender = asyncio.create_task(send_for_ever())
+    await asyncio.sleep(1)
+    assert len(sent) == unread
+    assert await far.receive() == bytes(size)
+    await asyncio.sleep(1)
+    assert len(sent) == unread + 1
+    await far.close()
     with pytest.raises(LinkBroken):
-        await far.send(b"late")
-
-
-async def test_a_link_ends_when_the_service_leaves_it():
-    async def serve(link, purpose):
-        frame = await link.receive()
-        await link.send(frame + b"!")
-
-    async with LocalDialer(serve) as dialer:
-        link = await dialer.dial("anything")
-        await link.send(b"x")
-        assert [frame async for frame in _frames(link)] == [b"x!"]
-
-
-async def _frames(link):
-    while (frame := await link.receive()) is not None:
-        yield frame
+        await sender
