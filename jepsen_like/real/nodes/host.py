@@ -4,6 +4,7 @@
 """
 
 import asyncio
+import os
 import shutil
 import sys
 from asyncio.subprocess import PIPE, Process
@@ -16,6 +17,7 @@ import msgspec
 from jepsen_like.real.control import ControlMessage, Done, Setting
 from jepsen_like.real.nodes.child_process import ChildProcess
 from jepsen_like.real.system import HostFailed
+from raftlog.server.internal_errors import STRICT_VARIABLE
 from raftlog.util.worker import refuse_if_importing
 
 COMMAND = (sys.executable, "-m", "jepsen_like.real.nodes.node_process")
@@ -34,11 +36,12 @@ class Host(ChildProcess):
         """Describe a node without starting it.
 
         The process runs `command` with `setting` as the last argument. Both attributes may be changed between
-        starts. If `environment` is None, the process inherits the environment of this process.
+        starts. If `environment` is None, the process inherits the environment of this process, and an internal
+        error stops the node, so that the run fails.
         """
         super().__init__()
         self.setting = setting
-        self._environment = environment
+        self._environment = {**os.environ, STRICT_VARIABLE: "1"} if environment is None else environment
         self.command = tuple(command)
         self.within: Sequence[str] = ()
         """The command prefix that runs `command` in a network namespace, from `Network.within`."""
