@@ -4,6 +4,7 @@ import shutil
 
 import pytest
 
+from raftlog.server.internal_errors import STRICT_VARIABLE
 from tests.docs.pages import python_blocks
 from tests.docs.reader import follow
 from tests.raftlog.server.test_http_app import fetch
@@ -34,11 +35,13 @@ def test_the_example_front_end_answers_also_after_a_handler_raised(tmp_path):
     # A counter.py in the working directory would be another one, such as README's.
     (tmp_path / "own_front_end.py").write_text(example.replace('"counter', '"own_front_end') + BROKEN)
     flags = ("--http", "127.0.0.1:0", "--machine", "own_front_end:Counter")
-    with running_node(tmp_path / "n1", *flags, environ={"PYTHONPATH": str(tmp_path)}) as server:
+    with running_node(
+        tmp_path / "n1", *flags, environ={"PYTHONPATH": str(tmp_path), STRICT_VARIABLE: ""}
+    ) as server:
         url = server.event("serves HTTP requests")["url"]
         assert fetch(f"{url}/increment", "")[0] == 503
         initialise_cluster(server)
         assert fetch(f"{url}/increment", "") == (200, b"1")
         assert fetch(f"{url}/broken")[0] == 500
-        assert "ZeroDivisionError" in str(server.event("could not answer an HTTP request")["error"])
+        assert "ZeroDivisionError" in str(server.event("internal error")["error"])
         assert fetch(f"{url}/increment", "") == (200, b"2")

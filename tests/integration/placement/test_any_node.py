@@ -103,8 +103,8 @@ async def test_callers_keep_their_identity_and_their_streams_while_a_replica_mov
             )
             return int(pb.CallReply.FromString(reply).result_json)
 
-        async def by_http(http):
-            return (await post(http, "/v1/increment", once="once", key="n"))["result"]
+        async def by_http(http, key="over HTTP"):
+            return (await post(http, "/v1/increment", once=key, key="n"))["result"]
 
         assert await client.options(idempotency_key="once").call(KeyValue.increment, "n") == 1
         assert [await unary("ada"), await unary("bob"), await by_http(ada), await by_http(bob)] == [
@@ -114,6 +114,7 @@ async def test_callers_keep_their_identity_and_their_streams_while_a_replica_mov
             4,
         ]
         assert [json.loads((await next_event(events))["data"])["value"] for _ in range(4)] == list("1234")
+        assert [await by_http(ada, "once"), await by_http(bob, "once")] == [1, 2]
         await move_all(holder, entry)
         assert [await unary("ada"), await unary("bob"), await by_http(ada), await by_http(bob)] == [
             1,
@@ -121,6 +122,7 @@ async def test_callers_keep_their_identity_and_their_streams_while_a_replica_mov
             3,
             4,
         ]
+        assert [await by_http(ada, "once"), await by_http(bob, "once")] == [1, 2]
         await post(ada, "/v1/increment", key="n")
         assert json.loads((await next_event(events))["data"])["value"] == "5"
 

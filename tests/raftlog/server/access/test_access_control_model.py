@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager, suppress
 from itertools import count
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -167,7 +168,7 @@ async def passes_guard(guard, method, credentials):
     arity = "_".join(
         "stream" if each else "unary" for each in (method.client_streaming, method.server_streaming)
     )
-    context = SimpleNamespace(
+    context = Mock(
         auth_context=lambda: {"x509_subject_alternative_name": [name.encode() for name in credentials.names]},
         invocation_metadata=lambda: credentials.token and [("authorization", f"Bearer {credentials.token}")],
         abort=abort,
