@@ -262,7 +262,8 @@ class Snapshots:
         Raises:
             DiskError: the read failed, or the snapshot was dropped.
         """
-        return await self._disk.read(manifest.part_name(number), offset, length)
+        # The offset comes from a request. No file is this long, and the system call takes a signed number.
+        return await self._disk.read(manifest.part_name(number), min(offset, 1 << 62), length)
 
     async def stream(self, manifest: Manifest) -> AsyncIterator[bytes | SharedFile]:
         """Yield a snapshot's shared parts as files, and then its byte stream, one verified part at a time.

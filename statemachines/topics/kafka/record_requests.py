@@ -184,11 +184,10 @@ class RecordRequests:
             offset_and_time = await self._node.call(log, Topics.offset_since, topic, partition, moment)
         else:
             raise TopicsError(Code.UNSUPPORTED_VERSION, f"the special timestamp {moment} is not supported")
-        return (
-            {}
-            if offset_and_time is None or offset_and_time[0] >= end
-            else {"offset": offset_and_time[0], "time": offset_and_time[1]}
-        )
+        if offset_and_time is None or offset_and_time[0] >= end:
+            return {}
+        # A record's time is the sum of two numbers from its producer, and may not fit into the response.
+        return {"offset": offset_and_time[0], "time": max(-(1 << 63), min(offset_and_time[1], (1 << 63) - 1))}
 
     async def delete(self, request: Message) -> Message:
         """Handle DeleteRecords: delete each partition's records before an offset."""

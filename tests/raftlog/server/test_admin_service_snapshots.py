@@ -132,6 +132,7 @@ async def test_the_pieces_of_a_snapshot_make_up_the_whole(world: SimulatedCluste
     ]
     whole = b"".join([part async for part in host.node.wal.snapshots.stream(manifest)])
     assert b"".join(pieces) == whole
+    assert await read_snapshot(host, snapshot=manifest.id.value, part=1, offset=2**64 - 1, length=1) == b""
     for fields, code in (
         ({"snapshot": 1, "part": 1, "length": 1}, Code.NOT_FOUND),
         ({"snapshot": manifest.id.value, "part": 99, "length": 1}, Code.NOT_FOUND),
