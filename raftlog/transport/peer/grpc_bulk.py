@@ -136,7 +136,11 @@ class GrpcBulk:
         verdict = self._admission.admit(hello)
         if isinstance(verdict, StreamRefused):
             return await context.abort(grpc.StatusCode.FAILED_PRECONDITION, fit_details(verdict.reason))
-        content = await self.read_piece(wanted)
+        try:
+            content = await self.read_piece(wanted)
+        except Exception as error:  # noqa: BLE001 - our own bug, which gRPC would only log
+            self._fail(error)
+            content = None
         if content is None:
             return await context.abort(grpc.StatusCode.NOT_FOUND, "this node does not have the snapshot")
         return encode_fetch_reply(content)
@@ -146,11 +150,7 @@ class GrpcBulk:
         if self._source is None or self._closed:
             return None
         async with self._slots:
-            try:
-                content = await self._source.read_piece(wanted)
-            except Exception as error:  # noqa: BLE001 - our own bug, which gRPC would only log
-                self._fail(error)
-                return None
+            content = await self._source.read_piece(wanted)
             # A miss is charged too, so that requests for missing snapshots are also rate limited.
             await self._throttle.acquire(len(content) if content is not None else MAX_PIECE // 16)
             return content

@@ -1,12 +1,15 @@
 """Which errors stop a node, and what happens to the others."""
 
 import asyncio
+from unittest.mock import AsyncMock
 
+import grpc
 import pytest
 
 from raftlog.core.ids import META_GROUP
 from raftlog.server.internal_errors import STRICT_VARIABLE, InternalErrors
 from tests.support.cluster import cluster_test, leader_of
+from tests.support.servers import member
 
 
 def recorded():
@@ -49,3 +52,17 @@ async def test_an_error_of_the_core_within_a_request_stops_the_node(world):
     with pytest.raises(ZeroDivisionError):
         leader.node.request(META_GROUP, lambda raft, now: 1 / 0)
     assert (await leader.death()).subgroup(ZeroDivisionError)
+
+
+@pytest.mark.medium
+@pytest.mark.real
+async def test_an_error_in_an_operators_snapshot_read_fails_only_that_request(tmp_path, monkeypatch):
+    monkeypatch.delenv(STRICT_VARIABLE)
+    async with member(tmp_path) as server, grpc.aio.insecure_channel(server.advertised) as channel:
+        monkeypatch.setattr(server.node.snapshot_source, "read_piece", AsyncMock(side_effect=OverflowError))
+        assert (
+            await channel.unary_unary("/raftlog.pb.Admin/ReadSnapshot")(b"").code()
+            is grpc.StatusCode.INTERNAL
+        )
+        assert await channel.unary_unary("/raftlog.pb.Admin/Status")(b"").code() is grpc.StatusCode.OK
+        assert server._context.internal_errors.counts["admin"] == 1
