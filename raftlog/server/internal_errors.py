@@ -15,7 +15,7 @@ INTERNAL_ERROR = "internal error: the node could not finish this request; its lo
 STRICT_VARIABLE = "RAFTLOG_STOP_ON_INTERNAL_ERROR"
 """The environment variable with which tests make an internal error stop the node, so that none goes unnoticed."""
 HANDLER_ERRORS = (Exception, SystemExit, asyncio.CancelledError)
-"""What a handler may raise. Libraries call `sys.exit`, and awaiting a cancelled task raises its cancellation.
+"""The exceptions that fail only their request. Libraries call `sys.exit`, and handlers await cancelled tasks.
 
 Call `raise_own_cancellation` first, so that the handler's own cancellation passes.
 """

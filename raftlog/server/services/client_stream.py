@@ -112,9 +112,8 @@ class ClientStream:
                 self._has_work.set()
         finally:
             self._link_ended = True
-            del (
-                self._queries
-            )  # it refers back to the stream, and a cycle that `GcTuner` has frozen is never freed
+            # The queries refer back to the stream, and a cycle that `GcTuner` has frozen is never freed.
+            del self._queries
         if protocol_error:
             raise BadFrame(protocol_error)
         await self._link.close()

@@ -214,7 +214,7 @@ class Dispatcher:
         permit: Permit | None,
         size: int,
     ) -> dict[int, Result]:
-        """Return the `rejection`s of a batch as results, by position. `size` is at least that of each body."""
+        """Return error results for a batch's oversized or forbidden calls, by position. No body exceeds `size`."""
         if permit is not None and permit.why_denied(role) is None:
             permit = None  # a cluster-wide role allows every call
         if permit is None and size <= self.limits.command_bytes:
