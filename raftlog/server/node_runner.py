@@ -36,6 +36,7 @@ class NodeRunner:
     def __init__(self, context: ServerContext, port: GrpcPort) -> None:
         self._context = context
         self._port = port
+        self._report_error = partial(context.internal_errors.report, "grpc")
         self._stopping = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
         self._comparison_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -135,7 +136,7 @@ class NodeRunner:
         self._port.transport.join(cluster)
         self._port.transport.is_paced = lambda: wal.listed.cluster is not None
         dialer = GrpcDialer(tls=self._context.options.tls, timeout=SILENCE_SECONDS)
-        self._context.gateway = Gateway(node, dialer, partial(self._context.internal_errors.report, "grpc"))
+        self._context.gateway = Gateway(node, dialer, self._report_error)
         try:
             async with node:
                 with node.report_long_calls():
@@ -151,7 +152,7 @@ class NodeRunner:
             node,
             machine=machine if issubclass(machine, Machine) else None,
             gateway=self._context.gateway,
-            on_error=partial(self._context.internal_errors.report, "grpc"),
+            on_error=self._report_error,
         )
         self._context.dispatcher = service.dispatcher
         self._port.log.open(service, EventService(node))

@@ -24,6 +24,10 @@ class Unreadable(Exception):
     """The compressed records are corrupt, use an unknown codec, or exceed the size limit."""
 
 
+class TooLarge(Unreadable):
+    """The records may be intact, but have more than `MAX_BYTES` after decompression."""
+
+
 class NoCodec(Exception):
     """The package for a compression codec is not installed. The message names the package."""
 
@@ -89,7 +93,8 @@ def _decompress_gzip(data: bytes) -> bytes:
     except zlib.error as error:
         raise Unreadable(str(error)) from None
     if not unpacker.eof:
-        raise Unreadable("the compressed records are truncated or too large")
+        kind = TooLarge if len(decompressed) == MAX_BYTES else Unreadable
+        raise kind("the compressed records are truncated or too large")
     return decompressed
 
 
@@ -106,7 +111,9 @@ def _decompress_snappy(cramjam: Any, data: bytes) -> Iterator[bytes]:
             at += size
             bytes_left -= cramjam.snappy.decompress_raw_len(block)
             if size <= 0 or bytes_left < 0:
-                raise Unreadable("the compressed records are corrupt or too large")
+                raise (Unreadable if size <= 0 else TooLarge)(
+                    "the compressed records are corrupt or too large"
+                )
             yield bytes(cramjam.snappy.decompress_raw(block))
     except (cramjam.DecompressionError, struct.error) as error:
         raise Unreadable(str(error)) from None
@@ -121,5 +128,6 @@ def _decompress_to_buffer(cramjam: Any, name: str, data: bytes) -> bytes:
             return bytes(memoryview(buffer)[: getattr(cramjam, name).decompress_into(data, buffer)])
         except cramjam.DecompressionError as error:
             if size == MAX_BYTES:
-                raise Unreadable(str(error)) from None
+                # cramjam has one error for both causes. Only a buffer that is too small ends with this text.
+                raise (TooLarge if "whole buffer" in str(error) else Unreadable)(str(error)) from None
             size = min(8 * size, MAX_BYTES)

@@ -5,8 +5,8 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from statemachines.topics.batch import HEADER_BYTES, Batch, check_batch, with_records
-from statemachines.topics.compression import NoCodec, Unreadable, decompress
-from statemachines.topics.errors import TopicsError
+from statemachines.topics.compression import NoCodec, TooLarge, Unreadable, decompress
+from statemachines.topics.errors import Code, TopicsError
 
 _MAX_VARINT_SHIFT = 63
 """The bit shift of the last byte of a 64-bit varint."""
@@ -78,21 +78,29 @@ def all_have_keys(data: bytes) -> bool:
     return True
 
 
-def with_max_timestamp(data: bytes) -> bytes:
-    """Return a producer's batch with the true maximum timestamp in its header, as Kafka's broker stores it.
+def prepare_batch(data: bytes) -> bytes:
+    """Check a producer's records, and return the batch with the true maximum timestamp, as Kafka's broker stores it.
 
-    Some clients, such as sarama, leave the field at -1. Lookups by time and compaction lags rely on it. An invalid
-    batch is returned unchanged: a new checksum would hide the damage.
+    Some clients, such as sarama, leave that field at -1. Lookups by time and compaction lags rely on it. A batch
+    that `check_batch` rejects is never corrected: a new checksum would hide the damage.
+
+    Raises:
+        TopicsError: the batch has records that consumers could not read, and so could not get past.
     """
-    if len(data) < HEADER_BYTES or (batch := Batch.read(data)).has_append_time:
+    if len(data) < HEADER_BYTES:
         return data
+    batch = Batch.read(data)
     try:
-        latest = batch.base_timestamp + _max_time_delta(
-            decompress(batch.codec, data[HEADER_BYTES:]), batch.records
-        )
-    except (Unreadable, NoCodec, Malformed, IndexError):
+        content = decompress(batch.codec, data[HEADER_BYTES:])
+        latest = batch.base_timestamp + _max_time_delta(content, batch.records)
+        _check_fields(content, next(records(content, 1)))
+    except (TooLarge, NoCodec):
         latest = max(batch.max_timestamp, batch.base_timestamp)  # the first record has the base time
-    if latest == batch.max_timestamp or not -1 <= latest < 1 << 63:
+    except (Unreadable, Malformed, IndexError) as error:
+        check_batch(data)
+        reason = "the batch ends within a record" if isinstance(error, IndexError) else error
+        raise TopicsError(Code.INVALID_RECORD, f"the records cannot be read: {reason}") from None
+    if batch.has_append_time or latest == batch.max_timestamp or not -1 <= latest < 1 << 63:
         return data
     try:
         check_batch(data)
@@ -119,7 +127,29 @@ def _max_time_delta(data: bytes, count: int) -> int:
         delta = data[at + 1]
         deltas.add((delta >> 1) ^ -(delta & 1) if delta < 0x80 else read_varint(data, at + 1)[0])
         at += length >> 1
+    if at != len(data):
+        raise Malformed(f"{count} records take {at} bytes, and the batch has {len(data)}")
     return max(deltas, default=0)
+
+
+def _check_fields(data: bytes, record: Record) -> None:
+    """Check that a record's key, value and headers fill it exactly.
+
+    A broken encoder breaks all records alike, so one record stands for its batch. Checking each would triple the
+    time for small records.
+    """
+
+    def skip_field(at: int) -> int:
+        size, start = read_varint(data, at)
+        if size < -1:
+            raise Malformed(f"a field cannot have {size} bytes")
+        return start + max(size, 0)
+
+    count, at = read_varint(data, skip_field(skip_field(read_varint(data, record.after_time)[1])))
+    while count > 0 and at < record.end:
+        count, at = count - 1, skip_field(skip_field(at))
+    if count or at != record.end:
+        raise Malformed("a record's key, value and headers do not add up to its length")
 
 
 def with_time(data: bytes, record: Record, time: int) -> bytes:

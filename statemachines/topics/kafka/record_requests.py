@@ -18,7 +18,7 @@ from statemachines.topics.kafka.routing import Log, Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Part, Read
-from statemachines.topics.records import all_have_keys, with_max_timestamp
+from statemachines.topics.records import all_have_keys, prepare_batch
 from statemachines.topics.settings import MAX_BATCH_BYTES, OLD_MAX_BATCH_BYTES, max_batch_bytes
 
 _KEY_CHECK_CACHE_SECONDS = 1.0
@@ -53,7 +53,7 @@ class RecordRequests:
             await self._keys.refresh(topic["name"] for topic in request["topics"])
             for topic in request["topics"]:
                 for part in topic["partitions"]:
-                    part["records"] = await _fix_header(part["records"] or b"")
+                    part["records"] = await _prepare(part["records"] or b"")
             appends = []
             for topic in request["topics"]:
                 for part in topic["partitions"]:
@@ -66,10 +66,14 @@ class RecordRequests:
                 append.close()
             raise
 
-    def _append(self, topic: str, partition: int, batch: bytes) -> Coroutine[object, object, int]:
+    def _append(
+        self, topic: str, partition: int, batch: bytes | TopicsError
+    ) -> Coroutine[object, object, int]:
         log = self._routing.log_of_partition(topic, partition)
         if self._node.leader(log) != self._node.id:
             return _reject(Code.NOT_LEADER_OR_FOLLOWER, "another node leads this partition")
+        if isinstance(batch, TopicsError):
+            return _reject(batch.code, batch.reason)
         if len(batch) > OLD_MAX_BATCH_BYTES and len(batch) > (
             limit := max_batch_bytes(self._node.feature_level(log))
         ):
@@ -237,17 +241,20 @@ class KeyCheck:
             return False
 
 
-async def _fix_header(data: bytes) -> bytes:
-    """Correct the batch's maximum timestamp, in a thread if decoding the batch would stall the event loop.
+async def _prepare(data: bytes) -> bytes | TopicsError:
+    """Return a checked and corrected batch, or its error. Use a thread if decoding would stall the event loop.
 
     The leader does this before it proposes the batch, so replicas need neither the time nor the codecs.
     """
     if not HEADER_BYTES <= len(data) <= MAX_BATCH_BYTES:
         return data
     batch = Batch.read(data)
-    if batch.records > _INLINE_RECORDS or (batch.codec and len(data) > _INLINE_COMPRESSED_BYTES):
-        return await asyncio.to_thread(with_max_timestamp, data)
-    return with_max_timestamp(data)
+    try:
+        if batch.records > _INLINE_RECORDS or (batch.codec and len(data) > _INLINE_COMPRESSED_BYTES):
+            return await asyncio.to_thread(prepare_batch, data)
+        return prepare_batch(data)
+    except TopicsError as error:
+        return error
 
 
 async def _reject(code: Code, reason: str) -> int:

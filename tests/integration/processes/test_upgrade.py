@@ -12,7 +12,8 @@ from jepsen_like.real.nodes.host import COMMAND as THIS_RELEASE
 from jepsen_like.real.nodes.host import Host
 from raftlog.client import Client, Ok
 from raftlog.core.versions import LEVEL
-from raftlog.machine.calls import CallFailed
+from raftlog.machine.calls import CallFailed, CallUnknown
+from statemachines.kv import KeyValue
 from tests.integration.processes.kv_processes import TIMEOUT, KeyValueProcesses
 from tests.integration.processes.load import Load, missing
 from tests.integration.processes.next_release import NEXT_LEVEL, NEXT_RELEASE, NextKeyValue
@@ -55,8 +56,9 @@ async def test_three_nodes_are_upgraded_one_by_one_without_a_failed_call(tmp_pat
                 assert await levels(nodes) == {(LEVEL, 1): 3}, (
                     f"the level rose, and only {name} and those before it are upgraded"
                 )
-            with pytest.raises(CallFailed, match="speaks version 2 of"):
-                await client.call(NextKeyValue.put_twice, "x", b"x")
+            # The client retries until its deadline. An attempt that is in flight then makes the outcome unknown.
+            with pytest.raises((CallFailed, CallUnknown), match="speaks version 2 of"):
+                await client.call(NextKeyValue.put_twice, "early", b"x")
             await upgrade(nodes, "n1")
 
             async def risen() -> bool:
@@ -64,6 +66,8 @@ async def test_three_nodes_are_upgraded_one_by_one_without_a_failed_call(tmp_pat
 
             await nodes.until("the level has risen", risen)
             assert isinstance(await client.outcome(NextKeyValue.put_twice, "x", b"x"), Ok)
+            written = await client.call(KeyValue.scan, "early"), await client.call(KeyValue.scan, "x")
+            assert [bool(page.items) for page in written] == [False, True], "the rejected command was applied"
         assert len(load.answers) > 100
         assert load.failures == [], "calls failed while nodes were upgraded"
         assert await missing(store, load.acknowledged) == []

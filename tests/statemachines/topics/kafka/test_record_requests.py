@@ -7,13 +7,14 @@ import pytest
 
 from raftlog import Context
 from statemachines.topics import Topics
-from statemachines.topics.batch import Batch
+from statemachines.topics.batch import HEADER_BYTES, Batch, with_records
+from statemachines.topics.compression import MAX_BYTES, compress, decompress
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.config_requests import topic_settings
 from statemachines.topics.kafka.routing import Routing
 from statemachines.topics.kafka.topic_list import TopicList
 from statemachines.topics.kafka.topic_requests import TopicRequests
-from statemachines.topics.records import with_max_timestamp
+from statemachines.topics.records import prepare_batch
 from tests.statemachines.topics.kafka.test_fetch_sessions import FETCH, Node
 from tests.statemachines.topics.machines import new_topics
 from tests.statemachines.topics.raw_client import through_wire
@@ -98,11 +99,8 @@ def test_only_the_maximum_timestamp_is_corrected():
         pairs = [(None, bytes(random.choice((0, 50, 70, 9000)))) for _ in range(random.randint(1, 5))]
         times = [10**6 + random.choice((0, -3, 60, -500, 10**9)) for _ in pairs]
         right = keyed(*pairs, times=times, producer=7, sequence=3)
-        assert with_max_timestamp(right) is right
-        assert (
-            with_max_timestamp(keyed(*pairs, times=times, producer=7, sequence=3, latest=-1))[16:]
-            == right[16:]
-        )
+        assert prepare_batch(right) is right
+        assert prepare_batch(keyed(*pairs, times=times, producer=7, sequence=3, latest=-1))[16:] == right[16:]
 
 
 async def test_a_damaged_batch_gets_no_new_checksum():
@@ -188,3 +186,41 @@ async def test_a_request_for_many_topics_does_not_wait_for_each():
         None
     ] * 599
     assert [view.name for view in node.topics.topics()] == ["t"]
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        pytest.param(lambda content: content[:-1], id="truncated"),
+        pytest.param(lambda content: content + b"\0", id="trailing byte"),
+        pytest.param(lambda content: content.replace(b"\x0avalue", b"\x08value"), id="wrong value length"),
+        pytest.param(lambda content: b"\xff" * len(content), id="no records"),
+    ],
+)
+@pytest.mark.parametrize("codec", range(5))
+async def test_records_that_would_stall_consumers_are_rejected_despite_their_checksum(damage, codec):
+    good = keyed((b"a", b"value"), (b"b", b"other"), attributes=codec)
+    bad = with_records(Batch.read(good), damage(good[HEADER_BYTES:]), horizon=False)
+    if codec and damage(b"value") in (b"value", b"value\0"):  # damage the records inside the compression
+        content = damage(decompress(codec, good[HEADER_BYTES:]))
+        bad = with_records(Batch.read(good), compress(codec, content), horizon=False)
+    leader = Leader()
+    assert await leader.produce(bad) == Code.INVALID_RECORD
+    assert not await leader.produce(good)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("codec", range(1, 5))
+def test_records_that_are_too_large_to_check_are_accepted(codec):
+    data = keyed((b"a", bytes(MAX_BYTES)), attributes=codec)
+    assert prepare_batch(data) is data
+
+
+async def test_a_time_beyond_63_bits_is_listed_as_the_highest_time():
+    leader = Leader()
+    assert not await leader.produce(
+        keyed((b"a", b""), (b"b", b""), times=[2**62, 2**63 + 5], latest=2**63 - 1)
+    )
+    request = {"isolation": 0, "topics": [{"name": "t", "partitions": [{"partition": 0, "time": 2**62 + 1}]}]}
+    (found,) = (await leader.records.list_offsets(request))["topics"][0]["partitions"]
+    assert (found["offset"], found["time"]) == (1, 2**63 - 1)
