@@ -242,6 +242,7 @@ class Node:
         self._on_joined = on_joined
         self._serving = False
         self._draining = False
+        self._is_exiting = False
         self._idle = asyncio.Event()
         self._caught_up: set[GroupId] | None = set()
         """The groups that have caught up since startup; None once all have."""
@@ -314,7 +315,7 @@ class Node:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._draining = True
+        self._draining = self._is_exiting = True
         try:
             try:
                 # Stop the input from the network first, then answer the callers that still wait.
@@ -940,7 +941,8 @@ class Node:
 
     def _maintain(self, now: Micros) -> None:
         """Do the node-wide work after a full run: update connections, check the membership, and report health."""
-        self.peers.connect(now)
+        if not self._is_exiting:  # replicas still run while the transport closes
+            self.peers.connect(now)
         self.placer.start_if_needed()
         # When the cluster's committed membership changes, let the other groups follow the change.
         meta_state = self._replicas[META_GROUP].raft.state
