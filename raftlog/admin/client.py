@@ -311,6 +311,14 @@ class Operator:
         answer = await self._call(address, "RemoveMachine", pb.RemoveMachineRequest(name=name), 3 * _TIMEOUT)
         return GroupId(pb.RemoveMachineReply.FromString(answer).group)
 
+    async def accept_replay(self, address: str, machine: str = "") -> list[tuple[str, str]]:
+        """Make a node accept the differences in its replay, and return the state machine and description of each.
+
+        Raises Unreachable or Refused.
+        """
+        answer = await self._call(address, "AcceptReplay", pb.AcceptReplayRequest(machine=machine), _TIMEOUT)
+        return [(row.machine, row.difference) for row in pb.AcceptReplayReply.FromString(answer).accepted]
+
     async def read_log(self, address: str, wanted: LogRequest, timeout: float) -> LogResponse:
         """Read a batch of the entries that a node has applied. Raises Unreachable or Refused."""
         return LOG_RESPONSE.decode(await self._call(address, "ReadLog", LOG_REQUEST.message(wanted), timeout))

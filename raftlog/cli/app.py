@@ -36,6 +36,7 @@ _BUILTIN_COMMANDS = {
     "call": "Call any method of a state machine, or list the methods.",
     "transfer": "Transfer leadership to another node.",
     "compare": "Check that all nodes have the same state.",
+    "accept": "Accept a replay that differs from what was acknowledged.",
     "timers": "List pending timers, or resume them after a restore.",
     "snapshot": "Make nodes take a snapshot now.",
     "backup": "Back up a running cluster, or verify a backup.",

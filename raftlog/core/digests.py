@@ -29,6 +29,15 @@ class Checkpoint(msgspec.Struct, frozen=True, array_like=True):
     digest: int
 
 
+class Unreproduced(msgspec.Struct, frozen=True):
+    """A digest (u64) that a node has recorded at `index`, and that its replay after a restart has not reproduced."""
+
+    index: Index
+    digest: int
+    is_state: bool = False
+    """Whether the digest is that of the state machine's attributes, instead of the running digest."""
+
+
 class Origin(msgspec.Struct, frozen=True, array_like=True):
     """The history of the code that produced a state machine's state.
 

@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from raftlog.core.digests import UNKNOWN_ORIGIN, Checkpoint, Origin, StateDigest, StateVerdict
+from raftlog.core.digests import UNKNOWN_ORIGIN, Checkpoint, Origin, StateDigest, StateVerdict, Unreproduced
 from raftlog.core.entry import Entry
 from raftlog.core.ids import EntryId, GroupId, Index, Micros, NodeId, RequestId, Term
 from raftlog.core.versions import Versions
@@ -149,6 +149,8 @@ class HeartbeatAck(Envelope, frozen=True, kw_only=True):
     """Whether this responds to a `for_reads` heartbeat, in which case only `round` is meaningful."""
     wall: Micros = 0
     """The sender's wall clock, or 0 if not reported."""
+    unreproduced: Unreproduced | None = None
+    """The digest at which the sender's replay has halted, if it has."""
 
 
 class ReadIndexRequest(Envelope, frozen=True, kw_only=True):

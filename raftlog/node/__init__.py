@@ -11,6 +11,7 @@ entry is committed, `ApplyQueue` applies it, and `ProposalQueue` delivers each r
 - `group_manager`: opening and closing groups.
 - `calls/`, `rejection_types`: pending commands and reads, and the reasons to reject them.
 - `applying/`, `state_comparison`: running the state machine, and comparing its state with other replicas.
+- `results/`, `digest_budget`: recording results, and checking a replay against them.
 - `snapshots/`, `replay/`: taking, fetching and restoring snapshots.
 - `membership/`: leadership transfer, and this node's joining and removal.
 - `membership_sync`: keeps the members of every other group equal to those of group 0.

@@ -1,12 +1,13 @@
 """The interfaces through which a node's components reach shared ports, schedule runs, start tasks and send frames."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
 from raftlog.core.ids import Boot, GroupId, Index, Micros, NodeId
+from raftlog.node.digest_budget import DigestBudget
 from raftlog.node.fork import Forker
 from raftlog.node.log_writer import LogWriter
 from raftlog.node.offload import Offload
@@ -40,6 +41,9 @@ class NodeContext(Protocol):
     """The directory where state machines may keep files while their instances live, if there is one."""
     archived: Callable[[GroupId], Index | None]
     """Returns the index after which an archive still needs a group's log, or None if no archive does."""
+    surroundings: Callable[[type], Mapping[str, str]]
+    """Returns the versions of what a state machine class depends on, such as Python and libraries, by name."""
+    digest_budget: DigestBudget
     failpoints: Failpoints
     scheduler: Scheduler
     snapshot_slots: asyncio.Semaphore
@@ -88,6 +92,8 @@ class GroupContext:
         self.snapshot_slots = node.snapshot_slots
         self.copies = node.copies
         self.archived = node.archived
+        self.surroundings = node.surroundings
+        self.digest_budget = node.digest_budget
         self.failpoints = node.failpoints
         self.send = node.send
         self.schedule_run = partial(node.scheduler.schedule, group)

@@ -37,6 +37,7 @@ from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
 from raftlog.node.context import GroupContext, Tasks
+from raftlog.node.digest_budget import DigestBudget
 from raftlog.node.disk_health import DiskMonitor
 from raftlog.node.fork import Forker
 from raftlog.node.group_manager import EndedLogs, GroupManager, LoadMachine, RemoveEnded, load_nothing
@@ -155,6 +156,7 @@ class Node:
         declared: Mapping[str, type[StateMachine]] | None = None,
         zone: str = "",
         free_bytes: Callable[[], int | None] = lambda: None,
+        surroundings: Callable[[type], Mapping[str, str]] = lambda machine: {},
     ) -> None:
         """Prepare the node; `async with` starts it.
 
@@ -192,6 +194,8 @@ class Node:
                 name.
             zone: the failure domain over which placed replicas are spread; by default the host of the peer address.
             free_bytes: returns the free disk space, or None if that is unknown. Must not block.
+            surroundings: returns the versions of what a state machine class depends on, by name. If a replay differs
+                from what was acknowledged, the node names those that have changed.
 
         Raises:
             ValueError: the node belongs to no cluster, or the log has a group without a state machine.
@@ -217,6 +221,8 @@ class Node:
         self.scratch = scratch
         archive_needs = ArchiveNeeds(archived, wal, (retention or Retention()).most_bytes)
         self.archived: Callable[[GroupId], Index | None] = archive_needs.needed_after
+        self.surroundings = surroundings
+        self.digest_budget = DigestBudget(clock.monotonic())
         self.ended_logs = EndedLogs()
         self.writer = LogWriter(
             wal,
@@ -304,10 +310,12 @@ class Node:
         self._transport.bind(self.peers)
         self.bulk.serve(self.snapshot_source)
         self._started = True
+        self._hold_level()
         for replica in self._replicas.values():
             replica.start()
         self._writer_task = self._tasks.create_task(self.writer.run(), name="writer")
         self._main_task = self._tasks.create_task(self._run(), name="pump")
+        self.start_background(self.wal.results.run(self.wal.oldest_state))
         self.start_background(self.machines.follow())
         self.start_background(self.machines.add_declared())
         return self
@@ -322,6 +330,8 @@ class Node:
                 await self.bulk.close()
                 await self._transport.close()
                 for replica in self._replicas.values():
+                    if error is None:
+                        replica.record_final_state()
                     replica.close()
             finally:  # whatever has failed, the log must not be closed under a write
                 for task in self._background_tasks:
@@ -376,6 +386,7 @@ class Node:
         elif listed is not None:
             self._followers[group] = MembershipFollower(replica, self._replicas[META_GROUP])
         if self._started:
+            self._hold_level()
             replica.start()
 
     async def close_group(self, group: GroupId) -> None:
@@ -809,6 +820,7 @@ class Node:
             *self.peers.copy_warnings,
             *holes,
             *self.disk.warnings,
+            *self.wal.results.warnings,
             *self.machines.problems,
             *group_problems,
         )
@@ -828,6 +840,7 @@ class Node:
         """Collect the counters and problem flags of this node and its groups, for metrics."""
         problems = self.disk.problems | {
             "log_damaged": bool(self.wal.live_damage),
+            "results_unrecorded": bool(self.wal.results.warnings),
             "machine_missing": any(self.machines.problems),
             "copied_directory": bool(self.peers.copy_warnings),
         }
@@ -944,6 +957,7 @@ class Node:
         if not self._is_exiting:  # replicas still run while the transport closes
             self.peers.connect(now)
         self.placer.start_if_needed()
+        self._hold_level()
         # When the cluster's committed membership changes, let the other groups follow the change.
         meta_state = self._replicas[META_GROUP].raft.state
         if self._followers:
@@ -956,6 +970,18 @@ class Node:
         if self.membership_watch.deadline is not None:
             self.scheduler.schedule_full_at(META_GROUP, self.membership_watch.deadline, now)
         self._report_health()
+
+    def _hold_level(self) -> None:
+        """Keep every group at its feature level until the replay of all groups has proved right.
+
+        An earlier release does not start if any one group has risen.
+        """
+        replicas = self._replicas.values()
+        holds = any(replica.replay.holds_level for replica in replicas) or any(
+            group not in self._replicas and self.wal.count(group) for group in self.wal.groups()
+        )
+        for replica in replicas:
+            replica.raft.state.holds_level = holds
 
     def _still_votes(self) -> bool:
         """Return whether this node still votes in a group other than group 0, which may need it to elect a leader."""
@@ -985,6 +1011,8 @@ class Node:
 
     def _is_ready(self, replica: Replica) -> bool:
         """Return whether a replica has started. A placed group without a quorum must not keep the others offline."""
+        if replica.replay.mismatch is not None:
+            return False
         if replica.serving or self.machines.listed.placement_of(replica.group) is None:
             return replica.serving
         has_waited = (

@@ -4,10 +4,11 @@
 queued commands, requests read indexes, performs the core's `Ready`, and applies committed entries. `LogWriter`
 calls `Replica.on_durable` after each sync.
 
-A replica withholds its state machine's state from clients in four distinct conditions:
+A replica withholds its state machine's state from clients in five distinct conditions:
 
 - *restoring*: the state is being rebuilt from a snapshot and the log. Ends when the state has caught up.
 - *stopped*: applying has failed, for example on an unreadable entry. Ends when a retry or a rebuild succeeds.
+- *halted*: the replay after a restart differs from what was acknowledged. Only an operator ends that (`ReplayCheck`).
 - *quarantined*: the state **may** be wrong, because a command failed in a way that other replicas may not share.
   Results wait until a quorum confirms the state (`Quarantine`).
 - *fenced*: the state **is** wrong, because a quorum has a different digest. Queries are rejected until a peer's
@@ -19,6 +20,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
 from functools import partial
 from random import Random
 from typing import Final
+
+import msgspec
 
 from raftlog.core.digests import Origin
 from raftlog.core.entry import CommandId, Entry
@@ -59,6 +62,8 @@ from raftlog.node.limits import NodeLimits
 from raftlog.node.log_feeder import LogFeeder
 from raftlog.node.membership.leadership_transfer import TransferTracker
 from raftlog.node.metrics import GroupCounts, GroupMeasures, SnapshotMeasures
+from raftlog.node.results.replay_check import ReplayCheck
+from raftlog.node.results.state_recorder import StateRecorder
 from raftlog.node.snapshots.restorer import StateRestorer
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotSchedule
@@ -126,6 +131,11 @@ class Replica:
                 on_event=on_event,
                 first_unconfirmed=lambda: self.quarantine.first_unconfirmed,
             )
+        # What was applied is committed, so the replay needs no leader to reach the last recorded entry.
+        self.replay = ReplayCheck(context, group, self.apply_queue, recovered, on_event)
+        if self.replay.verify_to > recovered.hard_state.commit:
+            hard_state = msgspec.structs.replace(recovered.hard_state, commit=self.replay.verify_to)
+            recovered = msgspec.structs.replace(recovered, hard_state=hard_state)
         # The Raft core, which tells peers the versions and methods that this state machine supports.
         self.raft = Raft(
             node=node,
@@ -142,6 +152,14 @@ class Replica:
         # The components that verify the state, save it in snapshots, and restore it.
         self.quarantine = Quarantine(
             self.raft, self.apply_queue, context.clock, FORWARD_TIMEOUT * settings.election_timeout
+        )
+        self._state_recorder = StateRecorder(
+            context,
+            group,
+            self.apply_queue,
+            self.replay,
+            lambda: self._is_trusted and not self.quarantine,
+            on_event,
         )
         self.snapshot_schedule = SnapshotSchedule(
             context,
@@ -474,6 +492,7 @@ class Replica:
             assert fetched is not None, "the core requests an install, but no snapshot was fetched"
             assert fetched.meta == ready.install, f"{ready.install} is to be installed, fetched was {fetched}"
             self.restorer.install(fetched)
+            self.replay.on_install(fetched.meta.last.index)
         # Only note the commit index here. `_apply` applies the entries in time slices.
         if ready.apply is not None:
             self.apply_queue.target_index = ready.apply.last
@@ -489,6 +508,7 @@ class Replica:
         if ready.snapshot_wanted:
             self.snapshot_schedule.request()
         if ready.fetch is not None:
+            self.replay.before_fetch(ready.fetch.last.index)
             self._fetcher.begin(ready.fetch)
         for event in ready.events:
             if isinstance(event, TransferEnded):
@@ -525,8 +545,12 @@ class Replica:
         has_applied = False
         # Alternate between applying entries and running the queries that waited for the state machine.
         while self.apply_queue.busy:
-            for applied in self.apply_queue.step(deadline, self.proposals.commands_of):
-                self._entry_applied(applied, now)
+            if self._state_recorder.is_enabled:
+                self._state_recorder.before_applying(now)
+            if entries := self.apply_queue.step(deadline, self.proposals.commands_of):
+                self._record(entries, now)
+                for applied in entries:
+                    self._entry_applied(applied, now)
                 has_applied = True
             if self.apply_queue.queries.waiting and not self.apply_queue.running:
                 self.apply_queue.queries.run_waiting()
@@ -535,12 +559,14 @@ class Replica:
                 break
         if self.apply_queue.queries.waiting and not self.apply_queue.running:
             self.apply_queue.queries.run_waiting()  # a query has ended
+        if self.raft.state.disputed is not None:
+            self.replay.dispute(self.raft.state.disputed)
         # A node that cannot apply entries must not lead. It may lead again once its state is usable.
         if self.apply_queue.stopped:
             self._step_down(now)
             return True
         if self._stepped_down and self.apply_queue.can_serve:
-            self._stepped_down = False
+            self._stepped_down, self.raft.state.unreproduced = False, None
             self.raft.allow_leading(True, "", now)
         if self.apply_queue.busy:
             self.context.schedule_run()
@@ -561,9 +587,37 @@ class Replica:
         if self.apply_queue.unreadable_index is not None:
             self.raft.entry_damaged(self.apply_queue.unreadable_index, now)
         else:
-            self._stepped_down = True
+            self._stepped_down, mismatch = True, self.replay.mismatch
+            self.raft.state.unreproduced = None if mismatch is None else mismatch.recorded
             self.raft.allow_leading(False, "it cannot apply what it decides", now)
         self._reads.abandon(self._errors.cannot_apply())
+
+    def _record(self, entries: Sequence[Applied], now: Micros) -> None:
+        """Record what a time slice has produced. This comes before any result is sent, also after a quarantine."""
+        last = entries[-1]
+        if last.may_have_diverged:  # such an entry ends its slice
+            if not self.quarantine and len(entries) > 1:
+                self.replay.record(entries[:-1])
+            self.quarantine.add_unconfirmed(last.entry.index, now)
+        if self.quarantine:
+            self.quarantine.hold(partial(self.replay.record, entries), lambda: None)
+        else:
+            self.replay.record(entries)
+        if self._state_recorder.is_enabled:
+            self._state_recorder.on_applied(entries, now)
+
+    def accept_replay(self) -> list[str]:
+        """Accept a replay that differs from what was acknowledged, and return a description of each difference."""
+        accepted = self.replay.accept(self.raft.state.snapshot.index)
+        self.raft.state.unreproduced = None
+        for text in accepted:
+            self._on_event(f"an operator has accepted that {text}", {})
+        self.context.schedule_full_run()
+        return accepted
+
+    def record_final_state(self) -> None:
+        """Record the state of a node that stops without an error."""
+        self._state_recorder.close()
 
     def _entry_applied(self, applied: Applied, now: Micros) -> None:
         if self._failpoints.armed:
@@ -572,8 +626,6 @@ class Replica:
         self.snapshot_schedule.count_entry(entry.size)
         if not self._restoring:
             self._counts.count_applied(entry.index, len(applied.results), self.context.clock.monotonic())
-        if applied.may_have_diverged:
-            self.quarantine.add_unconfirmed(entry.index, now)
         if entry.index >= self.raft.state.applied:
             self._report_origin(now)
             self.raft.applied(entry.index, applied.digest, now)
@@ -582,8 +634,12 @@ class Replica:
 
     # -- snapshots
 
+    @property
+    def _is_trusted(self) -> bool:
+        return not (self.raft.state.fence.reason or self.raft.state.fence.wants_state)
+
     def _take_snapshot(self, now: Micros) -> None:
-        trusted = not (self.raft.state.fence.reason or self.raft.state.fence.wants_state)
+        trusted = self._is_trusted and not self.replay.has_fault
         if trusted and self.snapshot_schedule.due(now) and self.apply_queue.can_capture:
             work = self.snapshot_schedule.begin_snapshot(self.applier, now)
             if work is not None:
@@ -678,6 +734,7 @@ class Replica:
         return {
             "not_applying": self.apply_queue.problem is not None,
             "snapshots_fail": self.snapshot_schedule.problem is not None,
+            "replay_differs": self.replay.mismatch is not None or self.replay.has_fault,
             "fenced": bool(raft.state.fence.reason),
             "states_differ": bool(raft.role.differs),
             "log_incomplete": bool(self.context.wal.impairment(self.group)),
@@ -706,7 +763,9 @@ class Replica:
 
     @property
     def _machine_warnings(self) -> Iterator[str]:
-        """Warnings about failed migrations, failed session cleanup, stuck queries and held timers."""
+        """Warnings about old faults, failed migrations, failed session cleanup, stuck queries and held timers."""
+        if self.replay.has_fault:
+            yield self.replay.warning
         if (failed := self.applier.failed_migration) is not None:
             serves = f"version {type(self.applier.machine).version} of the class serves the unmigrated state"
             remedy = f"correct it, and start all nodes with version {failed.version + 1}"

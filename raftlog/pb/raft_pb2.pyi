@@ -1142,6 +1142,7 @@ class HeartbeatAck(_message.Message):
     PASSED_OVER_FIELD_NUMBER: _builtins.int
     FOR_READS_FIELD_NUMBER: _builtins.int
     WALL_FIELD_NUMBER: _builtins.int
+    UNREPRODUCED_FIELD_NUMBER: _builtins.int
     round: _builtins.int
     applied: _builtins.int
     digest: _builtins.int
@@ -1171,6 +1172,10 @@ class HeartbeatAck(_message.Message):
     def state_digest(self) -> Global___StateDigest:
         """absent: not requested, or not computed yet"""
 
+    @_builtins.property
+    def unreproduced(self) -> Global___Unreproduced:
+        """absent: the sender's replay has not halted. Earlier releases ignore it"""
+
     def __init__(
         self,
         *,
@@ -1187,16 +1192,45 @@ class HeartbeatAck(_message.Message):
         passed_over: _builtins.int = ...,
         for_reads: _builtins.bool = ...,
         wall: _builtins.int = ...,
+        unreproduced: Global___Unreproduced | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "origin", b"origin", "state_digest", b"state_digest", "versions", b"versions", "wants", b"wants"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "origin", b"origin", "state_digest", b"state_digest", "unreproduced", b"unreproduced", "versions", b"versions", "wants", b"wants"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "applied", b"applied", "checkpoints", b"checkpoints", "digest", b"digest", "for_reads", b"for_reads", "full", b"full", "origin", b"origin", "passed_over", b"passed_over", "round", b"round", "state_digest", b"state_digest", "unfit", b"unfit", "versions", b"versions", "wall", b"wall", "wants", b"wants"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "applied", b"applied", "checkpoints", b"checkpoints", "digest", b"digest", "for_reads", b"for_reads", "full", b"full", "origin", b"origin", "passed_over", b"passed_over", "round", b"round", "state_digest", b"state_digest", "unfit", b"unfit", "unreproduced", b"unreproduced", "versions", b"versions", "wall", b"wall", "wants", b"wants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__wants: _TypeAlias = _typing.Literal["wants"]  # noqa: Y015
     _WhichOneofArgType__wants: _TypeAlias = _typing.Literal["_wants", b"_wants"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__wants) -> _WhichOneofReturnType__wants | None: ...
 
 Global___HeartbeatAck: _TypeAlias = HeartbeatAck  # noqa: Y015
+
+@_typing.final
+class Unreproduced(_message.Message):
+    """A digest that a node recorded before its restart, and that its replay has not reproduced."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    INDEX_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    IS_STATE_FIELD_NUMBER: _builtins.int
+    index: _builtins.int
+    digest: _builtins.int
+    is_state: _builtins.bool
+    """a digest of the state machine's attributes, instead of the running digest"""
+    def __init__(
+        self,
+        *,
+        index: _builtins.int = ...,
+        digest: _builtins.int = ...,
+        is_state: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "index", b"index", "is_state", b"is_state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Unreproduced: _TypeAlias = Unreproduced  # noqa: Y015
 
 @_typing.final
 class ReadIndexRequest(_message.Message):

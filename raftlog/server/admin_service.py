@@ -47,6 +47,7 @@ from raftlog.core.raft import Raft
 from raftlog.core.ready import Busy, ChangeProposal, ChangeRefusal, ChangeRefused, NotLeader, Proposal
 from raftlog.machine.applying.fingerprint import fingerprint
 from raftlog.machine.calls import CallError
+from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.groups import MachineNotChanged
 from raftlog.machine.naming import default_name
 from raftlog.machine.result import Refusal, Result
@@ -65,6 +66,7 @@ from raftlog.server.status import NodeStatus, status_reply, taken_snapshot
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.peer.bulk import MAX_PIECE, ManifestWanted, PieceWanted, SnapshotRequest
 from raftlog.util.event_loop import future_of_callback
+from raftlog.util.text import printable
 
 MAX_CHANGES = 64
 """Max membership changes in one request. All of them go into a single log entry."""
@@ -222,6 +224,21 @@ class OperatorService:
             comparison, tuple(member for member in members if member not in comparison.digested)
         )
 
+    def accept_replay(self, machine: str) -> list[tuple[str, str]]:
+        """Accept the differences in the replay of one state machine or of all. Return the name and text of each."""
+        node = self._node()
+        directory = node.machines.directory
+        try:
+            chosen = directory.groups_named(machine) if machine else directory.machines
+        except NoSuchMachine as error:
+            raise CallRefused(Code.NOT_FOUND, str(error)) from None
+        return [
+            (served.name, text)
+            for served in chosen
+            if node.serves(served.group)
+            for text in node.replica(served.group).accept_replay()
+        ]
+
     async def transfer(self, group: GroupId, target: NodeId | None) -> NewLeader | LeaderAt:
         """Transfer leadership to `target` (None: the best voter), and wait until the new leader is known.
 
@@ -293,6 +310,10 @@ class OperatorService:
         if covers > max(node.status(group).last, 1):  # what is in the log is applied soon, as after a start
             reason = f"group {group} is applied up to {node.applied(group)} here, not yet to {covers}"
             raise CallRefused(Code.FAILED_PRECONDITION, reason)
+        if (replay := node.replica(group).replay).has_fault:
+            raise CallRefused(Code.FAILED_PRECONDITION, f"it takes no snapshot: {replay.warning}")
+        if replay.mismatch is not None:
+            raise CallRefused(Code.FAILED_PRECONDITION, node.replica(group).apply_queue.problem or "")
         progress = node.snapshot_soon(group, covers)
         newest = node.newest_snapshot(group)
         # Callers wait up to an hour for a snapshot that is being written, although another node could make it.
@@ -460,6 +481,13 @@ async def _compare_states(
     return comparison_message(await service.compare_states(GroupId(request.group), begin=request.begin))
 
 
+async def _accept_replay(service: OperatorService, request: pb.AcceptReplayRequest) -> pb.AcceptReplayReply:
+    accepted = service.accept_replay(request.machine)
+    return pb.AcceptReplayReply(
+        accepted=[pb.AcceptedDifference(machine=name, difference=printable(text)) for name, text in accepted]
+    )
+
+
 async def _snapshot(service: OperatorService, request: pb.SnapshotRequest) -> pb.SnapshotReply:
     return progress_message(
         await service.snapshot(
@@ -520,6 +548,7 @@ CALLS: Mapping[str, tuple[type[Message], Callable[[OperatorService, Any], Awaita
     "ChangePlacement": (pb.PlacementChange, _change_placement),
     "Transfer": (pb.TransferRequest, _transfer),
     "CompareStates": (pb.CompareStatesRequest, _compare_states),
+    "AcceptReplay": (pb.AcceptReplayRequest, _accept_replay),
     "Snapshot": (pb.SnapshotRequest, _snapshot),
     "ReadSnapshot": (pb.ReadSnapshotRequest, _read_snapshot),
     "ReadLog": (pb.ReadLogRequest, _read_log),

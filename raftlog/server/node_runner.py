@@ -17,6 +17,7 @@ from raftlog.server.readdress import propose_new_addresses
 from raftlog.server.services import EventService, Service
 from raftlog.server.services.gateway import SILENCE_SECONDS, Gateway
 from raftlog.server.status import impairments
+from raftlog.server.surroundings import surroundings
 from raftlog.server.upgrade_check import UpgradeCheck, UpgradeChecks
 from raftlog.storage import Wal
 from raftlog.transport.client.consistency import Level
@@ -127,6 +128,7 @@ class NodeRunner:
             archived=directory.archives.needed_after,
             level=options.level,
             zone=options.zone.lower(),
+            surroundings=surroundings,
             free_bytes=lambda: None if (space := self._context.space.recent()) is None else space.free,
         )
 

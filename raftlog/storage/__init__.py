@@ -5,6 +5,7 @@
 - `wal`: appending, reading, crash recovery and repair.
 - `snapshots`: snapshot manifests and parts.
 - `events`: the events that state machines have emitted.
+- `result_log`: digests of results, with which a replay is checked. It is written through the `journal` port.
 - `directory`: small files, such as the node's identity and the list of groups.
 - `atomic_write`, `checksummed_file`, `failpoints`, `errors`: shared by all of the above.
 

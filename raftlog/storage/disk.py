@@ -30,6 +30,8 @@ class Disk(Protocol):
     Nothing is durable until a sync that covers it returns: `sync(name)` covers a file's content, and `sync_names()`
     covers creations, renames and removals. Calls run off the event loop in the order of submission, except that
     reads may overtake writes to *other* ranges. A cancelled call may or may not have taken effect.
+
+    A disk may also have an attribute `journal` (`raftlog.storage.journal.Journal`). Without it, replay is not checked.
     """
 
     async def names(self) -> list[str]:

@@ -23,6 +23,7 @@ class InterceptedDisk:
 
     def __init__(self, disk: Disk) -> None:
         self.disk = disk
+        self.journal = getattr(disk, "journal", None)
 
     async def before(self, operation: DiskOperation, name: str) -> None:
         """Run before an operation on a file. An exception raised here prevents the operation."""

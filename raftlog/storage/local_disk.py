@@ -21,9 +21,11 @@ from typing import BinaryIO, Final, TypeVar
 
 from raftlog.storage.disk import DiskError, DiskFull, NoMoreFiles
 from raftlog.storage.errors import StorageRefused
+from raftlog.storage.journal import LocalJournal
 from raftlog.util.fsync import sync_contents, sync_file
 
 LOCK: Final = "lock"
+RESULTS: Final = "results"
 
 _MAX_OPEN_FILES = 8
 _MAX_PIECES = 512
@@ -64,6 +66,7 @@ class LocalDisk:
         self._writer = _DiskThread("disk-write", directory, self._opener)
         self._reader = _DiskThread("disk-read", directory, self._opener)
         self._allocator = _DiskThread("disk-allocate", directory, self._opener)
+        self.journal = None if read_only else LocalJournal(directory / RESULTS, self._allocator.run)
         self._poisoned: dict[str, str] = {}
         self._failed_syncs: set[Path] = set()
         """Files outside the directory whose sync failed. `add` copies them instead of linking them."""
@@ -136,6 +139,8 @@ class LocalDisk:
         self._opener.closing.set()
         for thread in (self._allocator, self._writer, self._reader):
             await thread.close()
+        if self.journal is not None:
+            self.journal.close()
         if self._lock is not None:
             os.close(self._lock)
 

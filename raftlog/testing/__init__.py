@@ -3,7 +3,7 @@
 - `loop`, `clock`: an event loop in virtual time, and each host's clocks.
 - `determinism_guard`: rejects real clocks, entropy and threads during a simulation.
 - `network`: delays, loss and partitions. `transport` (between nodes) and `client_link` (to clients) run on it.
-- `disk`, `disk_contents`: an in-memory disk, and the states that a power failure may leave.
+- `disk`, `disk_contents`, `journal`: an in-memory disk, and the states that a power failure may leave.
 - `volatile_disk`: a real disk that loses unsynced data when its process is killed.
 - `offload`, `memory_store`: stand-ins for worker threads and for an archive's store.
 """

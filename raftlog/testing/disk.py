@@ -23,6 +23,7 @@ from raftlog.testing.disk_contents import (
     SyncFailed,
     Wrote,
 )
+from raftlog.testing.journal import MemoryJournal
 
 FaultyOperation: TypeAlias = Literal["allocate", "write", "sync", "read", "names"]
 """The disk operations that can be made to fail. `names` covers renames, removals and directory syncs."""
@@ -117,6 +118,7 @@ class SimDisk(OperationFaults):
         """
         super().__init__()
         self.platter = platter or DiskContents()
+        self.journal = MemoryJournal()
         self.trace: list[DiskEvent] = []
         self.capacity = capacity
         self.write_chunk_size: int | None = None
@@ -140,26 +142,29 @@ class SimDisk(OperationFaults):
     def power_off(self) -> None:
         """Make all calls fail from now on, including those in progress. The contents are kept."""
         self._powered_off = True
+        self.journal.error = "the disk has no power"
         self.release()
 
     def after_crash(self) -> "SimDisk":
         """Cut the power and return the disk as the next start finds it, with unsynced changes randomly kept or lost."""
         self.power_off()
-        return self._reopen(self.platter.after_crash(self._random))
+        return self._reopen(self.platter.after_crash(self._random), self.journal.after_crash())
 
     def after_kill(self) -> "SimDisk":
         """Return the disk as found after killing only the process: the page cache survives, even after failed syncs."""
         self.power_off()
-        return self._reopen(self.platter)
+        return self._reopen(self.platter, self.journal.after_kill())
 
-    def _reopen(self, platter: DiskContents) -> "SimDisk":
-        return SimDisk(
+    def _reopen(self, platter: DiskContents, journal: MemoryJournal) -> "SimDisk":
+        disk = SimDisk(
             self._random,
             platter=platter,
             latency=self._latency,
             capacity=self.capacity,
             observer=self._observer,
         )
+        disk.journal = journal
+        return disk
 
     # --------------------------------------------------------------------------------------------- port
 

@@ -43,6 +43,7 @@ class VolatileDisk:
     def __init__(self, directory: Path) -> None:
         """Lock the directory. Raises StorageRefused like `LocalDisk`."""
         self._local = LocalDisk(directory)
+        self.journal = self._local.journal
         self._lock = asyncio.Lock()
         self._files: dict[str, _File] = {}
         self._durable: dict[str, _File] = {}

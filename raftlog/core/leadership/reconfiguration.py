@@ -221,7 +221,7 @@ class Reconfiguration:
         A silent member may be down for a rollback to an earlier release, which must stay possible until that member
         responds.
         """
-        supported_versions, calls = [self._state.versions], self._state.calls
+        supported_versions, calls = [self._state.offered_versions], self._state.calls
         if (supported_versions[0], calls) == (membership.versions, membership.calls):
             return None
         for node in membership.ids:

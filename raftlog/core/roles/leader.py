@@ -462,6 +462,7 @@ class Leader(Role):
         if message.origin != state.origin:
             comparison.forget(message.sender)
             return None
+        state.disputed = message.unreproduced or state.disputed
         if (difference := comparison.add(message.sender, message.checkpoints, state.digests)) is not None:
             state.outbox.events.append(StatesDiffer(difference))
         if not comparison.is_overruled(state.membership.quorum, state.digests):

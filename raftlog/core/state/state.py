@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog.core.digests import UNKNOWN_ORIGIN, Digests, StateDigest
+from raftlog.core.digests import UNKNOWN_ORIGIN, Digests, StateDigest, Unreproduced
 from raftlog.core.entry import Entry, EntryKind, create_entry
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import Membership, MembershipAt, decode_membership
@@ -105,6 +105,12 @@ class State:
         self.random = random
         self.versions = versions
         """The versions that this node supports."""
+        self.holds_level = False
+        """Whether this node keeps the feature level from rising, so that its operator can still roll back."""
+        self.unreproduced: Unreproduced | None = None
+        """The recorded digest that this node's replay has failed to reproduce, for the leader to compare."""
+        self.disputed: Unreproduced | None = None
+        """The last such digest that a follower has reported to this node."""
         self.calls = calls
         """The methods that this node's state machine knows, encoded like `Membership.calls`."""
         self.slot: int | None = None
@@ -236,6 +242,12 @@ class State:
     def peers(self) -> tuple[NodeId, ...]:
         """Every other node of the group, sorted."""
         return tuple(node for node in self.membership.ids if node != self.node)
+
+    @property
+    def offered_versions(self) -> Versions:
+        """The versions to which this node lets the group rise."""
+        own, level = self.versions, self.membership.versions.level
+        return Versions(min(own.level, level), own.command_version) if self.holds_level else own
 
     @property
     def has_groups_level(self) -> bool:

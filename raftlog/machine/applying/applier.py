@@ -186,7 +186,8 @@ class Applier:
         """The longest recent duration of each command, by method name."""
         self._on_fault = on_fault
         self._is_applying = False
-        self._query_count = 0
+        self.query_count = 0
+        """The number of queries that have begun."""
         self._running_query: bytes | None = None
         self._migrating = False
         self.reset()
@@ -277,7 +278,7 @@ class Applier:
     def running(self) -> Running | None:
         """The command or query that is running now, if any. Safe to read from another thread."""
         if self._running_query is not None:
-            return Running(0, self._query_count)
+            return Running(0, self.query_count)
         return Running(self.applied.index + 1, len(self._runner.results)) if self._is_applying else None
 
     @property
@@ -291,6 +292,10 @@ class Applier:
         if ordinal >= len(commands):
             return ""
         return f"command {self.applied.index + 1}.{ordinal} ({self._runner.method_of(commands[ordinal])})"
+
+    def method_of(self, command: Command) -> str:
+        """Return the name of a command for messages."""
+        return self._runner.method_of(command)
 
     def apply(self, entry: Entry, commands: Sequence[Command] | None = None) -> list[Result]:
         """Apply a whole entry, and return one result per command. Other kinds of entries have no results.
@@ -535,7 +540,7 @@ class Applier:
         target, isolation = self._machine_of(machine), self._isolation
         if target is None:
             return NO_MACHINE
-        self._query_count += 1
+        self.query_count += 1
         self._running_query = body
         try:
             result = (

@@ -36,6 +36,15 @@ def fingerprint(machine: type) -> int:
     return digest.intdigest() if machine.__module__ in sys.modules else 0
 
 
+@cache
+def own_fingerprint(machine: type) -> str:
+    """Return the hash of the user's own modules, without ready-made state machines; "" if the class is ready-made."""
+    if machine.__module__.partition(".")[0] == "statemachines":
+        return ""
+    own = (pair for pair in sources(machine) if pair[0].__name__.partition(".")[0] != "statemachines")
+    return digest_of((module.__name__, source) for module, source in own).hexdigest()
+
+
 def digest_of(texts: Iterable[tuple[str, str]]) -> xxhash.xxh3_64:
     """Hash modules that are given as pairs of name and source."""
     digest = xxhash.xxh3_64()
@@ -89,11 +98,11 @@ def _modules(machine: type) -> list[ModuleType]:
         if module.__name__ in modules:
             continue
         modules[module.__name__] = module
-        waiting += [used for used in _modules_used_by(module) if _is_users_module(used, packages)]
+        waiting += [used for used in modules_used_by(module) if _is_users_module(used, packages)]
     return [modules[name] for name in sorted(modules)]
 
 
-def _modules_used_by(module: ModuleType) -> list[ModuleType]:
+def modules_used_by(module: ModuleType) -> list[ModuleType]:
     """Return the modules that `module` imports, and those that define the classes and functions among its globals."""
     used = [sys.modules[name] for name in _names_imported_by(module) if name in sys.modules]
     for value in list(vars(module).values()):

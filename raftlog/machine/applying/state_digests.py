@@ -10,7 +10,7 @@ import xxhash
 from raftlog.core.digests import PartDigest, StateDigest
 from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.state_parts import state_parts
+from raftlog.machine.applying.state_parts import OWN_PACKAGES, state_parts
 from raftlog.machine.state_machine import StateMachine
 
 MAX_PARTS: Final = 200
@@ -18,7 +18,6 @@ MAX_PARTS: Final = 200
 _OTHERS: Final = "others"
 _CLIENTS: Final = "client sessions"
 _TIMERS: Final = "pending timers"
-_OWN_PACKAGES: Final = ("raftlog", "statemachines")
 _LENGTH_AND_SUM = struct.Struct("<QQ")
 
 
@@ -74,7 +73,7 @@ def _digest(machine: StateMachine, pieces: Iterable[bytes], seed: int = 0) -> in
 
 def _writes_in_order(kind: type[StateMachine]) -> bool:
     """Return whether the class's `write` is part of raftlog, and so is known to be deterministic."""
-    return kind.write.__module__.partition(".")[0] in _OWN_PACKAGES
+    return kind.write.__module__.partition(".")[0] in OWN_PACKAGES
 
 
 def _byte_sums(piece: bytes) -> Iterator[int]:

@@ -1,15 +1,29 @@
 """Splits a state machine's state into the parts that replicas compare, and selects the version for its snapshots.
 
-`Applier` hashes the parts after a command that may have failed on one replica only.
+`Applier` hashes the parts after a command that may have failed on one replica only. Nodes record an
+`AttributeDigest` now and then, to check a later replay.
 """
 
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from typing import Any
 
+import msgspec
 import xxhash
 
-from raftlog.machine.protocols import ComparedInParts, Detail, FollowsVersion
+from raftlog.machine.protocols import ComparedInParts, Detail, FollowsVersion, KeepsFiles
+from raftlog.machine.saving.plain_data import Encoded, encode_whole
+from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
+
+OWN_PACKAGES = ("raftlog", "statemachines")
+
+
+class AttributeDigest(msgspec.Struct, frozen=True, array_like=True):
+    """The hash of a state machine's serialized attributes, and their size in bytes."""
+
+    digest: int
+    size: int
 
 
 def state_parts(machine: StateMachine, view: Any, detail: Detail) -> Iterable[tuple[str, Iterable[bytes]]]:
@@ -37,6 +51,52 @@ def digest_of_state(machine: StateMachine, seed: int) -> int:
     except (Exception, SystemExit):  # noqa: BLE001 - a state that has no encoding has none on any replica
         return xxhash.xxh3_64_intdigest(b"", seed)
     return digest.intdigest()
+
+
+def has_stable_digest(machine: type[StateMachine]) -> bool:
+    """Return whether equal states of a class have the same `AttributeDigest` in any process, on any Python."""
+    writers = [vars(base)["write"] for base in machine.__mro__ if "write" in vars(base)]
+    is_ours = all(getattr(write, "__module__", "").partition(".")[0] in OWN_PACKAGES for write in writers)
+    return is_ours and not hasattr(machine, KeepsFiles.use_scratch_folder.__name__)
+
+
+def capture_attributes(machine: StateMachine) -> Callable[[], AttributeDigest | None]:
+    """Capture a state, and return a function for any thread that digests it. A state without an encoding gives None."""
+    try:
+        view: Any = machine.capture()
+        for name in machine._state.names if machine._state else ():
+            if isinstance(value := getattr(machine, name, None), defaultdict):
+                view[name] = Encoded(_without_defaults(value))
+    except USER_ERRORS:
+        return lambda: None
+
+    def compute() -> AttributeDigest | None:
+        digest, size = xxhash.xxh3_64(), 0
+        try:
+            for piece in machine.write(view):
+                digest.update(piece)
+                size += len(piece)
+        except USER_ERRORS:
+            return None
+        return AttributeDigest(digest.intdigest(), size)
+
+    return compute
+
+
+def digest_attributes(machine: StateMachine) -> AttributeDigest | None:
+    """Capture and digest a state at once."""
+    return capture_attributes(machine)()
+
+
+def _without_defaults(value: Any) -> bytes:
+    """Encode a value without the keys, and the order, that merely reading a `defaultdict` in a query can cause."""
+    if not isinstance(value, defaultdict):
+        return encode_whole(value)
+    factory = value.default_factory
+    is_constant = factory is not None and getattr(factory, "__closure__", None) is None
+    default = _without_defaults(factory()) if factory is not None and is_constant else None
+    items = ((encode_whole(key), _without_defaults(item)) for key, item in value.items())
+    return msgspec.msgpack.encode(sorted(pair for pair in items if pair[1] != default))
 
 
 def snapshot_version(machine: StateMachine, version: int) -> int:

@@ -21,6 +21,7 @@ from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport, LocalFailure, SlowCommand
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
 from raftlog.machine.event import Emitted, EmittedTooMuch, Position
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.result import Kind, Result, refusal
@@ -55,6 +56,10 @@ class Applied(msgspec.Struct, frozen=True):
     """Whether the entry hit a failure that other replicas may not have hit (see `Applier.may_have_diverged`)."""
     emitted: Sequence[Emitted]
     emitted_size: int
+    level: int
+    """The feature level in force after the entry."""
+    state: AttributeDigest | None
+    """The digest of the state after the entry, if `ApplyQueue.digested` asks for it."""
 
 
 class _Slice:
@@ -118,6 +123,11 @@ class ApplyQueue:
         self._retry_at: Micros | None = None
         self._stop: ApplyStopped | None = None
         """The failure that stopped applying, until the state is rebuilt."""
+        self.verify: Callable[[Sequence[Applied]], int] = len
+        """Returns how many of a slice's entries may be published, and calls `halt` if that is not all of them."""
+        self.digested: set[Index] = set()
+        """The indexes after which to digest the state for `verify`."""
+        self._halt_reason = ""
         self.unreadable_index: Index | None = None
         """The index of an unreadable entry. Nothing more is applied until the entry is readable."""
         self.max_applied: Index = 0
@@ -202,7 +212,9 @@ class ApplyQueue:
 
     @property
     def stopped(self) -> bool:
-        """Whether applying has stopped because of an unreadable entry, a failed command or an unusable snapshot."""
+        """Whether applying has stopped at an unreadable entry, a failed command, an unusable snapshot or a halt."""
+        if self._halt_reason:
+            return True
         return self.unreadable_index is not None or self._retry_at is not None or bool(self.restore_error)
 
     def overruns(self, now: Micros) -> bool:
@@ -213,6 +225,8 @@ class ApplyQueue:
     @property
     def problem(self) -> str | None:
         """A sentence that says why no entries can be applied now; None if applying works."""
+        if self._halt_reason:
+            return self._halt_reason
         if self.unreadable_index is not None:
             return f"applying has stopped: entry {self.unreadable_index} cannot be read"
         if self.restore_error:
@@ -317,6 +331,17 @@ class ApplyQueue:
         """Stop applying until another snapshot arrives, because the awaited snapshot cannot be restored."""
         self.restore_error = reason
 
+    def halt(self, reason: str) -> None:
+        """Stop applying and serving, because the state is not the one that was acknowledged."""
+        self._interrupt()
+        self._halt_reason = reason
+
+    def resume(self, *, rebuild: bool) -> None:
+        """End a halt. Either a snapshot's state is awaited, or the state must be rebuilt."""
+        self._halt_reason = ""
+        if rebuild:
+            self.request_rebuild("an operator has accepted its difference")
+
     def on_entry_lost(self, index: Index) -> None:
         """Stop applying, because the entry at `index` is unreadable."""
         self.unreadable_index = index
@@ -349,13 +374,17 @@ class ApplyQueue:
         ended_slice, self._slice = self._slice, None
         if ended_slice.defect is not None:
             raise ended_slice.defect
+        if ended_slice.applied_entries:
+            del ended_slice.applied_entries[self.verify(ended_slice.applied_entries) :]
+        if self.reports.faults:
+            self.reports.forget_faults(self.applier.applied.index)
         for applied in ended_slice.applied_entries:
             self.recent_results.append((applied.entry.index, applied.results))
             if self.events is not None:
                 self.events.add_events(applied.entry.index, applied.emitted, applied.emitted_size)
         if ended_slice.applied_entries:
             self.max_applied = max(self.max_applied, ended_slice.applied_entries[-1].entry.index)
-        if ended_slice.stop is not None:
+        if ended_slice.stop is not None and not self._halt_reason:
             self._stop_applying(ended_slice.stop)
         return ended_slice.applied_entries
 
@@ -406,6 +435,10 @@ class ApplyQueue:
                         applier.may_have_diverged,
                         applier.emitted,
                         applier.emitted_size,
+                        applier.versions.level,
+                        applier.run_isolated(digest_attributes, applier.machine)
+                        if entry.index in self.digested
+                        else None,
                     )
                 )
                 if (
@@ -472,6 +505,8 @@ class CommandReports:
         self._on_event = on_event
         self.session_cleanup_warning = ""
         """A warning that the state machine failed to clean up after a session; empty if that never happened."""
+        self.faults: dict[tuple[Index, int], str] = {}
+        """The exceptions of the commands in the current time slice, by index and ordinal."""
         self._oversized: list[tuple[Index, int, EmittedTooMuch]] = []
         """The commands that emitted too many events since the last call of `results_for_callers`."""
 
@@ -487,7 +522,10 @@ class CommandReports:
         )
 
     def report_fault(self, fault: FaultReport) -> None:
-        description = f"{fault.method} raised {describe_error(fault.cause)} ({error_location(fault.cause)})"
+        cause = f"{describe_error(fault.cause)} ({error_location(fault.cause)})"
+        description = f"{fault.method} raised {cause}"
+        if fault.ordinal is not None:
+            self.faults[fault.index, fault.ordinal] = cause
         fields = {"index": fault.index, "ordinal": fault.ordinal}
         if fault.timer:
             self._on_event(
@@ -505,6 +543,10 @@ class CommandReports:
         self._on_event(f"{description}; {responder} machine_fault", {**fields, **ERROR})
         if isinstance(fault.cause, EmittedTooMuch) and fault.ordinal is not None:
             self._oversized.append((fault.index, fault.ordinal, fault.cause))
+
+    def forget_faults(self, applied: Index) -> None:
+        """Drop the exceptions of the entries up to the index `applied`."""
+        self.faults = {place: cause for place, cause in self.faults.items() if place[0] > applied}
 
     def results_for_callers(self, index: Index, results: Sequence[Result]) -> Sequence[Result]:
         """Return an entry's results, with an explanatory error for each command that emitted too many events."""

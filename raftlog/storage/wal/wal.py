@@ -23,6 +23,7 @@ from raftlog.storage.errors import CompactedLog, Damage, LogDamaged
 from raftlog.storage.events import EventRing
 from raftlog.storage.events.format import parse_group
 from raftlog.storage.failpoints import at_step, reach, with_failpoints
+from raftlog.storage.result_log import ResultLog
 from raftlog.storage.segments.format import (
     SEGMENT_SIZE,
     LogPosition,
@@ -90,6 +91,8 @@ class Wal:
         self._cut_segments = examined.cut_segments
         self.snapshots = snapshots
         """The durable snapshots of this directory, those taken here and those received."""
+        self.results = ResultLog(getattr(disk, "journal", None), identity)
+        """What applying the entries has produced."""
         self._marked = examined.marked
         self._next_segment = NextSegment(disk, examined.spare_segments, size=segment_size, entropy=entropy)
         self._writer = SegmentWriter(disk, examined, self._next_segment)
@@ -148,6 +151,7 @@ class Wal:
             disk, identity, opened.examined, opened.snapshots, segment_size=segment_size, entropy=entropy
         )
         wal._damage += opened.damage
+        await wal.results.load()
         # Align each log with its snapshots, which may have been lost, or received just before a crash.
         await wal.append(reset_writes(wal._groups, wal.snapshots))
         await wal.append(install_writes(wal._groups, wal.snapshots))
@@ -180,6 +184,14 @@ class Wal:
         if snapshot is None:
             return state
         return msgspec.structs.replace(state, snapshot=snapshot.meta.last)
+
+    def oldest_state(self, group: GroupId) -> Index | None:
+        """Return the index of the oldest state from which a group may replay, or None if there is no such group."""
+        if (log := self._groups.get(group)) is None:
+            return None
+        return max(
+            [log.base.last.index, *(older.meta.last.index for older in self.snapshots.all(group)[-2:-1])]
+        )
 
     def count(self, group: GroupId) -> int:
         """Return the number of entries that the log holds for a group."""
@@ -447,6 +459,7 @@ class Wal:
         """Write a final sync mark and reject further writes. The caller still has to close the disk."""
         assert not self._writer.busy, "closed while a task appends"
         try:
+            await self.results.sync()
             await reach(self._disk, "wal.shutdown.before_mark")
             if self._writer.failed is None:
                 await self.mark_synced()

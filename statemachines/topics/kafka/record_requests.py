@@ -73,7 +73,7 @@ class RecordRequests:
         if self._node.leader(log) != self._node.id:
             return _reject(Code.NOT_LEADER_OR_FOLLOWER, "another node leads this partition")
         if isinstance(batch, TopicsError):
-            return _reject(batch.code, batch.reason)
+            return _reject(Code(batch.code), batch.reason)
         if len(batch) > OLD_MAX_BATCH_BYTES and len(batch) > (
             limit := max_batch_bytes(self._node.feature_level(log))
         ):

@@ -30,6 +30,7 @@ from raftlog.core.ids import META_GROUP, Boot, GroupId, Micros, NodeId
 from raftlog.core.versions import LEVEL
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
+from raftlog.node.results.replay_check import OLD_FAULT, REPLAY_DIFFERS
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server.address import Address
 from raftlog.server.archive_registry import ArchiveRegistry
@@ -68,6 +69,8 @@ from statemachines.topics.links.runner import LinkRunner
 
 _RETRY_SECONDS = 1.0
 """Seconds to wait before writing the operator's decisions again after a disk error."""
+ACCEPT_DELAY: Micros = 300_000
+"""The time that the operator takes to accept a difference in a replay."""
 DRAIN_TIMEOUT = 1.0
 """Seconds that a stopping node waits for in-flight calls."""
 MEMBERSHIP_POLL = 0.2
@@ -163,6 +166,8 @@ class Process:
                 for address in dict.fromkeys((client_address(host.name), host.client_address))
             ]
             self.node = node
+            if any(node.replica(group).replay.has_fault for group in node.groups()):
+                self._context.call_later(ACCEPT_DELAY, self._accept_replay)
             if node.new_addresses.moves:
                 agreeing = agree_on_new_addresses(
                     node, host.drive.disk, self._context.operator_calls, lambda text: self._events(text, {})
@@ -256,13 +261,28 @@ class Process:
             skipped=decisions.skipped,
             new_addresses=decisions.new_addresses,
             settings=context.plan.settings,
-            on_event=self._events,
+            on_event=self._on_event,
             on_joined=lambda: self._on_joined(identity),
             failpoints=self.failpoints,
             level=_LEVELS[host.release],
             zone=context.plan.zone_of(host.id),
             free_bytes=host.free_bytes,
         )
+
+    def _on_event(self, text: str, fields: Mapping[str, object]) -> None:
+        """Log an event. An alarm about the replay fails the run if nothing explains it, and is accepted otherwise."""
+        self._events(text, fields)
+        if (kind := fields.get("kind")) in (REPLAY_DIFFERS, OLD_FAULT):
+            context = self._context
+            if not (context.diverged if kind == REPLAY_DIFFERS else context.plan.last_release):
+                context.fail_run(Violation("I5", f"{self._host.name} raises a false alarm: {text}"))
+            context.trace.count(f"event/{kind}")
+            context.call_later(ACCEPT_DELAY, self._accept_replay)
+
+    def _accept_replay(self) -> None:
+        if self.node is not None and not self.dead:
+            for group in self.node.groups():
+                self.node.replica(group).accept_replay()
 
     def _load_machine(self, listed: ListedGroup) -> Callable[[], StateMachine]:
         """Return the host's class for a group, or a newer class if the host's class has proved too old."""

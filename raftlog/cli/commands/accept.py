@@ -1,0 +1,72 @@
+"""`raftlog accept`: accepts a replay that differs from what was acknowledged."""
+
+from collections.abc import Sequence
+
+import click
+
+from raftlog.admin import Absent, Forbidden, Operator, Refused, StatusReply, Unreachable
+from raftlog.cli.exit_codes import CommandFailed
+from raftlog.cli.invocation import Invocation, add_connection_flags
+from raftlog.core.versions import RECORDS_RESULTS
+
+
+@click.command("accept")
+@click.option("--machine", metavar="NAME", help="Only this state machine or shard.  [default: all]")
+@click.pass_obj
+def command(invocation: Invocation, machine: str | None) -> None:
+    """Accept the differences in replay that `raftlog status` names, on all nodes.
+
+    A restarted node replays its log. If a command now has another outcome than the one that was acknowledged, the
+    node does not serve. Undo the change that caused this if you can: after `raftlog accept`, the nodes serve the
+    state that the replay produces now, and the acknowledged state is lost.
+
+    The command also confirms that a fault in the log of an earlier release is not new. The nodes then take snapshots
+    again, and the feature level rises. Exit code 1: a node did not respond; repeat the command when it does.
+    """
+    rows, missing = invocation.run(lambda operator, addresses: _accept(operator, addresses, machine))
+    lines = [f"{row['node']}: accepted that {row['difference']} ({row['machine']})" for row in rows]
+    invocation.report(
+        {"accepted": rows, "missing": missing},
+        *(lines or ["no node has a difference to accept"]),
+        failed=CommandFailed("; ".join(missing)) if missing else None,
+    )
+
+
+async def _accept(
+    operator: Operator, addresses: Sequence[str], machine: str | None
+) -> tuple[list[dict[str, str]], list[str]]:
+    """Ask every member, which needs no leader. Return the accepted differences, and an error for each other member."""
+    statuses = await operator.statuses(addresses)
+    nodes = {
+        status.node_id: (at, status) for at, status in statuses.items() if isinstance(status, StatusReply)
+    }
+    if not nodes:
+        raise next(error for error in statuses.values() if isinstance(error, Exception))
+    members = {
+        member.id: member
+        for _, status in nodes.values()
+        for group in status.groups[:1]
+        for member in group.members
+    }
+    others = {member.client_address: member for member in members.values() if member.id not in nodes}
+    rows, missing = [], []
+    for address, status in (await operator.statuses(list(others))).items():
+        if isinstance(status, StatusReply):
+            nodes[status.node_id] = address, status
+        else:
+            missing.append(f"{others[address].name} was not asked: {status}")
+    for address, status in nodes.values():
+        if status.can.level < RECORDS_RESULTS:
+            continue
+        try:
+            accepted = await operator.accept_replay(address, machine or "")
+        except (Absent, Forbidden):
+            raise
+        except (Unreachable, Refused) as error:
+            missing.append(f"{status.name} may not have accepted: {error}")
+        else:
+            rows += [{"node": status.name, "machine": name, "difference": text} for name, text in accepted]
+    return rows, missing
+
+
+add_connection_flags(command)

@@ -1,0 +1,314 @@
+"""`ReplayCheck`: a replay reproduces what was acknowledged, or the replica does not serve.
+
+A new release, Python, library, environment variable or data file can change what old commands do, on all nodes at
+once. Comparing replicas cannot notice that, so each replica also compares itself with its own past.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from raftlog.core.digests import Unreproduced
+from raftlog.core.ids import GroupId, Index, Term
+from raftlog.core.persistent_state import Recovered
+from raftlog.core.versions import RECORDS_RESULTS
+from raftlog.machine.applying.state_parts import AttributeDigest
+from raftlog.machine.result import Kind
+from raftlog.node.applying.apply_queue import Applied, ApplyQueue
+from raftlog.node.context import GroupContext
+from raftlog.node.results.expected_results import (
+    ExpectedResults,
+    Mismatch,
+    OtherHistory,
+    deliberate_part,
+    describe_changes,
+    describe_fault,
+    record_of,
+)
+from raftlog.storage.result_log import EntryRecord, GroupRecords, StateRecord
+from raftlog.transport.peer.connection_log import ERROR, OnEvent
+
+REPLAY_DIFFERS: Final = "replay-differs"
+OLD_FAULT: Final = "old-fault"
+"""The values of the field `kind` in the two log events that call for an operator."""
+_NEVER: Final[Index] = 1 << 62
+_MAX_UNWITNESSED: Final = 64
+"""The max number of entries whose digests are kept for `dispute`. Followers lag a leader's results by a few entries."""
+_MANUAL = "`raftlog docs upgrading#if-replay-differs`"
+
+
+class ReplayCheck:
+    """Records the outcome of each applied entry before anyone sees it, and compares every later replay with that.
+
+    At a difference the replica *halts*: it serves and applies nothing until an operator accepts the
+    difference. It still votes and stores entries.
+
+    An earlier release has left no records. A fault in the replay of its entries may be original or new, so the
+    replica serves, but takes no snapshot until an operator accepts the fault.
+
+    Invariants: the records of an epoch describe one line of states; a state that a quorum has yet to confirm is not
+    recorded; nothing is served until the replay has reached the last record in the log.
+    """
+
+    def __init__(
+        self,
+        context: GroupContext,
+        group: GroupId,
+        queue: ApplyQueue,
+        recovered: Recovered,
+        on_event: OnEvent,
+    ) -> None:
+        self._log = context.wal.results
+        self._group = group
+        self._queue = queue
+        self._applier = applier = queue.applier
+        self._on_event = on_event
+        self.is_enabled = self._log.is_enabled and context.level >= RECORDS_RESULTS
+        self._surroundings = context.surroundings(applier.class_versions.newest)
+        self.mismatch: Mismatch | None = None
+        """The difference at which the replica has halted, if it has."""
+        self._last_at_start = recovered.last
+        self._term_at_start = recovered.runs[-1].term if recovered.runs else 0
+        self._unwitnessed: dict[Index, tuple[Term, int, AttributeDigest | None]] = {}
+        """The term and digests of the entries that were in the log at startup, but had no record."""
+        self._unwitnessed_range = range(0)
+        records = self._log.records_of(group)
+        start = (recovered.snapshot or recovered.base.last).index
+        self._header = header = records.header
+        self._expected = ExpectedResults(applier, GroupRecords(header), start)
+        self._last: EntryRecord | None = None
+        """The newest record. A rebuild in this process is compared with it."""
+        self._recorded_to = self.verify_to = 0
+        """The end of the replay that the records cover. Those entries were applied, so they are committed."""
+        self._unrecorded_after = max(start, header.trusted, 0 if header.fault else records.last.index)
+        self._has_old_entries = self.is_enabled and self._unrecorded_after < recovered.last
+        """Whether entries that an earlier release may have acknowledged are still to come."""
+        self._checks_until = recovered.last
+        if not self.is_enabled:
+            return
+        queue.verify = self._verify
+        last = records.last
+        term = next((run.term for run in reversed(recovered.runs) if run.first <= last.index), None)
+        is_in_log = start < last.index <= recovered.last
+        if (
+            deliberate_part(header, applier) != header
+            or not header.epoch
+            or not recovered.last  # a new replica, although the group was here before
+            or recovered.fenced
+            or start < header.since
+            or (is_in_log and term != last.term)
+        ):
+            self._begin_epoch(start, fault="")
+        else:
+            self._expected = ExpectedResults(applier, records, start)
+            self._recorded_to = last.index
+            self._checks_until = max(recovered.last, last.index, *self._expected.states)
+            self.verify_to = last.index if is_in_log else 0
+            self._write_header()
+        queue.max_applied = self.verify_to
+        first = max(start, self._recorded_to) + 1
+        self._unwitnessed_range = range(first, min(first + _MAX_UNWITNESSED, recovered.last + 1))
+        queue.digested = {*self._expected.states}
+        self._on_progress(start)
+
+    # -- what the replica may do
+
+    @property
+    def holds_level(self) -> bool:
+        """Whether the feature level must not rise, because the operator may have to go back to an earlier release."""
+        is_replaying = self._queue.applied < self.verify_to or self._has_old_entries
+        return is_replaying or self.mismatch is not None or self.has_fault
+
+    @property
+    def has_fault(self) -> bool:
+        """Whether a fault in an earlier release's entries waits to be accepted. No snapshot may be taken meanwhile."""
+        return self.is_enabled and bool(self._header.fault)
+
+    @property
+    def warning(self) -> str:
+        """The warning for operators while `has_fault`."""
+        return (
+            f"{self._header.fault}, and the earlier release left no record of whether it always did. The node keeps "
+            "its log and the feature level. If the command used to work, go back to that release; if not, run "
+            f"`raftlog accept` ({_MANUAL})"
+        )
+
+    @property
+    def records_states(self) -> bool:
+        """Whether digests of the state are worth recording."""
+        return self.is_enabled and bool(self._header.sources) and not self._header.queries_write
+
+    @property
+    def epoch(self) -> int:
+        """A number that changes when the records become void."""
+        return self._header.epoch
+
+    # -- recording
+
+    def record(self, entries: Sequence[Applied]) -> None:
+        """Record applied entries. Call this before their results are sent, but only once the state is confirmed."""
+        if self.is_enabled and entries[-1].entry.index > self._recorded_to:
+            records = [
+                record_of(applied.entry, applied.results, applied.digest)
+                for applied in entries
+                if applied.entry.index > self._recorded_to
+            ]
+            self._log.write_entries(self._group, records)
+            self._last = records[-1]
+            self._recorded_to = self._last.index
+
+    def record_state(self, index: Index, digest: AttributeDigest) -> None:
+        """Record the digest of the state machine's attributes after the entry at `index`."""
+        code = self._applier.class_versions.code
+        self._log.write_state(StateRecord(self._group, index, code, digest.digest, digest.size))
+
+    def stop_recording_states(self) -> None:
+        """Void the digests of the state, because a query has changed the state."""
+        self._write_header(queries_write=True)
+
+    def before_fetch(self, index: Index) -> None:
+        """Void the records if the snapshot at `index`, which is about to be fetched, replaces a recorded state.
+
+        A start that finds this snapshot must not compare its replay with the records of the old state.
+        """
+        if index < self._recorded_to < _NEVER:
+            self._begin_epoch(_NEVER)
+            self._recorded_to = _NEVER
+
+    def on_install(self, index: Index) -> None:
+        """Begin new records, because a peer's snapshot at `index` replaces the state. That also ends a halt."""
+        if self.is_enabled:
+            self._begin_epoch(index, fault="")
+            self._on_progress(index)
+            self.mismatch = None
+            self._queue.resume(rebuild=False)
+
+    def _begin_epoch(self, since: Index, **changes: object) -> None:
+        self._expect_nothing()
+        self._unwitnessed, self._unwitnessed_range = {}, range(0)
+        self._last, self._recorded_to, self.verify_to = None, 0, 0
+        self._header = deliberate_part(self._header, self._applier)
+        self._write_header(
+            **{
+                "epoch": self._log.new_epoch(),
+                "since": since,
+                "surroundings": self._surroundings,
+                "trusted": self._unrecorded_after,
+                "queries_write": False,
+                **changes,
+            }
+        )
+
+    def _expect_nothing(self) -> None:
+        self._expected = ExpectedResults(self._applier, GroupRecords(self._header), 0)
+        self._queue.digested = set()
+
+    def _write_header(self, **changes: object) -> None:
+        self._header = msgspec.structs.replace(self._header, **changes)
+        self._log.write_header(self._header)
+
+    # -- checking
+
+    def _verify(self, entries: Sequence[Applied]) -> int:
+        """Return how many of the entries of a time slice are as recorded. Halt if that is not all of them."""
+        if entries[0].entry.index > max(self._checks_until, self._recorded_to):
+            return len(entries)
+        if entries[0].entry.index <= self._header.since < _NEVER:  # the newest snapshot was damaged
+            self._begin_epoch(entries[0].entry.index - 1)
+        for count, applied in enumerate(entries):
+            if (mismatch := self._compare(applied)) is not None:
+                self._halt(mismatch)
+                return count
+            if self._has_old_entries:
+                self._check_old_entry(applied)
+            if applied.entry.index in self._unwitnessed_range:
+                self._unwitnessed[applied.entry.index] = applied.entry.term, applied.digest, applied.state
+        self._on_progress(entries[-1].entry.index)
+        return len(entries)
+
+    def _compare(self, applied: Applied) -> Mismatch | None:
+        entry, faults = applied.entry, self._queue.reports.faults
+        if self._last is not None and self._last.index == entry.index and self._last.digest != applied.digest:
+            text = f"one of the entries up to {entry.index} now has another outcome"
+            return Mismatch(Unreproduced(entry.index, self._last.digest), text)
+        try:
+            return self._expected.compare(entry, applied.results, applied.digest, applied.state, faults)
+        except OtherHistory:
+            self._begin_epoch(entry.index - 1)
+            return None
+
+    def _check_old_entry(self, applied: Applied) -> None:
+        entry = applied.entry
+        if entry.term > self._term_at_start or applied.level >= RECORDS_RESULTS:
+            self._has_old_entries = False
+        elif self._unrecorded_after < entry.index <= self._last_at_start and not self._header.fault:
+            kinds = [result.kind for result in applied.results]
+            if Kind.FAULT in kinds:
+                faults = self._queue.reports.faults
+                self._write_header(
+                    fault=describe_fault(self._applier, entry, kinds.index(Kind.FAULT), faults)
+                )
+                self._on_event(self.warning, {"kind": OLD_FAULT, **ERROR})
+
+    def _on_progress(self, index: Index) -> None:
+        if index >= self._last_at_start:
+            self._has_old_entries = False
+        if index >= self.verify_to and self._header.surroundings != self._surroundings:
+            self._write_header(surroundings=self._surroundings)
+        if index >= self._checks_until:
+            self._expect_nothing()
+
+    def digest_unwitnessed_states(self) -> None:
+        """Also keep the digests of the state for `dispute`. Only for a small state."""
+        self._queue.digested.update(self._unwitnessed_range)
+
+    def dispute(self, recorded: Unreproduced) -> None:
+        """Halt if another replica's record contradicts an entry that this replica first applied after its restart.
+
+        When all nodes are killed at once, only the leader may have applied the last entries.
+        """
+        index = recorded.index
+        if index not in self._unwitnessed:
+            return
+        term, digest, state = self._unwitnessed[index]
+        own = (state and state.digest) if recorded.is_state else digest
+        if own is None or own == recorded.digest:
+            return
+        # Adopt the other replica's record, so that a restart halts too, unless the change was undone.
+        self._begin_epoch(self._header.since, surroundings={})
+        if recorded.is_state:
+            self.record_state(index, AttributeDigest(recorded.digest, 0))
+        digest = digest if recorded.is_state else recorded.digest
+        self._log.write_entries(self._group, [EntryRecord(index, term, digest, b"")])
+        self._halt(
+            Mismatch(recorded, f"entry {index} has another outcome than on the node that applied it first")
+        )
+
+    def _halt(self, mismatch: Mismatch) -> None:
+        self.mismatch = mismatch
+        before = self._header.surroundings
+        changes = f"{describe_changes(before, self._surroundings)}. " if before else ""
+        reason = (
+            f"replay differs from what was acknowledged, so this node does not serve: {mismatch.text}. {changes}"
+            f"Undo the change and restart the node, or accept the new outcome with `raftlog accept` ({_MANUAL})"
+        )
+        self._queue.halt(reason)
+        self._on_event(reason, {"kind": REPLAY_DIFFERS, **ERROR})
+
+    def accept(self, start: Index) -> list[str]:
+        """Accept the difference and the fault, if any, and return their descriptions.
+
+        After a halt, the state is rebuilt from the snapshot at the index `start`.
+        """
+        accepted = [text for text in (self.mismatch and self.mismatch.text, self._header.fault) if text]
+        # Other replicas may be halted for a moment longer.
+        self._unwitnessed, self._unwitnessed_range = {}, range(0)
+        if accepted:
+            self._has_old_entries, self._unrecorded_after = False, self._last_at_start
+            self._write_header(fault="", trusted=self._last_at_start)
+        if self.mismatch is not None:
+            self.mismatch = None
+            self._begin_epoch(start)
+            self._queue.resume(rebuild=True)
+        return accepted

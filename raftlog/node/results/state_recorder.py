@@ -1,0 +1,176 @@
+"""`StateRecorder`: records digests of a user's state, for the changes that no result reveals.
+
+A command such as `self.total += cents * RATE` may return nothing. Its results then replay perfectly at any rate.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+
+from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.machine.applying.state_parts import (
+    AttributeDigest,
+    capture_attributes,
+    digest_attributes,
+    has_stable_digest,
+)
+from raftlog.node.applying.apply_queue import Applied, ApplyQueue
+from raftlog.node.context import GroupContext
+from raftlog.node.digest_budget import digest_cost
+from raftlog.node.fork import ForkFailed
+from raftlog.node.results.replay_check import ReplayCheck
+from raftlog.transport.peer.connection_log import WARNING, OnEvent
+
+SMALL_STATE: Final = 256 << 10
+"""The max bytes of a state that is digested before results are sent."""
+_MAX_CAPTURED: Final = 4 << 20
+"""The max bytes of a state that is captured and then digested in a thread. A larger state needs a fork."""
+_POLL_SECONDS = 0.25
+
+
+class StateRecorder:
+    """Digests one replica's state as often as the node's `DigestBudget` allows, and when the node stops.
+
+    Only users' classes are digested, and only if raftlog serializes them: a ready-made state machine reads nothing
+    but its commands, and a user's own `write` may produce different bytes for equal states.
+    """
+
+    def __init__(
+        self,
+        context: GroupContext,
+        group: GroupId,
+        queue: ApplyQueue,
+        check: ReplayCheck,
+        is_trusted: Callable[[], bool],
+        on_event: OnEvent,
+    ) -> None:
+        """`is_trusted` returns whether the state is neither fenced nor waiting for a quorum's confirmation."""
+        self._context = context
+        self._budget = context.digest_budget
+        self._queue = queue
+        self._applier = queue.applier
+        self._check = check
+        self._is_trusted = is_trusted
+        self._on_event = on_event
+        newest = context.wal.snapshots.newest(group)
+        self._size = 0 if newest is None else newest.size
+        """An estimate of the state's bytes: those at the last digest, plus those of the later entries."""
+        self._is_dirty = False
+        self._is_waiting = False
+        self._last: tuple[object, Index, int, int] | None = None
+        """The state machine, applied index, number of queries and digest at the last digest of a small state."""
+        self.is_enabled = check.records_states and has_stable_digest(self._applier.class_versions.newest)
+        if self.is_enabled and self._size <= SMALL_STATE:
+            check.digest_unwitnessed_states()
+
+    def on_applied(self, entries: Sequence[Applied], now: Micros) -> None:
+        """Record the state after a time slice that had commands: at once if that is cheap, or else later."""
+        has_commands = False
+        for applied in entries:
+            has_commands |= bool(applied.results)
+            self._size = self._size + applied.entry.size if applied.state is None else applied.state.size
+        if not has_commands:
+            return
+        self._is_dirty = True
+        self._record_if_cheap(now)
+        if self._is_dirty and not self._is_waiting:
+            self._is_waiting = True
+            self._context.start_background(self._record_later())
+
+    def before_applying(self, now: Micros) -> None:
+        """Check that no query has changed the state since the last digest, if that is cheap."""
+        if self._may_be_changed_by_queries and self._budget.spend(digest_cost(self._size), now):
+            self._check_queries()
+
+    def close(self) -> None:
+        """Record the final state of a node that stops, unless that would take too long."""
+        if not self.is_enabled or not self._can_record:
+            return
+        if self._may_be_changed_by_queries:
+            self._check_queries()
+        elif self._is_dirty and self._budget.spend_at_exit(digest_cost(self._size)):
+            self._record_now()
+
+    @property
+    def _can_record(self) -> bool:
+        return self._check.records_states and self._queue.can_capture and self._is_trusted()
+
+    def _record_if_cheap(self, now: Micros) -> None:
+        if (
+            self._size <= SMALL_STATE
+            and self._can_record
+            and self._budget.spend(digest_cost(self._size), now)
+        ):
+            self._record_now()
+
+    def _record_now(self) -> None:
+        applier, self._is_dirty = self._applier, False
+        if (digest := applier.run_isolated(digest_attributes, applier.machine)) is not None:
+            self._size = digest.size
+            self._last = applier.machine, applier.applied.index, applier.query_count, digest.digest
+            self._check.record_state(applier.applied.index, digest)
+
+    async def _record_later(self) -> None:
+        try:
+            while True:
+                await asyncio.sleep(_POLL_SECONDS)
+                if not self._is_dirty or not self._check.records_states or self._queue.stopped:
+                    return
+                now = self._context.clock.monotonic()
+                if self._size <= SMALL_STATE:
+                    self._record_if_cheap(now)
+                elif self._can_record and self._budget.is_background_free(now):
+                    await self._record_in_background(now)
+        finally:
+            self._is_waiting = False
+
+    async def _record_in_background(self, now: Micros) -> None:
+        applier, forker = self._applier, self._context.copies
+        machine, index, epoch, estimate = (
+            applier.machine,
+            applier.applied.index,
+            self._check.epoch,
+            self._size,
+        )
+        digest = None
+        with suppress(ForkFailed):
+            if estimate <= _MAX_CAPTURED:
+                compute = applier.run_isolated(capture_attributes, machine)
+                self._budget.spend_in_background(digest_cost(estimate), now)
+                self._is_dirty = False
+                digest = await self._context.offload.run(lambda: applier.run_isolated(compute))
+            elif forker is not None and forker.is_available and not self._context.runs_state_machine_code:
+                self._budget.spend_in_background(digest_cost(estimate), now)
+                self._is_dirty = False
+                encoded = await forker.begin(
+                    lambda: msgspec.msgpack.encode(applier.run_isolated(digest_attributes, machine))
+                )
+                digest = msgspec.msgpack.decode(encoded, type=AttributeDigest | None)
+        if digest is not None and applier.machine is machine and self._check.epoch == epoch:
+            self._size += digest.size - estimate
+            self._check.record_state(index, digest)
+
+    @property
+    def _may_be_changed_by_queries(self) -> bool:
+        if self._last is None or not self._can_record:
+            return False
+        machine, index, queries, _ = self._last
+        applier = self._applier
+        return (
+            machine is applier.machine and index == applier.applied.index and queries != applier.query_count
+        )
+
+    def _check_queries(self) -> None:
+        """Stop recording if the state has changed without an entry. Each restart would be a false alarm."""
+        applier, last, self._last = self._applier, self._last, None
+        digest = applier.run_isolated(digest_attributes, applier.machine)
+        if last is not None and (digest is None or digest.digest != last[-1]):
+            self._check.stop_recording_states()
+            self._on_event(
+                f"a query of {applier.machine.name} has changed the state, which only commands may do: a restart "
+                "loses such changes, and replicas differ",
+                WARNING,
+            )

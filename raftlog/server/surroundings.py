@@ -1,0 +1,82 @@
+"""Lists what a state machine's results may depend on besides its class, to explain a replay that differs.
+
+The list is a hint for operators, and decides nothing. It is found by reading the class's source, so it misses a
+variable or file whose name is computed.
+"""
+
+import ast
+import os
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import cache
+from importlib import metadata
+from pathlib import Path
+from types import ModuleType
+
+import xxhash
+
+from raftlog import __version__
+from raftlog.machine.applying.fingerprint import modules_used_by, own_fingerprint, sources
+from raftlog.server.build_info import runtime_versions
+
+_MAX_NAME_LENGTH = 200
+_MAX_HASHED_BYTES = 16 << 20
+_MAX_ITEMS = 200
+
+
+@cache
+def surroundings(machine: type) -> Mapping[str, str]:
+    """Return versions by name. The values of environment variables and the contents of files appear only as hashes."""
+    found = {"raftlog": __version__, **runtime_versions(), "msgspec": _version_of("msgspec")}
+    own = sources(machine) if own_fingerprint(machine) else []
+    packages = {"raftlog", "statemachines", *(_package_of(module) for module, _ in own)}
+    for module, source in own:
+        if _package_of(module) == "statemachines":
+            continue
+        for package in {*map(_package_of, modules_used_by(module))} - packages - sys.stdlib_module_names:
+            found[package] = _version_of(package)
+        for text in _strings_in(source):
+            # Two bytes show a change, and are too few to confirm a guess of a secret.
+            if (value := os.environ.get(text)) is not None:
+                found[f"the environment variable {text}"] = _hash(os.fsencode(value))[:5]
+            for folder in (Path(module.__file__ or "").parent, Path()):
+                if content_hash := _hash_of_file(folder / text):
+                    found[f"the file {text}"] = content_hash
+    return dict(list(found.items())[:_MAX_ITEMS])
+
+
+def _package_of(module: ModuleType) -> str:
+    return module.__name__.partition(".")[0]
+
+
+def _version_of(package: str) -> str:
+    # `getattr` could run a module's hook for deprecated names.
+    if isinstance(version := getattr(sys.modules.get(package), "__dict__", {}).get("__version__"), str):
+        return version
+    try:
+        return metadata.version(package)
+    except (metadata.PackageNotFoundError, ValueError):
+        return _hash_of_file(Path(getattr(sys.modules.get(package), "__file__", None) or ""))
+
+
+def _strings_in(source: str) -> Iterator[str]:
+    """Yield the string literals that could name a variable or a file."""
+    with suppress(SyntaxError, ValueError, RecursionError):
+        for node in ast.walk(ast.parse(source)):
+            if isinstance(node, ast.Constant) and isinstance(text := node.value, str):
+                if 0 < len(text) <= _MAX_NAME_LENGTH and text.isprintable():
+                    yield text
+
+
+def _hash_of_file(path: Path) -> str:
+    """Return the hash of a regular file's start and size, or "" if there is no such file."""
+    with suppress(OSError, ValueError):
+        if path.is_file() and (size := path.stat().st_size):  # reading a file of /proc may block
+            with path.open("rb") as file:
+                return _hash(file.read(_MAX_HASHED_BYTES) + b"%d" % size)
+    return ""
+
+
+def _hash(content: bytes) -> str:
+    return f"#{xxhash.xxh3_64_hexdigest(content)}"

@@ -1,0 +1,57 @@
+"""Digests of the state reveal changes that no result shows, and what queries do to the state is no alarm."""
+
+import asyncio
+
+import pytest
+
+from raftlog.core.ids import META_GROUP
+from raftlog.machine.calls import encode_call
+from raftlog.node.results.state_recorder import SMALL_STATE
+from tests.raftlog.node.results.support import Till, all_serve, restart, run, totals_served, warnings_of
+from tests.support.cluster import cluster_test, node_of, run_cluster
+
+
+def ask(world, *call):
+    return node_of(world.hosts[0]).query(META_GROUP, 1, encode_call(*call))
+
+
+@pytest.mark.parametrize(("how", "pause"), [("term", 0), ("kill", 10)])
+@pytest.mark.parametrize("size", [0, 2 * SMALL_STATE], ids=["beyond the budget", "large"])
+def test_a_state_that_was_not_digested_at_once_is_digested_later_or_at_the_exit(size, how, pause):
+    async def scenario(world):
+        await run(world, (Till.grow, size))
+        for _ in range(1 if size else 600):
+            await run(world, (Till.note,))
+        await run(world, (Till.sell_quietly, 10))
+        await asyncio.sleep(pause)
+        await restart(world, how, rate=3)
+        assert await totals_served(world, 2) == set()
+        assert "now leaves another state" in warnings_of(world.hosts[0])
+
+    run_cluster(scenario, machine=Till, nodes=1)
+
+
+@cluster_test(machine=Till, nodes=1)
+async def test_keys_that_a_query_adds_to_a_defaultdict_are_ignored_and_its_other_keys_are_not(world):
+    for item in "abc":
+        ask(world, Till.count_of, "c")
+        ask(world, Till.count_of, "unsold")
+        await run(world, (Till.count, item))
+    await restart(world, rate=2)
+    await asyncio.sleep(2)
+    assert all_serve(world)
+    await restart(world, rate=3)
+    assert await totals_served(world, 2) == set()
+
+
+@pytest.mark.parametrize("how", ["term", "kill"])
+def test_a_query_that_changes_the_state_gets_a_warning_and_no_alarm(how):
+    async def scenario(world):
+        for _ in range(3):
+            await run(world, (Till.sell, 10))
+            ask(world, Till.read_and_count)
+        await restart(world, how, rate=2)
+        assert await totals_served(world, 3) == {60}
+        assert len([line for line in world.log if "a query of Till has changed the state" in line]) == 1
+
+    run_cluster(scenario, machine=Till, nodes=1)
