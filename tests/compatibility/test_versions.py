@@ -22,7 +22,7 @@ from raftlog.core.ids import META_GROUP, Boot, ClusterId, EntryId, NodeId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.saving import stream_format as stream
 from raftlog.server.services import Service
-from raftlog.storage import DirectoryIdentity, StorageRefused, Wal, load_or_create
+from raftlog.storage import DirectoryIdentity, StorageRefused, Wal, load_or_create, result_log
 from raftlog.storage.directory import group_list, new_addresses, restored, skipped_commands
 from raftlog.storage.segments import format as segments
 from raftlog.storage.snapshots import Snapshots, manifest
@@ -45,6 +45,7 @@ OTHER = 9
 VERSIONS = {
     "raftlog/storage/segments/format.py": segments.FORMAT,
     "raftlog/storage/directory/identity.py": segments.FORMAT,
+    "raftlog/storage/result_log.py": result_log.FORMAT,
     "raftlog/storage/snapshots/manifest.py": f"{manifest.FORMAT}; {manifest.WITH_SHARED} with shared parts",
     "raftlog/storage/directory/restored.py": f"{restored.FORMAT}; 2 with shared parts; 3 with placement",
     "raftlog/storage/directory/new_addresses.py": new_addresses.FORMAT,

@@ -61,7 +61,7 @@ class StateRecorder:
         self._is_dirty = False
         self._is_waiting = False
         self._last: tuple[object, Index, int, int] | None = None
-        """The state machine, applied index, number of queries and digest at the last digest of a small state."""
+        """At the last digest: the session table, which identifies the state, the index, the queries and the digest."""
         self.is_enabled = check.records_states and has_stable_digest(self._applier.class_versions.newest)
         if self.is_enabled and self._size <= SMALL_STATE:
             check.digest_unwitnessed_states()
@@ -110,7 +110,7 @@ class StateRecorder:
         applier, self._is_dirty = self._applier, False
         if (digest := applier.run_isolated(digest_attributes, applier.machine)) is not None:
             self._size = digest.size
-            self._last = applier.machine, applier.applied.index, applier.query_count, digest.digest
+            self._last = applier.sessions, applier.applied.index, applier.query_count, digest.digest
             self._check.record_state(applier.applied.index, digest)
 
     async def _record_later(self) -> None:
@@ -157,10 +157,10 @@ class StateRecorder:
     def _may_be_changed_by_queries(self) -> bool:
         if self._last is None or not self._can_record:
             return False
-        machine, index, queries, _ = self._last
+        sessions, index, queries, _ = self._last
         applier = self._applier
         return (
-            machine is applier.machine and index == applier.applied.index and queries != applier.query_count
+            sessions is applier.sessions and index == applier.applied.index and queries != applier.query_count
         )
 
     def _check_queries(self) -> None:

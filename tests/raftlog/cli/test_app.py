@@ -42,8 +42,8 @@ def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--help"]) == 0
     listed = re.findall(r"^  (\w+) ", capsys.readouterr().out.partition("Commands:")[2], re.MULTILINE)
     assert " ".join(listed) == (
-        "init serve cluster kill restart demo status member machine placement call transfer compare timers "
-        "snapshot backup archive restore at history readdress skip salvage cert token log docs version "
+        "init serve cluster kill restart demo status member machine placement call transfer compare accept "
+        "timers snapshot backup archive restore at history readdress skip salvage cert token log docs version "
         "kv lock sql topics"
     )
 
