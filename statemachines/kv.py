@@ -17,7 +17,6 @@ from raftlog import (
     LogClock,
     Machine,
     MachineError,
-    Method,
     NotShardable,
     command,
     has_shard_tag,
@@ -434,7 +433,6 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     __overridden_write = __overridden_delete = ""
 
     def __init_subclass__(cls, **keywords: Any) -> None:
-        _yield_names(cls)
         if cls.part_roles == KeyValue.part_roles:  # in earlier releases, another base class decided this
             others = (vars(base).get("part_roles") for base in cls.__mro__ if base is not KeyValue)
             cls.part_roles = next(filter(None, others), cls.part_roles)
@@ -1279,27 +1277,9 @@ def _encode_records(records: Iterable[_LeaseRecord | _BacklogRecord]) -> Iterato
 
 _WRITING = "put", "put_with_ttl", "compare_and_set", "set_if_version", "_set", "_write"
 _DELETING = "delete", "compare_and_set", "set_if_version", "_set", "_remove"
-_LATER_NAMES = (
-    *("txn", "put_many", "delete_prefix", "increment", "grant_lease", "renew_lease", "revoke_lease"),
-    *("get_many", "get_entry", "list_keys", "store_version", "lease_info"),
-)
-"""The commands and queries that releases up to 0.3 lacked."""
 
 
 def _first_overridden(cls: type[KeyValue], names: Iterable[str]) -> str:
     """Return the first of `names` that a subclass overrides and does not allow to bypass, or an empty string."""
     overridden = (name for name in names if getattr(cls, name) is not getattr(KeyValue, name))
     return "" if cls.allow_bypass else next(overridden, "")
-
-
-def _yield_names(cls: type[KeyValue]) -> None:
-    """Let a subclass and its other bases keep the names and aliases that `KeyValue` took in a later release."""
-    others = [base for base in cls.__mro__ if base is not KeyValue]
-    members = [member for base in others for member in vars(base).values()]
-    aliases = {alias for member in members if isinstance(member, Method) for alias in member.aliases}
-    for name in _LATER_NAMES:
-        owners = [base for base in others if name in vars(base)]
-        if any(KeyValue not in owner.__mro__ for owner in owners):
-            setattr(cls, name, vars(owners[0])[name])
-        elif name in aliases and not owners:
-            setattr(cls, name, None)

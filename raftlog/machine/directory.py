@@ -4,13 +4,14 @@ Nodes build the directory from the group list and send it to clients.
 """
 
 from bisect import bisect_left
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from operator import attrgetter
 
 import msgspec
 
 from raftlog.core.group_list import without_shard
 from raftlog.core.ids import GroupId
+from raftlog.machine.ready_made import UNLISTED, Release, added_in, oldest
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.picklable_error import Portable
 
@@ -127,6 +128,12 @@ class MachineDirectory(msgspec.Struct, frozen=True):
         emitting = [machine for machine in self.machines if machine.events and not machine.shard]
         candidates = [machine for machine in emitting if set(kinds) <= set(machine.events)]
         candidates = candidates or [machine for machine in emitting if machine.emits(kinds)]
+        routable = [machine for machine in candidates if not machine.by_name_only]
+        if routable:
+            preferred = oldest(
+                routable, lambda machine: emits_since(machine.events, _without_modules(kinds)) or UNLISTED
+            )
+            candidates = [machine for machine in candidates if machine in preferred or machine.by_name_only]
         return self._choose(
             candidates, f"that emits {', '.join(sorted(_without_modules(kinds))) or 'events'}"
         )
@@ -167,6 +174,19 @@ def _unsharded(groups: list[ServedMachine]) -> ServedMachine:
 def event_name(kind: type) -> str:
     """Return an event type's name as `module.Class`, since class names alone may clash between state machines."""
     return f"{kind.__module__}.{kind.__name__}"
+
+
+def emits_since(events: Iterable[str], wanted: Collection[str]) -> Release | None:
+    """Return since which release `events`, as `module.Class`, include all `wanted` class names; None if they do not.
+
+    If `wanted` is empty, any event type is enough.
+    """
+    releases = {
+        name: added_in(module, name) for module, _, name in (event.rpartition(".") for event in events)
+    }
+    if not wanted:
+        return min(releases.values(), default=None)
+    return max(releases[name] for name in wanted) if releases.keys() >= set(wanted) else None
 
 
 def _without_modules(names: Collection[str]) -> set[str]:

@@ -18,6 +18,7 @@ from raftlog.machine import inheritance
 from raftlog.machine.errors import MachineError, encode_error, is_declared, union_of
 from raftlog.machine.event import Event
 from raftlog.machine.method import Call, CommandMethod, Method, QueryMethod
+from raftlog.machine.ready_made import ORIGINAL, added_in
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.saving.attributes import ClassState
 from raftlog.machine.saving.strategy import choose_state
@@ -145,6 +146,7 @@ class Machine(StateMachine):
     ) -> None:
         super().__init_subclass__(emits=emits, predecessor=predecessor)
         cls.name = cls.__dict__.get("name", cls.__name__)
+        _yield_later_names(cls)
         methods = machine_methods(cls)
         for method in methods.values():
             if method._call is None:
@@ -381,6 +383,28 @@ def _explain(machine: str, call_kind: str, table: _DispatchTable, body: bytes, e
         known = ", ".join(table.calls) or "none"
         return f"{machine} has no {call_kind} {wire_id!r}; it has: {known}"
     return call.explain_mismatch(_split_or_empty(body), error)
+
+
+def _yield_later_names(cls: type[Machine]) -> None:
+    """Let a class and its other bases keep the names and aliases that a ready-made base took in a later release."""
+    for ready_made in cls.__mro__[1:]:
+        others = [base for base in cls.__mro__ if base not in ready_made.__mro__]
+        for name, method in vars(ready_made).items():
+            if (
+                not isinstance(method, Method)
+                or (release := added_in(ready_made.__module__, name)) == ORIGINAL
+            ):
+                continue
+            owners = [
+                base for base in others if name in vars(base) and added_in(base.__module__, name) < release
+            ]
+            members = (member for base in others for member in vars(base).values())
+            if any(ready_made not in owner.__mro__ for owner in owners):
+                setattr(cls, name, vars(owners[0])[name])
+            elif not owners and any(
+                isinstance(member, Method) and name in member.aliases for member in members
+            ):
+                setattr(cls, name, None)
 
 
 def _check_method_names(cls: type[Machine], methods: Mapping[str, Method[..., ..., Any]]) -> None:

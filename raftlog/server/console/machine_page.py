@@ -219,7 +219,7 @@ class MachinePages:
             page_request = msgspec.json.decode(await request.read(), type=PageRequest)
         except (ValueError, RecursionError) as error:
             raise HttpRefused(400, f"this is not a valid console request: {error}") from None
-        machine, permit = self._machines.find(request, lambda _: True, ""), request[PERMIT]
+        machine, permit = self._machines.find(request), request[PERMIT]
         raise_if_denied(permit.why_denied(AccessRole.READ, Scope(machine.name)))
         if page_request.at:
             if request[CALLER_ROLE] < AccessRole.ADMIN:

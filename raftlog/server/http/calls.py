@@ -53,7 +53,7 @@ from raftlog.server.services.failures import (
     partial_failure,
     user_code,
 )
-from raftlog.server.services.routing import has_method, methods_of
+from raftlog.server.services.routing import match_method, methods_of
 from raftlog.util.event_loop import thread_if_large
 from raftlog.util.text import printable
 
@@ -150,7 +150,7 @@ async def _read_call(
 ) -> tuple[TargetMachine, Method[..., ..., Any], bytes]:
     """Return a request's state machine, method and body. Callers without any such role learn nothing of the methods."""
     name, content = request.match_info["name"], await request.read()
-    machine = machines.find(request, lambda kind: has_method(kind, name), f"the method {name}")
+    machine = machines.find(request, partial(match_method, name), f"the method {name}")
     raise_if_denied(request[PERMIT].why_denied_within(AccessRole.READ, machine.name))
     if (method := (methods := methods_of(machine.kind)).get(name)) is None:
         known = ", ".join(dict.fromkeys(method.name for method in methods.values())) or "none"

@@ -28,6 +28,7 @@ from raftlog.server.http.routing import (
     with_named_variant,
 )
 from raftlog.server.services.failures import CallFailure, FailureKind, user_code
+from raftlog.server.services.routing import match_events
 from raftlog.server.services.subscriptions import ISOLATED_SECONDS
 from raftlog.util.event_loop import thread_if_large
 
@@ -51,9 +52,7 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
         names = request.query.getall("kind", [])
         machine = machines.find(
             request,
-            lambda kind: (
-                bool(kind.emits) and set(names) <= {event_class.__name__ for event_class in kind.emits}
-            ),
+            partial(match_events, names),
             f"the events {', '.join(names)}" if names else "events",
         )
         if v1:

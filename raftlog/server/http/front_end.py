@@ -12,6 +12,7 @@ import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
+from operator import itemgetter
 from pkgutil import resolve_name
 from typing import Any, ParamSpec, TypeVar
 
@@ -23,6 +24,7 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Now, Position
 from raftlog.machine.json_form import class_form
 from raftlog.machine.method import Method
+from raftlog.machine.ready_made import ORIGINAL, Release, added_in
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.access import AccessRole, Scope
@@ -56,6 +58,8 @@ R = TypeVar("R")
 Members = Callable[[], Awaitable[Sequence[Mapping[str, Any]]]]
 _PLACEHOLDER = re.compile(r"\{(\w+):[^{}]*\}")
 """A part of a path with a pattern, such as `{key:.*}`. Messages show only its name."""
+_FIRST_TYPED_ROUTES: Release = (0, 3)
+"""The release that introduced `FrontEndRoute`. A user's route of that kind cannot be older."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,13 +195,16 @@ class FrontEndRoute:
 
 _Handlers = Mapping[tuple[str, str], tuple[AccessRole, FrontEndHandler] | FrontEndRoute]
 """The required role and the handler for each (method, path)."""
+_Routers = dict[tuple[Release, bool], web.UrlDispatcher]
+"""The routers of a class, by the release of their routes and by whether these have typed errors."""
 
 
 class FrontEndRoutes:
     """Resolves requests to the HTTP front ends of state machines, which can be added and removed at any time.
 
-    The routes of functions come first, then `FrontEndRoute`s, then the built-in routes `/v1/...`. So a front end keeps
-    a path that a later release has also taken.
+    Older routes come first: those of functions, then `FrontEndRoute`s, then what later releases added to ready-made
+    state machines. The built-in routes `/v1/...` come last. So a front end keeps a path that a later release has also
+    taken.
     """
 
     def __init__(
@@ -220,8 +227,7 @@ class FrontEndRoutes:
         self._members = members
         self._log = log
         self._handlers = {kind: _load(kind) for kind in configured}
-        self._routers: dict[type[StateMachine], tuple[web.UrlDispatcher, web.UrlDispatcher]] = {}
-        """For each class, the routers without and with typed errors."""
+        self._routers: dict[type[StateMachine], _Routers] = {}
         self._routes: dict[web.AbstractRoute, Route] = {}
         self._built_in = web.UrlDispatcher()
         self._add(self._built_in, built_in)
@@ -233,15 +239,15 @@ class FrontEndRoutes:
             web.HTTPMethodNotAllowed: a front end has the path, but not for this method.
         """
         kinds = dict.fromkeys((*(machine.kind for machine in self._machines.running), *self._configured))
-        plain, typed = zip(*map(self._routers_of, kinds), strict=True)
+        routers = sorted(
+            (item for kind in kinds for item in self._routers_of(kind).items()), key=itemgetter(0)
+        )
         wrong_method = None
-        for router in (*plain, *typed, self._built_in):
+        for (_, is_typed), router in (*routers, ((ORIGINAL, True), self._built_in)):
             match = await router.resolve(request)
             if isinstance(match.http_exception, web.HTTPNotFound):
                 continue
-            if all(router is not other for other in plain) and (
-                match.http_exception is None or wrong_method is None
-            ):
+            if is_typed and (match.http_exception is None or wrong_method is None):
                 request[TYPED_ERRORS] = True
             if match.http_exception is None:
                 request.match_info.update(match)
@@ -251,19 +257,19 @@ class FrontEndRoutes:
             raise wrong_method
         return None
 
-    def _routers_of(self, kind: type[StateMachine]) -> tuple[web.UrlDispatcher, web.UrlDispatcher]:
+    def _routers_of(self, kind: type[StateMachine]) -> _Routers:
         if kind not in self._routers:
-            routers = self._routers[kind] = web.UrlDispatcher(), web.UrlDispatcher()
+            routers = self._routers[kind] = {}
+            routes: dict[tuple[Release, bool], list[Route]] = {}
             try:
                 if kind not in self._handlers:
                     self._handlers[kind] = _load(kind)
-                for is_typed, router in enumerate(routers):
-                    routes = (
-                        Route(*key, _role(entry), partial(self._answer, key), takes_limited_roles=True)
-                        for key, entry in self._handlers[kind].items()
-                        if isinstance(entry, FrontEndRoute) == is_typed
-                    )
-                    self._add(router, (variant for route in routes for variant in with_named_variant(route)))
+                for key, entry in self._handlers[kind].items():
+                    rank = _added_in(key, entry), isinstance(entry, FrontEndRoute)
+                    route = Route(*key, _role(entry), partial(self._answer, key), takes_limited_roles=True)
+                    routes.setdefault(rank, []).extend(with_named_variant(route))
+                for rank, ranked in routes.items():
+                    self._add(routers.setdefault(rank, web.UrlDispatcher()), ranked)
             except Exception as error:  # noqa: BLE001 - user code must not crash every node
                 self._log("cannot load an HTTP front end", machine=kind.name, error=describe_error(error))
         return self._routers[kind]
@@ -273,13 +279,14 @@ class FrontEndRoutes:
             self._routes[router.add_route(route.method, route.path, route.handler)] = route
 
     async def _answer(self, key: tuple[str, str], request: web.Request) -> web.StreamResponse:
-        def fits(kind: type[StateMachine]) -> bool:
+        def match(kind: type[StateMachine]) -> Release | None:
             self._routers_of(kind)
-            return key in self._handlers.get(kind, ())
+            entry = self._handlers.get(kind, {}).get(key)
+            return None if entry is None else _added_in(key, entry)
 
         path = _PLACEHOLDER.sub(r"{\1}", key[1])
-        machine = self._machines.find(request, fits, f"the route {path}")
-        if not fits(machine.kind):
+        machine = self._machines.find(request, match, f"the route {path}")
+        if not match(machine.kind):
             raise HttpRefused(404, f"the machine {machine.name} has nothing at {path}")
         entry = self._handlers[machine.kind][key]
         if isinstance(entry, FrontEndRoute):
@@ -288,7 +295,7 @@ class FrontEndRoutes:
             check_query(request, names if entry.streams else [*names, *CALL_PARAMETERS])
             handler = entry.handler
             if entry.streams:
-                machine = self._streams.find(request, fits, f"the route {path}")
+                machine = self._streams.find(request, match, f"the route {path}")
         else:
             role, handler = entry
             raise_if_denied(request[PERMIT].why_denied(role, Scope(machine.name)))
@@ -313,6 +320,23 @@ def typed_routes(kind: type[StateMachine]) -> list[FrontEndRoute]:
         return [entry for entry in _load(kind).values() if isinstance(entry, FrontEndRoute)]
     except Exception:  # noqa: BLE001 - user code, whose error `FrontEndRoutes` logs
         return []
+
+
+def match_route(route: FrontEndRoute, kind: type[StateMachine]) -> Release | None:
+    """Match the classes whose front end has a route with the same method and path."""
+    key = route.method, route.path
+    try:
+        entry = _load(kind).get(key)
+    except Exception:  # noqa: BLE001 - user code, whose error `FrontEndRoutes` logs
+        return None
+    return None if entry is None else _added_in(key, entry)
+
+
+def _added_in(key: tuple[str, str], entry: tuple[AccessRole, FrontEndHandler] | FrontEndRoute) -> Release:
+    name = _PLACEHOLDER.sub(r"{\1}", ":".join(key))
+    if isinstance(entry, FrontEndRoute):
+        return max(added_in(getattr(entry.handler, "__module__", ""), name), _FIRST_TYPED_ROUTES)
+    return added_in(getattr(entry[1], "__module__", ""), name)
 
 
 @cache

@@ -4,8 +4,8 @@ A node serves the document at `/openapi.json`, and the console builds its forms 
 """
 
 import inspect
-from collections.abc import Sequence
-from functools import cache, lru_cache
+from collections.abc import Mapping, Sequence
+from functools import cache, lru_cache, partial
 from typing import Any
 
 import msgspec
@@ -20,7 +20,8 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import MAX_DEADLINE
-from raftlog.server.http.openapi_v1 import typed_paths
+from raftlog.server.http.front_end import match_route, typed_routes
+from raftlog.server.http.openapi_v1 import documented_path, typed_paths
 from raftlog.server.http.routing import (
     PERMIT,
     PREFIX,
@@ -31,6 +32,14 @@ from raftlog.server.http.routing import (
     machine_named_in,
     raise_if_denied,
     with_named_variant,
+)
+from raftlog.server.services.routing import (
+    Match,
+    RunningMachine,
+    match_events,
+    match_method,
+    methods_of,
+    preferred_machines,
 )
 from raftlog.util.text import describe_error
 
@@ -58,14 +67,15 @@ _STATUSES = {
 def openapi_routes(first: type[StateMachine], machines: HttpMachines) -> Sequence[Route]:
     """Return the routes of `/openapi.json`, which describes the named state machine or all that the caller may read.
 
-    Calls of `first`, the class of group 0, appear under `/v1` and `/call`; the others' under `/machines/NAME`.
+    Calls of `first`, the class of group 0, appear under `/v1` and `/call`; the others' under `/machines/NAME`. So
+    do those calls of `first` that reach another state machine unless they have a name.
     """
 
     async def show(request: web.Request) -> web.Response:
         permit = request[PERMIT]
         sharded = frozenset(machine.name for machine in machines.running if machine.shards)
         if machine_named_in(request):
-            machine = machines.find(request, lambda _: True, "")
+            machine = machines.find(request)
             raise_if_denied(permit.why_denied_within(AccessRole.READ, machine.name))
             return json_response(merged_document(((machine.kind, machine.name),), sharded))
         if not (running := machines.running):
@@ -73,13 +83,31 @@ def openapi_routes(first: type[StateMachine], machines: HttpMachines) -> Sequenc
         allowed = (
             machine for machine in running if permit.why_denied_within(AccessRole.READ, machine.name) is None
         )
-        return json_response(
-            merged_document(
-                tuple((machine.kind, machine.name if machine.group else "") for machine in allowed), sharded
-            )
+        document = merged_document(
+            tuple((machine.kind, machine.name if machine.group else "") for machine in allowed), sharded
         )
+        return json_response({**document, "paths": _with_required_names(document["paths"], running)})
 
     return with_named_variant(Route("GET", "/openapi.json", AccessRole.READ, show, takes_limited_roles=True))
+
+
+def _with_required_names(
+    paths: Mapping[str, Mapping[str, Any]], running: Sequence[RunningMachine]
+) -> dict[str, dict[str, Any]]:
+    """Move the operations of the first state machine under its name, where a request without the name would miss it."""
+    first = running[0]
+    matches: dict[tuple[str, str], Match] = {("get", "/v1/events"): partial(match_events, ())}
+    for name in methods_of(first.kind):
+        matches["post", f"/v1/{name}"] = matches["post", f"/call/{name}"] = partial(match_method, name)
+    for route in typed_routes(first.kind):
+        matches[route.method.lower(), documented_path(route)] = partial(match_route, route)
+    moved: dict[str, dict[str, Any]] = {}
+    for path, operations in paths.items():
+        for verb, operation in operations.items():
+            match = matches.get((verb, path))
+            needs_name = match is not None and preferred_machines(running, match) != [first]
+            moved.setdefault(f"{PREFIX}{first.name}{path}" if needs_name else path, {})[verb] = operation
+    return moved
 
 
 @lru_cache(maxsize=16)

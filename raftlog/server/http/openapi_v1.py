@@ -85,8 +85,9 @@ def typed_paths(
     if machine.emits:
         operations.append(("get", "/v1/events", _events(machine, components)))
     for route in typed_routes(machine):
-        path = re.sub(r"\{(\w+):[^}]*\}", r"{\1}", route.path)
-        operations.append((route.method.lower(), path, _front_end(machine, route, components)))
+        operations.append(
+            (route.method.lower(), documented_path(route), _front_end(machine, route, components))
+        )
     root, prefix = (f"{PREFIX}{name}", f"{name}.") if name else ("", "")
     paths: dict[str, dict[str, Any]] = {}
     for verb, path, operation in operations:
@@ -95,6 +96,11 @@ def typed_paths(
             "operationId": prefix + operation["operationId"],
         }
     return paths
+
+
+def documented_path(route: FrontEndRoute) -> str:
+    """Return a route's path in OpenAPI's syntax, which has no patterns."""
+    return re.sub(r"\{(\w+):[^}]*\}", r"{\1}", route.path)
 
 
 def _call(method: Method[..., ..., Any], components: Components, *, all_shards: bool = False) -> Schema:

@@ -18,10 +18,12 @@ from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.failures import Applied, CallFailure, FailureKind, classify
 from raftlog.server.services.routing import (
     STILL_STARTING,
+    Match,
     RunningMachine,
     UnclearMachine,
     find_machine,
     is_placed,
+    match_any,
     name_of,
     running_machines,
 )
@@ -226,10 +228,8 @@ class HttpMachines:
         groups = [group for group in node.groups() if name_of(node, group) == name]
         return node.replica(groups[0]).applier.machine if groups else None
 
-    def find(
-        self, request: web.Request, fits: Callable[[type[StateMachine]], bool], description: str
-    ) -> TargetMachine:
-        """Return the state machine that the request names, or else the one whose class satisfies `fits`.
+    def find(self, request: web.Request, match: Match = match_any, description: str = "") -> TargetMachine:
+        """Return the state machine that the request names, or else the one whose class matches, by default the first.
 
         Raises:
             HttpRefused: none matches (404), several match (400), or the node is not ready (503).
@@ -237,7 +237,7 @@ class HttpMachines:
         if (dispatcher := self._dispatcher()) is None:
             raise HttpRefused(503, STILL_STARTING)
         try:
-            machine = find_machine(dispatcher.node, machine_named_in(request), fits, description)
+            machine = find_machine(dispatcher.node, machine_named_in(request), match, description)
         except UnclearMachine as error:
             raise HttpRefused(400, f"{error}, as in {PREFIX}NAME{request.path}") from None
         except NoSuchMachine as error:

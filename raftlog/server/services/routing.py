@@ -1,13 +1,14 @@
 """Finds the state machine that a request is for, by its name or by a method, event type or path that it has."""
 
-from collections.abc import Callable, Mapping, Sequence
-from functools import cache
-from typing import Any, NamedTuple
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import cache, partial
+from typing import Any, NamedTuple, TypeAlias
 
 from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.directory import NoSuchMachine, emits_since, event_name
 from raftlog.machine.method import Method
+from raftlog.machine.ready_made import ORIGINAL, Release, added_in, oldest
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import NoShardKey, call_in, shard_of, why_wrong_shard
 from raftlog.machine.state_machine import StateMachine
@@ -16,6 +17,9 @@ from raftlog.node import Node
 from raftlog.transport.client.consistency import Level, LevelKind
 
 STILL_STARTING = "this node is still starting, or belongs to no cluster yet"
+
+Match: TypeAlias = Callable[[type[StateMachine]], Release | None]
+"""Returns since which release a class has what a request needs (`ready_made`), or None if the class lacks it."""
 
 
 class UnclearMachine(NoSuchMachine):
@@ -109,14 +113,12 @@ def groups_of_all_shards(machine: RunningMachine, body: bytes, level: Level | No
     return [GroupId(machine.group + shard) for shard in range(machine.shards)]
 
 
-def find_machine(
-    node: Node, name: str, fits: Callable[[type[StateMachine]], bool], description: str
-) -> RunningMachine:
-    """Return the state machine called `name` or, if `name` is empty, the one whose class satisfies `fits`.
+def find_machine(node: Node, name: str, match: Match, description: str) -> RunningMachine:
+    """Return the state machine called `name` or, if `name` is empty, the one whose class matches.
 
-    Group 0 wins whenever it fits, so that adding a state machine never redirects existing programs. If group 0 is
-    the only state machine, it gets every unnamed request. `description` explains `fits` in error messages, as in
-    "the method put".
+    Only the classes that have matched for the longest count, so that an upgrade never redirects existing programs.
+    Among those group 0 wins, so that adding a state machine does not either. If group 0 is the only state machine, it
+    gets every unnamed request. `description` explains `match` in error messages, as in "the method put".
 
     Raises:
         NoSuchMachine: no state machine matches.
@@ -127,17 +129,17 @@ def find_machine(
         return _named(node, name)
     running = running_machines(node)
     listed = [machine for machine in node.machines.directory.machines if not machine.shard]
-    if fits(running[0].kind) or (len(listed) == 1 and not node.machines.awaited):
+    if match(running[0].kind) == ORIGINAL or (len(listed) == 1 and not node.machines.awaited):
         return running[0]
     if node.machines.awaited or len(running) < len(listed):
         raise MachineNotReady(
             f"this node does not run all state machines, and cannot tell which of them has {description}: "
             "name it, or ask another node"
         )
-    matches = [machine for machine in running if fits(machine.kind)]
-    if len(candidates := [machine for machine in matches if not machine.by_name_only]) == 1:
+    candidates = preferred_machines(running, match)
+    if len(candidates) == 1:
         return candidates[0]
-    if matches:
+    if matches := [machine for machine in running if match(machine.kind)]:
         names = ", ".join(machine.name for machine in matches)
         raise UnclearMachine(
             f"it is unclear which state machine with {description} is meant: name one of {names}"
@@ -146,18 +148,40 @@ def find_machine(
     raise error(f"no state machine has {description}; the cluster has: {', '.join(map(str, listed))}")
 
 
+def preferred_machines(running: Sequence[RunningMachine], match: Match) -> list[RunningMachine]:
+    """Return the state machines that have the best claim to an unnamed request. Several make it ambiguous."""
+    releases = {
+        machine: release
+        for machine in running
+        if not machine.by_name_only and (release := match(machine.kind))
+    }
+    candidates = oldest(list(releases), releases.__getitem__)
+    return candidates[:1] if candidates and candidates[0].group == META_GROUP else candidates
+
+
 def find_by_method(node: Node, name: str, method: str) -> RunningMachine:
     """Return the state machine called `name` or, if `name` is empty, the one that has `method`.
 
     Raises:
         NoSuchMachine: no single state machine matches, or this node cannot tell yet.
     """
-    return find_machine(node, name, lambda kind: has_method(kind, method), f"the method {method}")
+    return find_machine(node, name, partial(match_method, method), f"the method {method}")
 
 
-def has_method(kind: type[StateMachine], name: str) -> bool:
-    """Return whether a state machine class has a command or query with this name or alias."""
-    return name in methods_of(kind)
+def match_any(kind: type[StateMachine]) -> Release:
+    """Match every class, so that a request without a name goes to group 0."""
+    return ORIGINAL
+
+
+def match_method(name: str, kind: type[StateMachine]) -> Release | None:
+    """Match the classes that have a command or query with this name or alias."""
+    method = methods_of(kind).get(name)
+    return None if method is None else added_in(method.__module__, name)
+
+
+def match_events(names: Collection[str], kind: type[StateMachine]) -> Release | None:
+    """Match the classes that emit all event types with these names, or any events if `names` is empty."""
+    return emits_since(map(event_name, kind.emits), names)
 
 
 @cache
