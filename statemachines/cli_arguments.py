@@ -1,12 +1,9 @@
 """Argument parsing, flags and output shared by `raftlog kv`, `raftlog sql` and `raftlog topics`."""
 
 import math
-import os
 import re
-import stat
-import sys
 from collections.abc import Callable, Sequence
-from typing import BinaryIO, Generic, TypeVar
+from typing import Generic, TypeVar
 
 import click
 
@@ -65,18 +62,9 @@ class TextCommand(click.Command):
         return super().parse_args(ctx, [*flags, "--", *texts])
 
 
-def piped_input(argument: str | None) -> BinaryIO | None:
-    """Return standard input if the argument is `-` and a pipe or a file is redirected to the command.
-
-    On a command line with `--`, and without a redirection, `-` is ordinary text.
-    """
-    if argument != "-" or click.get_current_context().meta.get(_HAS_SEPARATOR):
-        return None
-    try:
-        is_device = stat.S_ISCHR(os.fstat(sys.stdin.fileno()).st_mode)  # a terminal, or /dev/null
-    except (OSError, AttributeError):  # standard input is closed
-        return None
-    return None if is_device else sys.stdin.buffer
+def has_separator() -> bool:
+    """Return whether the command line of the running `TextCommand` has `--`."""
+    return bool(click.get_current_context().meta.get(_HAS_SEPARATOR))
 
 
 def encoded(text: str) -> bytes:

@@ -4,6 +4,7 @@ Each plugin command receives an `Invocation` as click's `obj`. Its `connect` met
 that the user named, and its `answer` method prints a result as text or JSON. `raftlog` adds the flags for both,
 prints errors as one sentence, and maps them to exit codes.
 
+- `hyphen`: whether the value `-` stands for standard input.
 - `txn_syntax`: the conditions and operations of `kv txn`.
 - `transfer_commands`, `transfer`, `export_file`: `kv export` and `kv import`, their work, and their file formats.
 """
@@ -34,9 +35,9 @@ from statemachines.cli_arguments import (
     ParsedType,
     TextCommand,
     encoded,
+    has_separator,
     level_option,
     milliseconds,
-    piped_input,
 )
 from statemachines.kv import (
     MAX_OPERATIONS,
@@ -61,6 +62,7 @@ from statemachines.kv import (
     Written,
 )
 from statemachines.kv_cli.export_file import value_as_json
+from statemachines.kv_cli.hyphen import means_input
 from statemachines.kv_cli.transfer_commands import export, import_
 from statemachines.kv_cli.txn_syntax import parse_condition, parse_operation, parse_script
 from statemachines.kv_watch import Watch
@@ -113,7 +115,7 @@ def put(
         )
     if ttl is not None and lease is not None:
         raise click.UsageError("give --ttl or --lease, not both")
-    content = _read_value(raftlog, value or "", file)
+    content = _read_value(raftlog, key, value or "", file)
     with _connect(raftlog) as client:
         if lease is not None:
             version = client.call(KeyValue.put_many, [Put(key, content, lease=lease)])
@@ -177,6 +179,7 @@ def delete(raftlog: Invocation, key: str | None, prefix: bool = False, yes: bool
 @click.option("--if-version", type=click.IntRange(0), help="Only if the key is at this version.")
 @click.option("--if-absent", is_flag=True, help="Only if there is no such key.")
 @click.option("--set", "value", help="Write this value; - stands for what is piped to the command.")
+@click.option("--file", "file", type=click.File("rb"), help="Write the value in a file; - is standard input.")
 @click.option("--delete", "remove", is_flag=True, help="Remove the key.")
 @_ttl_option
 @click.pass_obj
@@ -189,15 +192,16 @@ def cas(
     value: str | None,
     remove: bool,
     ttl: float | None,
+    file: BinaryIO | None = None,
 ) -> None:
     """Atomically change KEY if it has the expected value or version. Exit code 1: it does not."""
     if (if_value is not None) + (if_version is not None) + if_absent != 1:
         raise click.UsageError("say what is expected with one of --if-value, --if-version and --if-absent")
-    if (value is not None) + remove != 1:
-        raise click.UsageError("say what to do with one of --set and --delete")
+    if (value is not None) + (file is not None) + remove != 1:
+        raise click.UsageError("say what to do with one of --set, --file and --delete")
     if ttl is not None and (remove or if_value is not None):
         raise click.UsageError("--ttl goes with --set, and with --if-absent or --if-version")
-    new = _read_value(raftlog, value) if value is not None else None
+    new = None if remove else _read_value(raftlog, key, value or "", file)
     try:
         with raftlog.connect(KeyValue) as client:
             if if_value is not None:
@@ -513,8 +517,9 @@ def _time_left(ttl: int) -> str:
     return format_duration(ttl // 1000 or ttl / 1000)
 
 
-def _read_value(raftlog: Invocation, argument: str, file: BinaryIO | None = None) -> bytes:
-    file = file or piped_input(argument)
+def _read_value(raftlog: Invocation, key: str, argument: str, file: BinaryIO | None = None) -> bytes:
+    if argument == "-" and not has_separator() and means_input(encoded(key)):
+        file = sys.stdin.buffer
     content = encoded(argument) if file is None else file.read(_MAX_VALUE_BYTES + 1)
     if len(content) > _MAX_VALUE_BYTES:
         raise raftlog.refuse("the value is over the limit of 1 MiB for a call; nothing was written")

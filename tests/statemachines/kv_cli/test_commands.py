@@ -76,6 +76,8 @@ def test_a_hyphen_stands_for_piped_input(node: str, tmp_path: Path, monkeypatch)
         (["put", "--node", node, "piped", "-"], "piped\n"),
         (["put", "--node", node, "--", "piped", "-"], "-"),
         (["cas", "--node", node, "piped", "--if-value", "-", "--set", "-"], "piped\n"),
+        (["put", "--node", node, "piped", "x"], "x"),
+        (["cas", "--node", node, "piped", "--if-value", "x", "--file", "-"], "piped\n"),
     ):
         with (tmp_path / "input").open() as file:
             monkeypatch.setattr("sys.stdin", file)
