@@ -4,6 +4,7 @@
 - `holders`: querying and watching a lock's holder. `wakeups`: waiting for lock events. `errors`: the exceptions.
 - `blocking_bridge`: running the async code for a `BlockingClient`.
 - `cli`, `command_runner`: `raftlog lock`, which runs a program while it holds a lock.
+- `leftovers`: the notice for other hosts that only leftover processes keep the lock.
 - `guard`: the guard process, a watchdog that kills that program before the lock's lease expires.
 """
 

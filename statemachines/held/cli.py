@@ -4,17 +4,19 @@ import errno
 import os
 import shutil
 import signal
+from contextlib import suppress
 from typing import NoReturn
 
 import click
 
-from raftlog import Invocation, Seconds, printable
+from raftlog import BlockingClient, CallError, Invocation, Seconds, printable
 from statemachines.held.acquisition import LockRequest
 from statemachines.held.block import TTL, held
 from statemachines.held.command_runner import CommandOutcome, run_command, signal_handlers
 from statemachines.held.errors import LockBusy, LockLost
-from statemachines.held.guard import STOP_LINGER
-from statemachines.held.holders import Holder, watch_holder
+from statemachines.held.guard import LEFTOVERS_ADVICE, STOP_LINGER
+from statemachines.held.holders import Holder, holder_of, watch_holder
+from statemachines.held.leftovers import leftovers_notice, leftovers_of
 from statemachines.lock import Locks
 
 EXIT_LOCK_LOST = 75
@@ -49,7 +51,8 @@ Differences from flock:
 - SIGKILL also kills COMMAND, and the lock is free when the lease expires.
 - A suspended job (Ctrl-Z) is ended after 50 to 70% of --ttl.
 - It reports a missing COMMAND before waiting, and not with exit code 69.
-- It names the holder of a busy lock, except with -E 0.
+- It names the holder of a busy lock. With -E 0, it does so only if the
+  holder's COMMAND has exited and leftover processes keep the lock.
 - COMMAND gets the default action for SIGPIPE and SIGXFSZ, even if the
   caller ignores them.
 """
@@ -104,7 +107,7 @@ def _seconds(*names: str, help: str, default: float | None = None) -> click.Opti
             metavar="CODE",
             default=1,
             show_default=True,
-            help="The exit code for giving up; with 0 nothing is printed.",
+            help="The exit code for giving up; with 0 only leftover processes are reported.",
         ),
         _seconds(
             "--at-least", default=0, help="Keep the lock this long even if COMMAND ends earlier; for cron."
@@ -194,15 +197,25 @@ def lock(
         with (
             signal_handlers((signal.SIGTERM, signal.SIGHUP, signal.SIGINT), _raise_signalled),
             raftlog.connect(Locks, session_ttl=_SESSION_TTL) as client,
-            held(
-                client, name, ttl=ttl, timeout=timeout, value=value, at_least=at_least, interrupt=False
-            ) as hold,
         ):
-            outcome = run_command(command, hold, grace=grace, linger=linger, close=close)
-    except LockBusy as busy:
-        if conflict_exit_code:
-            raise _Failed(f"{busy}; the command was not run", conflict_exit_code) from None
-        return 0
+            try:
+                with (
+                    held(
+                        client,
+                        name,
+                        ttl=ttl,
+                        timeout=timeout,
+                        value=value,
+                        at_least=at_least,
+                        interrupt=False,
+                    ) as hold,
+                    leftovers_notice(client, hold.token, ttl) as publish,
+                ):
+                    outcome = run_command(
+                        command, hold, grace=grace, linger=linger, close=close, on_leftovers=publish
+                    )
+            except LockBusy as busy:
+                return _give_up(client, busy, conflict_exit_code)
     except LockLost as lost:
         if outcome is None or outcome.overdue:
             raise _Failed(f"{lost}; {_describe_outcome(outcome)}", EXIT_LOCK_LOST) from None
@@ -215,6 +228,21 @@ def lock(
     if outcome.interrupted and outcome.code is not None and not outcome.overdue:
         return raftlog.die_of_sigint()
     return _exit_code(outcome, name, command[0])
+
+
+def _give_up(client: BlockingClient, busy: LockBusy, code: int) -> int:
+    """Report a busy lock. With the code 0, report only leftover processes, which may block a job for ever."""
+    sentence, leftovers = f"{busy}; the command was not run", ""
+    with suppress(CallError):
+        if holder := holder_of(client, busy.name):
+            leftovers = leftovers_of(client, holder.token)
+    if leftovers:
+        sentence += f". The holder's command has exited, and left {leftovers} behind. {LEFTOVERS_ADVICE}"
+    if code:
+        raise _Failed(sentence, code) from None
+    if leftovers:
+        click.echo(printable(f"raftlog: {sentence}"), err=True)
+    return 0
 
 
 def _exit_code(outcome: CommandOutcome, name: str, program: str) -> int:
@@ -250,7 +278,11 @@ def _raise_signalled(number: int) -> None:
 def _show(raftlog: Invocation, name: str) -> int:
     with raftlog.connect(Locks) as client:
         holding = client.call(Locks.holding, name)
+        leftovers = "" if holding.lease is None else leftovers_of(client, holding.lease.token)
     fields, text = _describe(name, Holder.of(holding))
+    if leftovers:
+        fields["leftovers"] = leftovers
+        text += f", whose command has exited and left {printable(leftovers)} behind"
     waiting = f"; {holding.waiting} waiting" if holding.waiting else ""
     raftlog.answer({**fields, "waiting": holding.waiting}, text + waiting)
     return 0

@@ -63,12 +63,19 @@ class CommandOutcome:
 
 
 def run_command(
-    command: Sequence[str], lock: HeldLock, *, grace: float, linger: float | None = None, close: bool = False
+    command: Sequence[str],
+    lock: HeldLock,
+    *,
+    grace: float,
+    linger: float | None = None,
+    close: bool = False,
+    on_leftovers: Callable[[str], None] = lambda processes: None,
 ) -> CommandOutcome:
     """Run a command with the fencing token in its environment, and wait until all its processes have exited.
 
     The processes get SIGTERM `grace` seconds before `lock.valid_until`, and SIGKILL at that time or when the lock
-    is lost. `guard.Options` describes `linger` and `close`. Call this from the main thread only.
+    is lost. `guard.Options` describes `linger` and `close`. `on_leftovers` gets a description of the processes that
+    outlive the command for long, and must not block. Call this from the main thread only.
     """
     environment = guard.initial_environment()
     environment |= {b"RAFTLOG_LOCK_NAME": lock.name.encode(), b"RAFTLOG_LOCK_TOKEN": b"%d" % lock.token}
@@ -115,7 +122,7 @@ def run_command(
             finally:
                 os.close(descriptor)
         try:
-            _supervise_guard(link, witness, lock, outcome, start)
+            _supervise_guard(link, witness, lock, outcome, start, on_leftovers)
         finally:
             link.close()  # the guard kills what is left
             process.send_signal(signal.SIGCONT)
@@ -159,6 +166,7 @@ def _supervise_guard(
     lock: HeldLock,
     outcome: CommandOutcome,
     start: Callable[[], None],
+    on_leftovers: Callable[[str], None],
 ) -> None:
     """Talk to the guard process, which supervises the command, until it finishes or the lock is lost.
 
@@ -197,6 +205,8 @@ def _supervise_guard(
                             return
                         case ["overdue"]:
                             outcome.overdue = True
+                        case ["leftovers", *words]:
+                            on_leftovers(" ".join(words))
                         case [kind, number]:  # from the witness
                             if int(number) == signal.SIGINT:
                                 outcome.interrupted = kind == "group-signal"

@@ -8,7 +8,8 @@ as JSON, and the command. The guard starts with the `FORWARDED` signals blocked.
 
     to the guard:    start, until SECONDS (a new deadline), signal NUMBER (sent to `raftlog lock` alone),
                      group-signal NUMBER (sent to its whole process group); end of file means "kill now"
-    from the guard:  forked PID, failed ERRNO, overdue (the lease is about to end), ended EXIT-CODE (no process is left)
+    from the guard:  forked PID, failed ERRNO, overdue (the lease is about to end), leftovers TEXT (the processes that
+                     keep the lock after the command's exit), ended EXIT-CODE (no process is left)
 """
 
 import ctypes
@@ -37,6 +38,7 @@ FORWARDED = (
 """The signals that `raftlog lock` forwards to the command."""
 STOP_LINGER = 5.0
 """The default of `Options.linger` after a stop signal. With the default grace, it fits `docker stop`'s 10 s."""
+LEFTOVERS_ADVICE = "Pass -o to release the lock when the command exits, or --linger to end such processes"
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
 _IS_LINUX = sys.platform == "linux"
@@ -177,8 +179,10 @@ class Guard:
                 self._terminate("the command has left processes behind, and their time (--linger) is over")
             elif now >= self._exited_at + _QUIET_SECONDS and not self._announced:
                 self._announced = True
+                leftovers = describe(self._processes())
+                self._send(f"leftovers {leftovers}")
                 self._print_message(
-                    f"the command has exited; keeping the lock for {describe(self._processes())}"
+                    f"the command has exited; keeping the lock for {leftovers}. {LEFTOVERS_ADVICE}"
                 )
         # Repeat SIGKILL in every round, because a process may have forked since the last scan.
         if now >= min(self._kill_at, self._deadline):

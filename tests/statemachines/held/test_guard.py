@@ -68,6 +68,7 @@ guard.main(*sys.argv[1:])
 def test_a_leftover_process_is_waited_for(linux: bool) -> None:
     with guarded("exec 3<&0; setsid head -1 <&3 & exit 3", linux=linux, quiet=0) as job:
         assert "keeping the lock for" in job.process.stderr.readline()
+        assert job.receive().startswith("leftovers ")
         assert job.process.communicate("finished\n", TIMEOUT)[0] == "finished\n"
         assert job.receive() == "ended 3"
 
@@ -77,6 +78,7 @@ def test_a_signal_without_a_name_is_passed_on_to_a_leftover_process() -> None:
     with guarded(LEAVE_DAEMON, quiet=0) as job:
         assert "keeping the lock for" in job.process.stderr.readline()
         job.process.stdout.readline()
+        assert job.receive().startswith("leftovers ")
         job.send(f"signal {number}")
         assert f"passed signal {number} on to" in job.process.stderr.readline()
         assert job.receive() == "ended 0"

@@ -101,6 +101,20 @@ def test_the_holder_is_shown_and_others_give_up(client: BlockingClient, node: st
     assert next(leaders) is None
 
 
+def test_a_skipped_run_names_the_leftover_processes(client: BlockingClient, node: str) -> None:
+    words = ("leftovers", "--node", node)
+    pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with start_lock(*words, "-c", "exec 3<&0; setsid cat <&3 &", **pipes) as holder:
+        assert "Pass -o" in holder.stderr.readline()
+        wait_until(lambda: "leftovers" in json.loads(raftlog("lock", *words, "--show", "--json").out))
+        skipped = start_lock(*words, "-n", "-E", "0", "--", "false", stderr=subprocess.PIPE)
+        error = skipped.communicate(timeout=TIMEOUT)[1]
+        assert (skipped.returncode, "command has exited, and left 'cat' (pid" in error) == (0, True)
+        holder.communicate(timeout=TIMEOUT)
+    assert holder.returncode == 0
+    wait_until(lambda: not client.call(Locks.held_locks, "raftlog/leftovers/"))
+
+
 @pytest.mark.parametrize(
     "words, code",
     [
