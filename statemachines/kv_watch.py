@@ -13,7 +13,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator
 from itertools import groupby
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from raftlog import Client, Level, Now, Position, Subscription, has_shard_tag
 from statemachines.kv import BulkDeleted, Changed, Item, KeyValue, Page
@@ -264,3 +264,8 @@ async def _replay(
             else:
                 items[event.key] = Item(event.key, event.value, event.version)
     return True
+
+
+if TYPE_CHECKING:  # former names, which `raftlog.util.aliases` provides at run time
+    MOST = PAGE_KEYS
+    Present = InitialScan

@@ -9,7 +9,7 @@ The class names are tags in saved plans, so a renamed class must keep its tag.
 - `disk_fault_budget` and `quorums`: limits that keep faults within what Raft tolerates.
 """
 
-from typing import Literal, TypeAlias
+from typing import TYPE_CHECKING, Literal, TypeAlias
 
 import msgspec
 
@@ -564,3 +564,9 @@ def name(fault: AnyFault) -> str:
     """Return the kind of a fault as coverage gates and ledgers spell it, such as `crash` or `disk-full`."""
     kind = str(fault.__struct_config__.tag)
     return "".join(f"-{letter.lower()}" if letter.isupper() else letter for letter in kind)[1:]
+
+
+if TYPE_CHECKING:  # former names, which `raftlog.util.aliases` provides at run time
+    from raftlog.testing.network import Weather as Weather
+
+    LATER = NEXT_RELEASE

@@ -2,8 +2,11 @@
 
 Both tables are keyed by a module's present path, and their values are lists separated by whitespace.
 
-- `FORMER_PATHS`: the module's former paths. Add a row when you move a module.
-- `FORMER_NAMES`: `old=new`, or `old=module:new` for a name that is now in another module. Add a row when you rename.
+- `FORMER_PATHS`: the module's former paths.
+- `FORMER_NAMES`: `old=new`, or `old=module:new` for a name that is now in another module.
+
+Add rows only for public modules, for names that a guide mentions, and for paths that an earlier release stores or
+starts. Internal modules get no new rows. Type checkers do not see these tables, so a public path also keeps a module.
 """
 
 FORMER_PATHS = {

@@ -2,9 +2,11 @@
 
 import inspect
 import pkgutil
+import re
 import subprocess
 import sys
 from importlib import import_module
+from pathlib import Path
 from random import Random
 
 import click
@@ -13,7 +15,7 @@ import pytest
 from raftlog import Position, Subscription
 from raftlog.cli.app import app
 from raftlog.client import ClientLimits, Limits
-from raftlog.util.aliases import FORMER_NAMES
+from raftlog.util.aliases import FORMER_NAMES, MOVED
 from statemachines.kv import Changed
 from tests.support import ROOT
 
@@ -72,6 +74,30 @@ def test_released_flags_exist() -> None:
         flags = {flag for each in command.params for flag in (*each.opts, *each.secondary_opts)}
         lost += [(command.name, word) for word in words if word.startswith("-") and word not in flags]
     assert lost == []
+
+
+@pytest.mark.slow
+def test_type_checkers_know_the_released_names_of_public_modules(tmp_path: Path) -> None:
+    """Type checkers cannot follow the import hook, so a public module that moves must leave a file behind."""
+    reference = (ROOT / "docs/reference.md").read_text(encoding="utf-8")
+    public = {
+        *re.findall(r"^- `([\w.]+)`:", reference, re.MULTILINE),
+        "raftlog.admin.members",
+        "raftlog.util.failpoints",
+    }
+    # `raftlog.members` was never public.
+    paths = (public | {old for old, new in MOVED.items() if new in public}) - {"raftlog.members"}
+    imports = [
+        f"from {path} import {name} as name_{row}_{name}"
+        for row, (path, *names) in enumerate(rows("names"))
+        for name in names
+        if path in paths
+    ]
+    (program := tmp_path / "program.py").write_text("\n".join(imports))
+    done = subprocess.run(
+        [sys.executable, "-m", "mypy", program], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout
 
 
 def test_every_former_name_resolves() -> None:
