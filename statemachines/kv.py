@@ -755,6 +755,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """Advance the version after a restore, so that `set_if_version` cannot match a version of the lost history."""
         self._version = max(self._version, context.log_time)
 
+    def _needs_extended_format(self) -> bool:
+        return self.__backlog is not None or bool(self.__leases)
+
     def capture(self) -> object:
         """Return shallow copies of the state for a snapshot. This takes about 50 ms per million keys."""
         version = self._version

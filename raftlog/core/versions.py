@@ -22,7 +22,7 @@ LEVEL = 8
 - Level 7: in `Sql`, dropping a table runs the foreign key actions of the tables that refer to it. Also
   `FILLS_DEFAULTS`, `BEGINS_HISTORY`, `REPORTS_CLOCK`, `SETS_SQL_HEADER`, `TYPES_OF_RETURNING`,
   `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS`, `KNOWS_CALLERS` and `PLACES_GROUPS`.
-- Level 8: `SHARES_KEYS`.
+- Level 8: `SHARES_KEYS` and `MARKS_FORMATS`.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -70,6 +70,8 @@ BEGINS_HISTORY = 7
 """The first level at which `StateMachine.begin_history` is called, so that ids of a lost history are skipped."""
 SHARES_KEYS = 8
 """The first level at which a command with an idempotency key is recognized across HTTP and the other entrances."""
+MARKS_FORMATS = 8
+"""The first level at which backups have format 2, and snapshots with leases, placement or keys have format 3 or 4."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

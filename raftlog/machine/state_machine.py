@@ -438,6 +438,10 @@ class StateMachine(ABC):
             cls.emits = (*cls.emits, *as_tuple(emits))
         check_events(cls.__name__, cls.emits)
 
+    def _needs_extended_format(self) -> bool:
+        """Return whether a ready-made state machine has state that release 0.2.0 cannot restore (`stream_format`)."""
+        return False
+
     def _succeed(self, old: "StateMachine") -> None:
         """Initialize this state machine from `old`, an instance of its predecessor class, and leave `old` unchanged.
 

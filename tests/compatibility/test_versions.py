@@ -19,6 +19,7 @@ from raftlog.admin.backup.reader import BackupReader
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, EntryId, NodeId
+from raftlog.core.versions import MARKS_FORMATS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.saving import stream_format as stream
 from raftlog.server.services import Service
@@ -50,8 +51,9 @@ VERSIONS = {
     "raftlog/storage/directory/new_addresses.py": new_addresses.FORMAT,
     "raftlog/storage/directory/skipped_commands.py": f"{skipped_commands.FORMAT}; 2 with multiple state machines",
     "raftlog/storage/directory/group_list.py": f"{group_list.FORMAT}; 2 with placement",
-    "raftlog/machine/saving/stream_format.py": f"{stream.FORMAT}; {stream.WITH_FILES} with separate files",
-    "raftlog/admin/backup/format.py": backup.FORMAT,
+    "raftlog/machine/saving/stream_format.py": f"{stream.FORMAT}; {stream.WITH_FILES} with separate files; "
+    f"{stream.EXTENDED} and {stream.EXTENDED_WITH_FILES} for the same with leases, placement or idempotency keys",
+    "raftlog/admin/backup/format.py": f"{backup.FORMAT}; {backup.LATER_FORMAT} from feature level {MARKS_FORMATS}",
     "raftlog/client/cluster_file.py": local_cluster.FORMAT,
     "proto/raftlog/pb/raft.proto": f"protocol {handshake.PROTOCOL_VERSION}",
     "proto/raftlog/pb/client.proto": f"protocol {frames.PROTOCOL_VERSION}",
@@ -177,7 +179,7 @@ def test_a_state_of_another_version() -> None:
     head = stream.SnapshotHead(
         stream.MAGIC, OTHER, META_GROUP, EntryId(1, 1), 1, 1, (("raftlog.sessions", 1), ("Counter", 1))
     )
-    with pytest.raises(stream.SnapshotRefused, match=r"has format \[9\], this version reads 1 and 2"):
+    with pytest.raises(stream.SnapshotRefused, match=r"has format \[9\], this version reads 1 to 4"):
         Applier(Counter).restore(stream.write_stream(head, ((), ())))
 
 

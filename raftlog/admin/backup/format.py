@@ -1,4 +1,4 @@
-"""The format of backup files, format 1: the state of every group of a cluster, each at one index.
+"""The format of backup files: the state of every group of a cluster, each at one index.
 
     +--------+----------+--------+--------+- - -+----------+--------+- - -+-----+
     | header | manifest | part 1 | part 2 |     | manifest | part 1 |     | end |
@@ -31,6 +31,9 @@ The groups come in the order in which the header lists them, each with its manif
 
 Group 0 comes first. If its state has a list of groups, the file has exactly those groups. Each group is consistent by
 itself, but different groups may have been copied at different times.
+
+Formats 1 and 2 have the same layout. A backup has format 2 if group 0 is at the feature level `MARKS_FORMATS` or above.
+Releases up to 0.3.0 cannot restore such a cluster, with or without placement, and know only format 1.
 """
 
 import struct
@@ -44,6 +47,7 @@ from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros
 from raftlog.util.picklable_error import Portable
 
 FORMAT: Final = 1
+LATER_FORMAT: Final = 2
 MAGIC: Final = b"RAFTLBAK"
 MAX_CONTENT: Final = 1 << 30
 """The maximum size of a block's content in bytes. A greater length means corruption."""
@@ -80,10 +84,10 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """The release of raftlog that wrote the file."""
     groups: tuple[GroupId, ...]
 
-    def encode(self) -> bytes:
+    def encode(self, version: int = FORMAT) -> bytes:
         """Encode the header with its magic, format version and checksum."""
         body = msgspec.msgpack.encode(self)
-        head = HEADER_PREFIX.pack(MAGIC, FORMAT, len(body)) + body
+        head = HEADER_PREFIX.pack(MAGIC, version, len(body)) + body
         return head + CHECKSUM.pack(xxhash.xxh3_64_intdigest(head))
 
 

@@ -13,9 +13,10 @@ from typing import Self
 import msgspec
 import xxhash
 
-from raftlog.admin.backup.format import CHECKSUM, BlockKind, Header, block_head
+from raftlog.admin.backup.format import CHECKSUM, FORMAT, LATER_FORMAT, BlockKind, Header, block_head
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.persistent_state import SnapshotMeta
+from raftlog.core.versions import MARKS_FORMATS
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.storage import LocalDisk
 from raftlog.storage.failpoints import with_failpoints
@@ -107,6 +108,10 @@ class BackupWriter:
 
     def add_manifest(self, manifest: Manifest) -> None:
         """Start a group by appending its manifest. Raises CannotWrite."""
+        # Only the header precedes the first group, whose feature level decides the format version.
+        level = manifest.meta.membership.membership.versions.level
+        if manifest.group == self.header.groups[0] and level >= MARKS_FORMATS:
+            self.restart(self.header, LATER_FORMAT)
         self._write_block(BlockKind.MANIFEST, encode_manifest(manifest), manifest.group)
 
     def add_part(self, manifest: Manifest, number: int, content: bytes) -> None:
@@ -116,11 +121,11 @@ class BackupWriter:
         )
         self._write_block(BlockKind.PART, content, manifest.group, number)
 
-    def restart(self, header: Header) -> None:
+    def restart(self, header: Header, version: int = FORMAT) -> None:
         """Truncate the file, and start again with this header. Raises CannotWrite."""
         self.rewind(FilePosition(0, xxhash.xxh3_64()))
         self.header = header
-        self._write(header.encode())
+        self._write(header.encode(version))
 
     def position(self) -> FilePosition:
         """Return the current position in the file, for `rewind`."""

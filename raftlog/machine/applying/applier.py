@@ -45,7 +45,7 @@ from raftlog.machine.applying.faults import (
 )
 from raftlog.machine.applying.group_state import RestoredState, StateView, rebuild
 from raftlog.machine.applying.isolation import Isolation
-from raftlog.machine.applying.state_parts import digest_of_state, snapshot_version
+from raftlog.machine.applying.state_parts import digest_of_state, snapshot_format, snapshot_version
 from raftlog.machine.command_catalog import known_parameters, unknown_part
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.leader_view import LeaderView
@@ -54,9 +54,7 @@ from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState, unsaved_attributes
 from raftlog.machine.saving.stream_format import (
-    FORMAT,
     MAGIC,
-    WITH_FILES,
     FailedMigration,
     SnapshotHead,
     write_stream,
@@ -573,7 +571,7 @@ class Applier:
         class_version = snapshot_version(self.machine, self.versions.command_version)
         head = SnapshotHead(
             magic=MAGIC,
-            format=FORMAT,
+            format=snapshot_format(self.versions, self.machine, self.sessions, self.group_list),
             group=self._group,
             at=self.applied,
             log_time=self.log_time,
@@ -629,7 +627,7 @@ class Applier:
         machine, versions = self.machine, view.head.versions
         if versions is None or versions.level < SHARES_FILES or not isinstance(machine, SharesFiles):
             return self.write(view)
-        head = msgspec.structs.replace(view.head, format=WITH_FILES)
+        head = view.head.with_files()
         pieces = self._isolation.iterate(machine.write_shared(view.machine))
         return write_stream(head, (self._write_tables(view), pieces))
 

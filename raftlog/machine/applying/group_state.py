@@ -18,7 +18,6 @@ from raftlog.machine.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState, detect_composed, part_for
 from raftlog.machine.saving.stream_format import (
-    WITH_FILES,
     Chunk,
     FailedMigration,
     SnapshotHead,
@@ -94,7 +93,7 @@ def rebuild(
         sessions, head.machines[0][1], timers.restore_and_filter(reader.parts()), sessions.restore
     )
     composed = False
-    if head.format == WITH_FILES:
+    if head.has_files:
         if not isinstance(machine, SharesFiles):
             raise SnapshotRefused(f"{name} shares no files with snapshots, and this one has some")
         _restore_machine(machine, class_version, reader.parts_and_files(), machine.restore_shared)

@@ -15,7 +15,7 @@ from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState
-from raftlog.machine.saving.stream_format import WITH_FILES, SnapshotHead, SnapshotRefused, StreamReader
+from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
@@ -122,7 +122,7 @@ def _write_again(machine: StateMachine, head: SnapshotHead) -> Iterable[bytes | 
     if head.extension is not None and isinstance(machine._state, ComposedState):
         chunks, extension = machine._state.split(view)
         return chain((extension,), chunks)
-    if head.format == WITH_FILES and isinstance(machine, SharesFiles):
+    if head.has_files and isinstance(machine, SharesFiles):
         return machine.write_shared(view)
     return machine.write(view)
 

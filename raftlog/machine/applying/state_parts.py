@@ -8,7 +8,11 @@ from typing import Any
 
 import xxhash
 
+from raftlog.core.group_list import GroupList
+from raftlog.core.versions import MARKS_FORMATS, Versions
 from raftlog.machine.protocols import ComparedInParts, Detail, FollowsVersion
+from raftlog.machine.saving.stream_format import EXTENDED, FORMAT
+from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import StateMachine
 
 
@@ -37,6 +41,12 @@ def digest_of_state(machine: StateMachine, seed: int) -> int:
     except (Exception, SystemExit):  # noqa: BLE001 - a state that has no encoding has none on any replica
         return xxhash.xxh3_64_intdigest(b"", seed)
     return digest.intdigest()
+
+
+def snapshot_format(versions: Versions, machine: StateMachine, sessions: Sessions, groups: GroupList) -> int:
+    """Return the format of a snapshot without files, which depends on the releases that can restore this state."""
+    is_extended = groups.cluster is not None or len(sessions.keys) > 0 or machine._needs_extended_format()
+    return EXTENDED if is_extended and versions.level >= MARKS_FORMATS else FORMAT
 
 
 def snapshot_version(machine: StateMachine, version: int) -> int:

@@ -6,12 +6,16 @@
     PART      a chunk of the first machine, in the order of the head's list
     NEXT      empty: the parts of the next machine follow
     END       xxh3-64 (u64 little-endian) of every byte before this frame
-    FILE      a chunk that is a file beside the stream: its length (u64 little-endian) and its SHA-256. Format 2 only
+    FILE      a chunk that is a file beside the stream: its length (u64 little-endian) and its SHA-256. Formats 2 and 4
 
 The first state machine is the session table. Its chunks are followed by those of any pending timers.
 
 A stream without END is incomplete. `restore` receives the chunks exactly as `write` produced them. State machines that
 share files with their snapshots use format 2, once all members can read it.
+
+Formats 3 and 4 have the layout of 1 and 2. They mark a state that release 0.2.0 cannot restore: one with placement,
+idempotency keys, or the key-value store's leases or bulk deletions. Below `MARKS_FORMATS`, such a state has format 1 or
+2, because release 0.3.0 restores it but knows only these numbers.
 
 In memory, a stream is an iterable of bytes and `SharedFile` objects. Each file precedes the frame that refers to it.
 """
@@ -33,6 +37,8 @@ MAGIC = "raftlog state"
 FORMAT = 1
 WITH_FILES = 2
 """The format number of a stream that may refer to shared files."""
+EXTENDED, EXTENDED_WITH_FILES = 3, 4
+"""The counterparts of `FORMAT` and `WITH_FILES` for a state that release 0.2.0 cannot restore."""
 MAX_PART = 1 << 30
 """The max bytes of one chunk. A greater length in a frame indicates corruption."""
 
@@ -85,6 +91,16 @@ class SnapshotHead(msgspec.Struct, frozen=True, array_like=True):
     """The cluster's other groups, in a snapshot of group 0; None if there have never been any."""
     extension: bytes | None = None
     """State that releases below `COMPOSES_STATE` cannot read (`ComposedState.split`). They skip this field."""
+
+    @property
+    def has_files(self) -> bool:
+        return self.format in (WITH_FILES, EXTENDED_WITH_FILES)
+
+    def with_files(self) -> "SnapshotHead":
+        """Return this head for a stream that may refer to shared files."""
+        return msgspec.structs.replace(
+            self, format=EXTENDED_WITH_FILES if self.format == EXTENDED else WITH_FILES
+        )
 
 
 Chunk = TypeVar("Chunk", bytes, bytes | SharedFile)
@@ -146,9 +162,10 @@ class StreamReader:
             start = msgspec.msgpack.decode(payload) if kind == HEAD else None
             if not (isinstance(start, list) and start[:1] == [MAGIC]):
                 raise SnapshotRefused("the stream is not a snapshot of a state machine")
-            if start[1:2] not in ([FORMAT], [WITH_FILES]):
+            if start[1:2] not in ([FORMAT], [WITH_FILES], [EXTENDED], [EXTENDED_WITH_FILES]):
                 raise SnapshotRefused(
-                    f"the snapshot has format {start[1:2]}, this version reads {FORMAT} and {WITH_FILES}: upgrade"
+                    f"the snapshot has format {start[1:2]}, this version reads {FORMAT} to "
+                    f"{EXTENDED_WITH_FILES}: upgrade"
                 )
             return msgspec.msgpack.decode(payload, type=SnapshotHead)
         except SnapshotRefused:

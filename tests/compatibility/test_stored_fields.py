@@ -1,0 +1,122 @@
+"""What files store does not change without a decision about their format version."""
+
+import pkgutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from raftlog.admin.backup.format import HEADER_PREFIX, Header
+from raftlog.admin.backup.reader import check_backup
+from raftlog.admin.backup.writer import BackupWriter
+from raftlog.core.entry import Command
+from raftlog.core.group_list import GroupList
+from raftlog.core.ids import META_GROUP
+from raftlog.core.membership import MembershipAt
+from raftlog.core.versions import MARKS_FORMATS, Versions
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.calls import encode_call
+from raftlog.machine.idempotency import key_fields
+from raftlog.machine.saving.stream_format import StreamReader
+from raftlog.machine.state_machine import MACHINE
+from statemachines.kv import KeyValue
+from statemachines.topics import Topics
+from tests.raftlog.admin.backup import samples
+from tests.support import ROOT
+from tests.support.logs import Log, sessionless
+
+STORED = """
+    raftlog.admin.backup.format:Header raftlog.archive.files.format:Identity raftlog.archive.files.format:Batch
+    raftlog.archive.files.format:Checkpoint raftlog.archive.files.format:SnapshotInfo raftlog.archive.files.format:Mark
+    raftlog.client.cluster_file:ClusterFile raftlog.core.entry:Command raftlog.core.entry:AuthenticatedCommand
+    raftlog.machine.idempotency:_Chunk raftlog.machine.saving.stream_format:SnapshotHead
+    raftlog.machine.sessions:_Row raftlog.machine.sessions:_OwnedRow raftlog.machine.timer_table:_Chunk
+    raftlog.server.archive_registry:_Stored raftlog.storage.directory.new_addresses:NewAddresses
+    raftlog.storage.directory.restored:Restored raftlog.storage.directory.skipped_commands:_Skipped
+    raftlog.storage.events.format:EventFileHead raftlog.storage.snapshots.manifest:Manifest
+    statemachines.kv:_LeaseRecord statemachines.kv:_BacklogRecord statemachines.lock:Lock
+    statemachines.lock:EndedSession statemachines.lock:Resource statemachines.queue:Item statemachines.queue:Claim
+    statemachines.topics.snapshot:Head
+"""
+"""The outermost types in files. The test finds the types that these contain."""
+
+
+def describe(info: Any, seen: set[type]) -> Iterator[str]:
+    """Yield a line with the fields of each class within a type."""
+    if isinstance(
+        info, msgspec.inspect.StructType | msgspec.inspect.DataclassType | msgspec.inspect.NamedTupleType
+    ):
+        if info.cls in seen:
+            return
+        seen.add(info.cls)
+        yield " ".join([f"{info.cls.__name__}:", *(field.encode_name for field in info.fields)])
+    if isinstance(info, msgspec.Struct | tuple):
+        for inner in info if isinstance(info, tuple) else msgspec.structs.astuple(info):
+            yield from describe(inner, seen)
+
+
+def stored_fields() -> list[str]:
+    return sorted(
+        describe(msgspec.inspect.multi_type_info(list(map(pkgutil.resolve_name, STORED.split()))), set())
+    )
+
+
+def test_the_stored_fields_are_those_of_the_list() -> None:
+    assert stored_fields() == (ROOT / "tests/compatibility/stored_fields.txt").read_text().splitlines(), (
+        "if an earlier release cannot read the changed file, give it a new format version from a new feature level "
+        "on (docs/formats.md); then update stored_fields.txt"
+    )
+
+
+def add_lease(applier: Applier) -> None:
+    applier.apply(Log().entry(sessionless(encode_call(KeyValue.grant_lease, 10_000))))
+
+
+def add_key(applier: Applier) -> None:
+    client, sequence, *rest = key_fields("key", body := encode_call(KeyValue.put, "k", b"v"))
+    applier.apply(Log().entry(Command(client, sequence, *rest, MACHINE, 1, body)))
+
+
+def add_placement(applier: Applier) -> None:
+    applier.adopt_group_list(GroupList(changes=1, cluster=samples.CLUSTER))
+
+
+@pytest.mark.parametrize("level, expected", [(MARKS_FORMATS - 1, 1), (MARKS_FORMATS, 3)])
+@pytest.mark.parametrize("extend", [add_lease, add_key, add_placement])
+def test_a_snapshot_that_0_2_cannot_read_has_format_3_once_0_3_need_not_read_it(
+    extend, level, expected
+) -> None:
+    applier = Applier(KeyValue, versions=Versions(level))
+    assert applier.capture().head.format == 1
+    extend(applier)
+    stream = list(applier.write(applier.capture()))
+    assert StreamReader(stream).head().format == expected
+    (restored := Applier(KeyValue)).restore(stream)
+    assert restored.capture().head.format == expected
+
+
+def test_such_a_snapshot_with_files_has_format_4() -> None:
+    applier = Applier(Topics, versions=Versions(MARKS_FORMATS, Topics.version))
+    add_placement(applier)
+    stream = list(applier.write_shared(applier.capture()))
+    assert StreamReader(stream).head().format == 4
+    Applier(Topics).restore(stream)
+
+
+@pytest.mark.parametrize("level, expected", [(MARKS_FORMATS - 1, 1), (MARKS_FORMATS, 2)])
+def test_a_backup_that_0_3_cannot_restore_has_format_2(tmp_path: Path, level: int, expected: int) -> None:
+    manifest, parts = samples.state(META_GROUP, 1)
+    members = MembershipAt(0, msgspec.structs.replace(samples.MEMBERS, versions=Versions(level)))
+    manifest = msgspec.structs.replace(
+        manifest, meta=msgspec.structs.replace(manifest.meta, membership=members)
+    )
+    header = Header(cluster=samples.CLUSTER, taken_at=0, release="9", groups=(META_GROUP,))
+    with BackupWriter(file := tmp_path / "backup", header) as writer:
+        writer.add_manifest(manifest)
+        for number, part in enumerate(parts, start=1):
+            writer.add_part(manifest, number, part)
+        writer.commit()
+    assert HEADER_PREFIX.unpack_from(file.read_bytes())[1] == expected
+    check_backup(file)
