@@ -144,8 +144,8 @@ def test_whole_blocks_of_another_backup_do_not_fit(sample: Path, tmp_path: Path)
         (b"#!/bin/sh\n", "is not a raftlog backup"),
         (b"RAFTLSNP" + bytes(600), "is not a raftlog backup"),
         (
-            b"RAFTLBAK" + struct.pack("<II", 2, 0),
-            "has format version 2, this program reads 1: use the release",
+            b"RAFTLBAK" + struct.pack("<II", 3, 0),
+            "has format version 3, this program reads 1 and 2: use the release",
         ),
     ],
 )
