@@ -19,6 +19,7 @@ from raftlog.admin.backup.reader import BackupReader
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, EntryId, NodeId
+from raftlog.core.versions import MARKS_BACKUPS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.saving import stream_format as stream
 from raftlog.server.services import Service
@@ -52,7 +53,7 @@ VERSIONS = {
     "raftlog/storage/directory/skipped_commands.py": f"{skipped_commands.FORMAT}; 2 with multiple state machines",
     "raftlog/storage/directory/group_list.py": f"{group_list.FORMAT}; 2 with placement",
     "raftlog/machine/saving/stream_format.py": f"{stream.FORMAT}; {stream.WITH_FILES} with separate files",
-    "raftlog/admin/backup/format.py": backup.FORMAT,
+    "raftlog/admin/backup/format.py": f"{backup.FORMAT}; {backup.LATER_FORMAT} from feature level {MARKS_BACKUPS}",
     "raftlog/client/cluster_file.py": local_cluster.FORMAT,
     "proto/raftlog/pb/raft.proto": f"protocol {handshake.PROTOCOL_VERSION}",
     "proto/raftlog/pb/client.proto": f"protocol {frames.PROTOCOL_VERSION}",

@@ -68,7 +68,9 @@ async def run(world, *calls, group=META_GROUP):
     commands = [Command(0, 0, 0, 1, 1, encode_call(*call)) for call in calls]
     nodes = [host.node for host in world.hosts if host.node]
     leader = await until(
-        lambda: next((node for node in nodes if node.status(group).role == "leader"), None), TIMEOUT, interval=0.02
+        lambda: next((node for node in nodes if node.status(group).role == "leader"), None),
+        TIMEOUT,
+        interval=0.02,
     )
     return await submit(leader, commands, group).wait()
 
