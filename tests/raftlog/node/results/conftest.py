@@ -1,3 +1,5 @@
+"""Each test begins with the same outside world."""
+
 import pytest
 
 from tests.raftlog.node.results.support import OUTSIDE

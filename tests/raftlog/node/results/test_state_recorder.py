@@ -15,7 +15,7 @@ def ask(world, *call):
     return node_of(world.hosts[0]).query(META_GROUP, 1, encode_call(*call))
 
 
-@pytest.mark.parametrize(("how", "pause"), [("term", 0), ("kill", 10)])
+@pytest.mark.parametrize("how, pause", [("term", 0), ("kill", 10)])
 @pytest.mark.parametrize("size", [0, 2 * SMALL_STATE], ids=["beyond the budget", "large"])
 def test_a_state_that_was_not_digested_at_once_is_digested_later_or_at_the_exit(size, how, pause):
     async def scenario(world):
