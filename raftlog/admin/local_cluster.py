@@ -346,7 +346,7 @@ class LocalCluster:
     async def until_serving(
         self, nodes: Iterable[int] | None = None, *, seconds: float = _START_SECONDS
     ) -> None:
-        """Wait until the nodes (by default all running nodes) have replayed their logs and know a leader.
+        """Wait until the nodes (by default all running nodes) have replayed, checked their classes and know a leader.
 
         Raises:
             ClusterFailed: one of the nodes exited, or no node made progress for `seconds`.

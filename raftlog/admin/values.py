@@ -111,7 +111,8 @@ class StartProgress(msgspec.Struct, frozen=True):
     """A starting node's progress in its current stage."""
 
     stage: str
-    """`reading` the log (counted in bytes), `comparing` a changed class, or `applying` the log (counted in entries)."""
+    """`reading` the log (counted in bytes), `comparing` a changed class or `applying` the log (both counted in
+    entries), or `checking` a changed class on the entries that the node missed (counted in groups)."""
     done: int
     total: int
     seconds_left: float | None
@@ -126,6 +127,11 @@ class StartProgress(msgspec.Struct, frozen=True):
             progress = f"reads its log: {self.done >> 20:,} of {self.total >> 20:,} MiB"
         elif self.stage == "comparing":
             progress = f"compares its changed class with the one before, by {self.total:,} entries"
+        elif self.stage == "checking":
+            progress = (
+                "catches up, to compare its changed class on the entries that it missed: "
+                f"{self.done:,} of {self.total:,} groups have passed"
+            )
         else:
             progress = f"applies its log: {self.done:,} of {self.total:,} entries"
         left = "" if self.seconds_left is None else f", about {max(self.seconds_left, 1):,.0f} s left"

@@ -22,7 +22,7 @@ from raftlog.checks.determinism import CheckFailed
 from raftlog.checks.diagnosis.shrinker import shrink_commands
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.reproduction import as_test
-from raftlog.core.group_list import GroupList, without_shard
+from raftlog.core.group_list import GroupList, ListedGroup, without_shard
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.versions import LEVEL, Versions
@@ -30,11 +30,13 @@ from raftlog.machine.naming import machine_names
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import StreamReader, write_stream
 from raftlog.machine.serialization import split_call
+from raftlog.machine.sharding import shard_rules, why_keys_move
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.typed_machine import Machine, method_name_in
 from raftlog.node.replay.file_readers import read_snapshot
 from raftlog.storage import LocalDisk
 from raftlog.upgrade.comparison import Comparison, without_failing
+from raftlog.upgrade.moved_keys import KeySamples, find_moved_key
 from raftlog.upgrade.recorded_commands import first_compared, recorded_commands
 from raftlog.upgrade.replay import RecordedCommand, Replayer, ReplayRequest, membership_with
 from raftlog.upgrade.report import describe
@@ -59,6 +61,8 @@ class _History(msgspec.Struct):
     commands: list[RecordedCommand]
     snapshot: Chunks | None = None
     """The snapshot that the commands start from; None for the initial state."""
+    listed: ListedGroup | None = None
+    """The group that the history is from; None for group 0, and if the history is not from a cluster."""
 
 
 def check_upgrade(
@@ -74,6 +78,9 @@ def check_upgrade(
     - All results, declared errors, faults, events, states and query results are the same.
     - The new class restores a snapshot of the old class without loss, and behaves the same from there.
     - A migration to a higher `version` succeeds.
+    - Every call keeps its shard key, whatever its `revision`. This is skipped if `backup` shows that the state
+      machine has no shards. Generated commands have arbitrary keys, so a change that is harmless only for your
+      keys, such as `str` to `int`, needs `commands` or `backup`.
 
     Additions are ignored: fields with a default, attributes and commands. Commands and queries with a different
     `revision` are skipped, which is how you approve a fix. The class must keep its old behavior until the cluster
@@ -84,13 +91,14 @@ def check_upgrade(
 
     - It stops after 10 seconds, but covers at least the last 100 commands. Commands that fail with the old class, or
       that the old class does not know, are ignored.
-    - Shards share those 10 seconds. The node begins with its longest log, and may not get to the other shards.
+    - Shards share those 10 seconds. The node begins with its longest log. Each later shard is still compared on its
+      last 100 commands, from its snapshot if that has at most 2 MiB.
     - If the cluster has already reached the higher `version`, both classes are compared at the earlier version,
       without the migration.
     - If the newest snapshot exceeds 64 MiB, both classes start from their initial state, so effects on older data
       are not found.
-    - Commands that the node missed while it was down are compared once it has them. Until then it may return wrong
-      query results.
+    - Commands that the node missed while it was down are compared once it has them. Until then it is not ready,
+      and may return wrong query results to clients that ask it anyway.
     - It is skipped for a class that has run on the node before, for a class in `__main__` or in raftlog itself, and
       on a node that has no stored sources, such as a new member.
     - If the stored sources cannot be imported or the class is not deterministic, the node starts and logs why.
@@ -118,7 +126,9 @@ def check_upgrade(
             f"{new.__name__} has version {new.version}, and {old.__name__} had {old.version}: no node starts with it"
         )
     if backup is not None:
+        samples = KeySamples(shards=0)
         for name, history in _read_histories(Path(backup), old, new, machine):
+            _add_keys(samples, old, history)
             if commands is not None:
                 history.commands += _recorded(old, commands)
             try:
@@ -128,10 +138,31 @@ def check_upgrade(
                     failed.add_note(f"This was found in the shard {name}.")
                 raise
     elif commands is not None:
+        samples = KeySamples()
         _check(old, new, _History(_recorded(old, commands)))
     else:
+        samples = KeySamples()
         for seed in range(_RUNS):
-            _check_generated(old, new, _generate_commands(old, seed))
+            generated = _generate_commands(old, seed)
+            samples.commands |= {command.body: set() for command in generated}
+            _check_generated(old, new, generated)
+    if samples.shards and (rules := shard_rules(old)):
+        samples.commands = {body: set[int]() for body in commands or ()} | samples.commands
+        sides = _replayer(old, old, None), _replayer(new, old, None)
+        if moved := why_keys_move(new, rules) or (samples.shards > 1 and find_moved_key(*sides, samples)):
+            raise CheckFailed(moved)
+
+
+def _add_keys(samples: KeySamples, old: type[StateMachine], history: _History) -> None:
+    """Add the recorded commands and the stored keys of a shard to `samples`."""
+    if (listed := history.listed) is None or not listed.shards:
+        return
+    samples.shards = listed.shards
+    for command in history.commands:
+        if not command.membership:
+            samples.commands.setdefault(command.body, set()).add(listed.shard)
+    if history.snapshot is not None:
+        samples.stored += _replayer(old, old, history.snapshot).stored_keys(listed.shard, listed.shards)
 
 
 def _check_generated(
@@ -298,7 +329,8 @@ def _read_histories(
             if manifest.group in groups:
                 own = list(islice(parts, len(manifest.own)))
                 shared = [SharedFile(part, len(part)) for part in parts]
-                yield summary.listed.name_of(manifest.group), _History([], [*shared, *own])
+                history = _History([], [*shared, *own], summary.listed.find(manifest.group))
+                yield summary.listed.name_of(manifest.group), history
                 if manifest.group == groups[-1]:
                     return
             for _ in parts:
@@ -339,4 +371,5 @@ def _read_directory(directory: Path, offline: OfflineNode, wanted: GroupId, old_
     stretches = group.log.stretches(first, group.log.last.index) if first <= group.log.last.index else ()
     in_force: Membership = group.membership.membership
     snapshot = None if group.snapshot is None else list(read_snapshot(directory, group.snapshot))
-    return _History(recorded_commands(directory, wanted, stretches, in_force, old_version), snapshot)
+    commands = recorded_commands(directory, wanted, stretches, in_force, old_version)
+    return _History(commands, snapshot, offline.listed.find(wanted))

@@ -5,6 +5,7 @@ The hash is a stored format: it decides where existing data is, so no release ma
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
+from functools import partial
 from operator import attrgetter
 from typing import Any, TypeAlias
 from uuid import UUID
@@ -13,10 +14,13 @@ import msgspec
 from msgspec import inspect as shapes
 from xxhash import xxh64_intdigest
 
-from raftlog.machine.serialization import MachineRefused, as_tuple
+from raftlog.machine.serialization import USER_ERRORS, MachineRefused, as_tuple
 
 ShardKey: TypeAlias = str | bytes | int | UUID | Enum
 ShardBy: TypeAlias = str | Sequence[str] | Callable[[Any], Iterable[ShardKey]]
+
+BY_FUNCTION = "a function"
+"""The stored form of every rule that is a function."""
 
 _KEY_TYPES = "str, bytes, int, UUID or an enum of strings or integers"
 _SCALARS = shapes.StrType, shapes.BytesType, shapes.IntType, shapes.UUIDType
@@ -80,10 +84,28 @@ class ShardRule:
             )
         self._read: Callable[[Any], Any] = shard_by if callable(shard_by) else attrgetter(*self.paths)
         self._has_one_key = len(self.paths) == 1
-        self.stored_form = (
-            " and ".join(sorted(_locate(where, shape, path) for path in self.paths)) or "a function"
-        )
+        self._locate = partial(_locate, where, shape)
+        self.stored_form = self._form_of(self.paths)
         """Where the keys are on the wire, such as `argument 1`. The group list stores this text."""
+
+    def _form_of(self, paths: Iterable[str]) -> str:
+        return " and ".join(sorted(map(self._locate, paths))) or BY_FUNCTION
+
+    def may_equal(self, stored_form: str) -> bool:
+        """Return whether this rule may select the same keys as an earlier rule, of which only the text is known.
+
+        The text of a function says nothing. A function can replace named parameters only by returning them unchanged.
+        """
+        if stored_form in (self.stored_form, BY_FUNCTION):
+            return True
+        try:
+            return self._form_of([key.__dict__[""] for key in self.keys_of(_Path(""))]) == stored_form
+        except USER_ERRORS:
+            return False
+
+    def keys_of(self, arguments: Any) -> Sequence[Any]:
+        """Return the keys of a decoded call. Raises whatever the rule's function raises."""
+        return [self._read(arguments)] if self._has_one_key else list(self._read(arguments))
 
     def shard_of(self, arguments: msgspec.Struct, shards: int) -> int | None:
         """Return the shard of a decoded call, or None if the call has no key.
@@ -101,6 +123,19 @@ class ShardRule:
                 "give the keys the same {tag}, or make a call for each key"
             )
         return next(iter(keys), None)
+
+
+class _Path:
+    """Stands for a call's arguments, and records which of them a function reads. Any other use raises TypeError."""
+
+    def __init__(self, path: str) -> None:
+        self.__dict__[""] = path  # no parameter can have this name
+
+    def __getattr__(self, name: str) -> "_Path":
+        return _Path(f"{self.__dict__['']}.{name}".lstrip("."))
+
+    def __bool__(self) -> bool:
+        raise TypeError("the key depends on the value")
 
 
 def _locate(where: str, shape: type[msgspec.Struct], path: str) -> str:

@@ -150,15 +150,18 @@ def why_not_shardable(machine: type[StateMachine]) -> str | None:
 
 
 def why_keys_move(machine: type[StateMachine], recorded: Mapping[str, str]) -> str | None:
-    """Return why a class would look for keys in other shards than the `recorded` rules or its predecessors, or None."""
-    rules, earlier, version = shard_rules(machine), [recorded], machine._predecessor
+    """Return why a class would look for keys in other shards than the `recorded` rules or its predecessors, or None.
+
+    This compares only declarations, which every node has. `raftlog.upgrade.moved_keys` compares where calls go.
+    """
+    earlier, version = [recorded], machine._predecessor
     while version is not None:
         earlier.append(shard_rules(version))
         version = version._predecessor
     for call in _calls_of(machine):
-        rule = rules.get(call.ids[0], "nothing")
+        rule = "nothing" if call.shard_rule is None else call.shard_rule.stored_form
         for old in (known[wire_id] for known in earlier for wire_id in call.ids if wire_id in known):
-            if old != rule:
+            if call.shard_rule is None or not call.shard_rule.may_equal(old):
                 return (
                     f"{call.where} was sharded by {old} and is now sharded by {rule}, so calls would miss the "
                     "existing data: restore its shard_by, or add a new state machine and copy the data"

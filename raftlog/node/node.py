@@ -6,7 +6,7 @@ and the main loop that runs the replicas.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from itertools import chain
@@ -155,6 +155,7 @@ class Node:
         declared: Mapping[str, type[StateMachine]] | None = None,
         zone: str = "",
         free_bytes: Callable[[], int | None] = lambda: None,
+        unchecked: Iterable[GroupId] = (),
     ) -> None:
         """Prepare the node; `async with` starts it.
 
@@ -192,6 +193,8 @@ class Node:
                 name.
             zone: the failure domain over which placed replicas are spread; by default the host of the peer address.
             free_bytes: returns the free disk space, or None if that is unknown. Must not block.
+            unchecked: the groups whose changed class has yet to pass a check. Until `mark_checked` is called for such
+                a group, the node is not serving, and keeps the group at its command version.
 
         Raises:
             ValueError: the node belongs to no cluster, or the log has a group without a state machine.
@@ -246,6 +249,7 @@ class Node:
         self._idle = asyncio.Event()
         self._caught_up: set[GroupId] | None = set()
         """The groups that have caught up since startup; None once all have."""
+        self._unchecked = set(unchecked)
         self._tasks = asyncio.TaskGroup()
         self._background_tasks: Tasks = {}
         # Open the groups that the caller gave state machines for, then those in the cluster's group list.
@@ -363,6 +367,7 @@ class Node:
             on_event=self._on_event if group == META_GROUP else partial(self._on_event_of, group),
             skipped=self._skipped.get(group, ()),
         )
+        replica.raft.state.holds_version = group in self._unchecked
         listed = self.wal.listed.find(group)
         self.ended_logs.note_opened(
             group, "" if listed is None else listed.name, self.wal.recovered(group).last
@@ -391,6 +396,14 @@ class Node:
         ended_at = max(self.clock.wall(), self._replicas[META_GROUP].applier.log_time)
         await replica.end()
         await self.ended_logs.keep(replica, self.archived(group), ended_at)
+
+    def mark_checked(self, group: GroupId) -> None:
+        """Record that the changed class of an `unchecked` group has passed its check, or that the group is gone."""
+        self._unchecked.discard(group)
+        if (replica := self._replicas.get(group)) is not None:
+            replica.raft.state.holds_version = False
+            self.scheduler.schedule_full(group)
+        self.scheduler.schedule_full(META_GROUP)
 
     def _on_event_of(self, group: GroupId, text: str, fields: Mapping[str, object]) -> None:
         self._on_event(text, {"group": group, **fields})
@@ -783,6 +796,7 @@ class Node:
 
         Group 0 must have applied what was committed at startup and know a leader. Every other group must have
         reached that point once: an election in one of many groups is no reason to send clients elsewhere.
+        Every changed class must have passed its check.
         """
         return self._serving
 
@@ -815,7 +829,9 @@ class Node:
 
     def _problems(self, group: GroupId) -> Iterator[str]:
         replica = self._replicas[group]
-        return filter(
+        if group in self._unchecked and self._lacks_quorum(replica):
+            yield "its changed class cannot be compared on the entries that it missed until there is a leader"
+        yield from filter(
             None, (replica.apply_queue.problem, replica.snapshot_schedule.problem, *replica.warnings)
         )
 
@@ -963,7 +979,7 @@ class Node:
 
     def _report_health(self) -> None:
         up = not self._draining and not self.disk.hangs and self._has_started()
-        serving = up and self._replicas[META_GROUP].serving
+        serving = up and self._replicas[META_GROUP].serving and not self._awaits_check()
         if serving != self._serving:
             self._serving = serving
             self._on_health(serving)
@@ -984,9 +1000,20 @@ class Node:
         return True
 
     def _is_ready(self, replica: Replica) -> bool:
-        """Return whether a replica has started. A placed group without a quorum must not keep the others offline."""
-        if replica.serving or self.machines.listed.placement_of(replica.group) is None:
-            return replica.serving
+        return replica.serving or self._is_unavailable(replica)
+
+    def _awaits_check(self) -> bool:
+        """Return whether a changed class has yet to be checked on a group that is available."""
+        return not all(
+            group in self._replicas and self._is_unavailable(self._replicas[group])
+            for group in self._unchecked
+        )
+
+    def _is_unavailable(self, replica: Replica) -> bool:
+        """Return whether a replica's group is placed and has no quorum, which must not keep the others offline."""
+        return self.machines.listed.placement_of(replica.group) is not None and self._lacks_quorum(replica)
+
+    def _lacks_quorum(self, replica: Replica) -> bool:
         has_waited = (
             self.clock.monotonic() - self._created_at >= _LEADERLESS_TIMEOUTS * self.settings.election_timeout
         )

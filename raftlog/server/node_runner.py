@@ -1,9 +1,10 @@
 """Builds a server's `Node` and runs it, from the moment the node belongs to a cluster until the server stops."""
 
 import asyncio
-from collections import defaultdict
 from functools import partial
+from itertools import compress
 
+from raftlog.core.ids import GroupId
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
@@ -17,13 +18,13 @@ from raftlog.server.readdress import propose_new_addresses
 from raftlog.server.services import EventService, Service
 from raftlog.server.services.gateway import SILENCE_SECONDS, Gateway
 from raftlog.server.status import impairments
-from raftlog.server.upgrade_check import UpgradeCheck, UpgradeChecks
+from raftlog.server.upgrade_check import MachineCheck, UpgradeChecks
 from raftlog.storage import Wal
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.util.event_loop import future_of_callback
 
-_RETRY_SECONDS = 1.0
+_RETRY_SECONDS = 0.1
 
 
 class NodeRunner:
@@ -39,7 +40,6 @@ class NodeRunner:
         self._report_error = partial(context.internal_errors.report, "grpc")
         self._stopping = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
-        self._comparison_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.node: Node | None = None
         folder = context.directory.folder
         self._upgrade_checks = (
@@ -128,7 +128,12 @@ class NodeRunner:
             level=options.level,
             zone=options.zone.lower(),
             free_bytes=lambda: None if (space := self._context.space.recent()) is None else space.free,
+            unchecked=[group for check in self._pending_checks for group in check.pending],
         )
+
+    @property
+    def _pending_checks(self) -> list[MachineCheck]:
+        return [] if self._upgrade_checks is None else self._upgrade_checks.pending
 
     async def _run(self, node: Node, wal: Wal, started: asyncio.Event) -> None:
         cluster = self._context.directory.identity.cluster
@@ -160,13 +165,14 @@ class NodeRunner:
         for impairment in impairments(self._context, node, self._port.advertised):
             self._context.log(impairment)
         context = self._context
+        context.start.checked_groups = 0, sum(len(check.pending) for check in self._pending_checks)
         background = [context.tasks.create_task(context.start.report_replay(node), name="start")]
         if node.new_addresses.moves:
             work = propose_new_addresses(node, context.directory.disk, context.options.tls, context.log)
             background.append(context.tasks.create_task(work, name="new addresses"))
         background += [
             context.tasks.create_task(self._check_received(node, wal, check), name="changed class")
-            for check in ([] if self._upgrade_checks is None else self._upgrade_checks.changed)
+            for check in self._pending_checks
         ]
         started.set()
         await self._stopping.wait()
@@ -174,20 +180,35 @@ class NodeRunner:
             task.cancel()
         await asyncio.wait(background)
 
-    async def _check_received(self, node: Node, wal: Wal, check: UpgradeCheck) -> None:
-        """Check a changed class again, once the node has caught up on the entries that it missed."""
-        caught_up = partial(node.read, check.group, Level.LINEARIZABLE)
-        while check.group in wal.groups() and await future_of_callback(caught_up) is not None:  # noqa: ASYNC110 - no event tells of a leader
-            await asyncio.sleep(_RETRY_SECONDS)
-        # Each comparison starts two processes, so the shards of a state machine take turns.
-        async with self._comparison_locks[check.machine_name]:
-            await check.compare_received(wal)
+    async def _check_received(self, node: Node, wal: Wal, check: MachineCheck) -> None:
+        """Check a changed class again on each of its groups, once the group has the entries that the node missed."""
+        start = self._context.start
+        while groups := list(check.pending):
+            # The shards that are ready share a pair of processes. A shard without a leader does not delay them.
+            states = await asyncio.gather(*(_has_caught_up(node, wal, group) for group in groups))
+            if not (ready := list(compress(groups, states))):
+                await asyncio.sleep(_RETRY_SECONDS)  # no event tells of a leader
+                continue
+            await check.compare_received(wal, ready)
+            for group in ready:
+                node.mark_checked(group)
+            start.checked_groups = start.checked_groups[0] + len(ready), start.checked_groups[1]
 
     def _set_health(self, serving: bool) -> None:
         if not self._port.health.closed:
             self._port.health.set("", LOG, serving=serving)
-            self._context.log("serving" if serving else "not serving: no leader is known")
+            reason = "its changed class is being checked" if self._pending_checks else "no leader is known"
+            self._context.log("serving" if serving else f"not serving: {reason}")
 
     def _on_joined(self) -> None:
         self._context.log("is a member now")
         self._context.tasks.create_task(self._context.directory.record_joined(), name="write joined")
+
+
+async def _has_caught_up(node: Node, wal: Wal, group: GroupId) -> bool:
+    """Return whether the node has every committed entry of a group, or no longer stores the group."""
+    if group not in wal.groups():
+        return True
+    if not (node.serves(group) and node.is_group_serving(group)):
+        return False
+    return await future_of_callback(partial(node.read, group, Level.LINEARIZABLE)) is None

@@ -29,6 +29,11 @@ _MAX_SAMPLES = 10
 class ReplayingNode(Protocol):
     """The interface of `Node` that `StartupProgress` uses."""
 
+    @property
+    def serving(self) -> bool:
+        """Whether the node is ready for clients."""
+        ...
+
     def groups(self) -> tuple[GroupId, ...]:
         """Return the ids of all groups that the node runs."""
         ...
@@ -52,6 +57,8 @@ class StartupProgress:
         self._bytes_read_and_total = 0, 0
         self.compared_entries: int | None = None
         """The number of entries in the running upgrade check; None while no check runs."""
+        self.checked_groups = 0, 0
+        """How many groups have passed the upgrade check on missed entries, and how many need that check."""
         self._samples: deque[tuple[Micros, Index]] = deque(maxlen=_MAX_SAMPLES)
         self._ends: dict[GroupId, Index] = {}
         """The index to which each group replays. Finished groups stay, so that the total never shrinks."""
@@ -98,7 +105,9 @@ class StartupProgress:
         # Sum the indexes of all groups, and estimate the speed from the oldest sample.
         replaying = {group: end for group in node.groups() if (end := node.replays_to(group)) is not None}
         if not replaying:
-            return None
+            passed, total = self.checked_groups
+            is_waiting = passed < total and not node.serving
+            return StartProgress("checking", passed, total, None) if is_waiting else None
         self._ends |= replaying
         end = sum(self._ends.values())
         applied = end - sum(last - node.applied(group) for group, last in replaying.items())

@@ -67,7 +67,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     impairments: tuple[str, ...]
     """Problems that keep the node from working fully, one sentence each."""
     serving: bool
-    """Whether the node has replayed what was committed when it started, and knows a leader."""
+    """Whether the node has replayed what was committed when it started, knows a leader, and has checked its class."""
     start: StartProgress | None
     """The startup's progress; None once the node has started, or while it waits to be initialised."""
     retention: Retention

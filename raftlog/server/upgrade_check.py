@@ -1,19 +1,21 @@
 """Checks at startup that a changed state machine class behaves like the class that last ran in this data directory.
 
 The check replays recorded commands through both classes before the node takes part in the cluster, and again for
-the entries that the node missed while it was down. `NodeRunner` drives it; `raftlog.upgrade` does the comparison.
+the entries that the node missed while it was down. For a sharded class it also compares where calls go. The node
+serves, and stores the class's sources, only after both checks. `NodeRunner` drives them; `raftlog.upgrade` compares.
 """
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from concurrent.futures import Executor
+from contextlib import asynccontextmanager, suppress
 from functools import partial
-from itertools import groupby
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from raftlog.core.group_list import GroupList, ListedGroup, without_shard
+from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
+from raftlog.core.membership import Membership
 from raftlog.core.versions import Versions
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.replay import spec_of
@@ -27,17 +29,27 @@ from raftlog.util.resource_errors import one_thread_executor
 from raftlog.util.worker import NotImportable
 
 if TYPE_CHECKING:
-    from raftlog.upgrade.process_comparison import CheckOutcome, ProcessComparison
+    from raftlog.upgrade.process_comparison import GroupHistory, ProcessComparison
+
+T = TypeVar("T")
 
 _ABORT_FACTOR = 30
 """The multiple of `check_seconds` after which a check is aborted, with or without a result."""
+_MIN_ABORT_SECONDS = 300.0
+"""The time that the short checks of all shards may take, however small `check_seconds` is."""
+_SHORT_CHECK_ENTRIES = 500
+"""The number of entries that are read of a shard whose check begins after the time is up."""
+_ROUTED_ENTRIES = 40_000
+"""The number of entries whose routes are compared, of all shards together."""
 
 _MAX_CHANGES = 10
 """Max changed lines that an error message lists. With more, the class was rewritten and none are listed."""
+_NOT_CHECKED = "its class has changed since it last ran here: start the node again, to have it compared"
+_NOT_COMPARED = "the changed class was not compared with the one before"
 
 
 class UpgradeChecks:
-    """The upgrade checks of one startup, one for each replica that the node starts with."""
+    """The upgrade checks of one startup, one for each state machine that the node starts with."""
 
     def __init__(
         self,
@@ -49,12 +61,13 @@ class UpgradeChecks:
     ) -> None:
         self._options = options
         self._directory = directory
-        self._make_check = partial(UpgradeCheck, options, directory, start, log)
+        self._make_machine_check = partial(MachineCheck, options, directory, start)
+        self._make_check = partial(UpgradeCheck, options, log)
         self._node = node
-        self._log = log
-        self._checks = {
-            META_GROUP: self._make_check(options.machine, SourceStore(directory, options.machine))
-        }
+        self._checks = {META_GROUP: self._make_check(SourceStore(directory, options.machine))}
+        self._machines = {META_GROUP: self._make_machine_check(options.machine)}
+        """The checks of the state machines, by first group."""
+        self._machines[META_GROUP].groups.append(self._checks[META_GROUP])
         self._classes: dict[GroupId, tuple[type[StateMachine], SourceStore]] = {}
         """The placed classes, by first group. When a replica arrives, the files may already have the next version."""
         self._since_at_start: dict[GroupId, int | None] = {}
@@ -67,28 +80,17 @@ class UpgradeChecks:
             CannotServe: a class behaves differently from its predecessor, or is older than its group requires.
         """
         for listed in wal.listed.groups:
-            if listed.id in wal.groups():
-                self._since_at_start[listed.id] = wal.listed.stored_since(listed.id, self._node)
-                with suppress(BadMachine):
-                    self._checks[listed.id] = self._check_of(listed, wal)
-        for _, checks in groupby(self._checks.values(), key=lambda check: check.machine_name):
-            await self._compare_machine(wal, list(checks))
-
-    async def _compare_machine(self, wal: Wal, checks: list["UpgradeCheck"]) -> None:
-        """Check the groups of one state machine, longest log first. All shards together get `check_seconds`."""
-        needed = [check for check in checks if check.is_needed] or checks[:1]
-        needed.sort(key=lambda check: -wal.recovered(check.group).last)
-        now = asyncio.get_running_loop().time
-        deadline = now() + self._options.check_seconds
-        for done, check in enumerate(needed):
-            if done and now() >= deadline:
-                text = f"had time to compare the changed class on {done} of {len(needed)} shards"
-                self._log(text, machine=check.machine_name)
-                return
+            with suppress(BadMachine):
+                if listed.id in wal.groups():
+                    self._since_at_start[listed.id] = wal.listed.stored_since(listed.id, self._node)
+                    self._add_replica(listed, wal)
+                elif listed.shards and not listed.shard:
+                    self._machine_check(listed, *self._class_of(listed))
+        for check in self._machines.values():
             await check.compare(wal)
 
     def _class_of(self, listed: ListedGroup) -> tuple[type[StateMachine], SourceStore]:
-        first = GroupId(listed.id - listed.shard)
+        first = _first_group(listed)
         if (loaded := self._classes.get(first)) is None:
             machine = self._options.class_of(listed)
             loaded = machine, SourceStore(self._directory, machine)
@@ -96,19 +98,36 @@ class UpgradeChecks:
                 self._classes[first] = loaded
         return loaded[0], loaded[1].for_group(listed.id)
 
-    def _check_of(self, listed: ListedGroup, wal: Wal) -> "UpgradeCheck":
+    def _add_replica(self, listed: ListedGroup, wal: Wal) -> None:
         (machine, sources), needs = self._class_of(listed), wal.recovered(listed.id).versions
         if reason := Versions(self._options.level, machine.version).why_unsupported(needs):
             raise CannotServe(
                 f"node {self._options.display_name} was not started, because of the state machine "
                 f"{listed.name}: {reason}"
             )
-        return self._make_check(machine, sources, listed.id, listed.name)
+        self._checks[listed.id] = self._make_check(sources, listed.id, listed.name)
+        self._machine_check(listed, machine, sources).groups.append(self._checks[listed.id])
+
+    def _machine_check(
+        self, listed: ListedGroup, machine: type[StateMachine], sources: SourceStore
+    ) -> "MachineCheck":
+        first = _first_group(listed)
+        if first not in self._machines:
+            routing = self._routing_check(listed, sources)
+            self._machines[first] = self._make_machine_check(machine, routing, listed.shards)
+        return self._machines[first]
+
+    def _routing_check(self, listed: ListedGroup, sources: SourceStore) -> "UpgradeCheck | None":
+        """Return the check of the class by which the node routes calls, or None if there is only one group."""
+        if listed.shards < 2:
+            return None
+        first = _first_group(listed)
+        return self._make_check(sources.for_routing(first), first, listed.machine_name)
 
     @property
-    def changed(self) -> list["UpgradeCheck"]:
-        """The checks that found a changed class and compared it during this startup."""
-        return [check for check in self._checks.values() if check.has_changed]
+    def pending(self) -> list["MachineCheck"]:
+        """The checks that have yet to compare a changed class on the entries that the node missed."""
+        return [check for check in self._machines.values() if check.pending]
 
     def store_sources(self) -> None:
         """Store the sources of group 0's class. The sources of other classes are stored by `load`."""
@@ -121,16 +140,18 @@ class UpgradeChecks:
             BadMachine: the class cannot be loaded, or it has changed and was not checked at startup.
         """
         machine, sources = self._class_of(listed)
+        if not listed.shard and (routing := self._routing_check(listed, sources)) is not None:
+            if listed.id not in self._machines and routing.is_needed:
+                raise BadMachine(_NOT_CHECKED)
+            routing.store_sources()
         is_new = False
         if listed.placement is not None:
             if (since := listed.placement.since(self._node)) is None:
                 return machine
             is_new = since != self._since_at_start.get(listed.id)
-        check = self._checks.get(listed.id) or self._make_check(machine, sources, listed.id, listed.name)
+        check = self._checks.get(listed.id) or self._make_check(sources, listed.id, listed.name)
         if not is_new and listed.id not in self._checks and check.is_needed:
-            raise BadMachine(
-                "its class has changed since it last ran here: start the node again, to have it compared"
-            )
+            raise BadMachine(_NOT_CHECKED)
         check.store_sources()
         return machine
 
@@ -139,32 +160,31 @@ class UpgradeChecks:
         remove_ended_code(self._directory, listed, self._node)
 
 
+def _first_group(listed: ListedGroup) -> GroupId:
+    return GroupId(listed.id - listed.shard)
+
+
 class UpgradeCheck:
-    """The upgrade check of one state machine or shard. For an unchanged class it costs one file name lookup."""
+    """The stored classes of one group, and how far its check has come. An unchanged class costs one file lookup."""
 
     def __init__(
         self,
         options: ServeOptions,
-        directory: Path,
-        start: StartupProgress,
         log: Callable[..., None],
-        machine: type[StateMachine],
         sources: SourceStore,
         group: GroupId = META_GROUP,
         name: str = "",
     ) -> None:
         """Prepare the check. `name` identifies an additional state machine in messages; it is empty for group 0."""
         self._options = options
-        self._directory = directory
-        self._machine = machine
         self.group = group
-        self._name = name
-        self.machine_name = without_shard(name)
+        self.name = name
         self._sources = sources
-        self._start = start
-        self._log = partial(log, machine=name) if name else log
-        self._compared: tuple[Path, Index] | None = None
-        """The previous class's sources and the last index compared; None if no comparison has run."""
+        self.log = partial(log, machine=name) if name else log
+        self.before = sources.previous_class() if options.check_seconds else None
+        """The folder of the class that ran last; None if the current class has run here, or checks are disabled."""
+        self.compared_to: Index | None = None
+        """The last index that the first check has covered; None unless the second check is pending."""
 
     @property
     def _accepted(self) -> list[str]:
@@ -173,137 +193,225 @@ class UpgradeCheck:
     @property
     def is_needed(self) -> bool:
         """Whether the class must be compared before it runs."""
-        is_checked = self._options.check_seconds > 0 and self._sources.name not in self._accepted
-        return is_checked and self._sources.previous_class() is not None
+        return self.before is not None and self._sources.name not in self._accepted
+
+    def announce(self) -> None:
+        """Log what will happen to a changed class."""
+        code = self._sources.name
+        if self.is_needed:
+            self.log("compares the changed class with the one before", before=str(self.before), code=code)
+        elif self.before is not None:
+            self.log("runs a changed class because of --accept-code", code=code)
+
+    def rejection(self, difference: str, name: str) -> CannotServe:
+        """Return the error that stops the node because of a difference in the state machine or shard `name`."""
+        assert self.before is not None, "only a changed class is rejected"
+        outcome = (
+            "The node has stopped before it became ready"
+            if self.compared_to is not None
+            else "The node was not started, and nothing was changed"
+        )
+        machine_label = f"the state machine {name}: " if name else ""
+        changes = self._sources.changes_since(self.before)
+        changed = f"Changed since: {', '.join(changes)}. " if 0 < len(changes) <= _MAX_CHANGES else ""
+        codes = ",".join([*self._accepted, self._sources.name])
+        return CannotServe(
+            f"{machine_label}{difference}. {changed}{outcome}: start it with the class as it was (its sources are in "
+            f"{self.before}), or correct the new one. In an emergency --accept-code {codes} starts it all the same"
+        )
+
+    def store_sources(self) -> None:
+        """Store the class's sources, so that its next change can be checked.
+
+        Nothing is stored while the second check is pending, so that a restart repeats both checks.
+        """
+        if self.compared_to is not None:
+            return
+        try:
+            self._sources.store()
+        except OSError as error:
+            self.log(f"cannot keep the sources of the class, so its next change will not be checked: {error}")
+
+
+class MachineCheck:
+    """The upgrade check of one state machine, on all of its groups that the node stores.
+
+    The groups share `check_seconds`, longest log first. After that time each remaining group gets a short check.
+    """
+
+    def __init__(
+        self,
+        options: ServeOptions,
+        directory: Path,
+        start: StartupProgress,
+        machine: type[StateMachine],
+        routing: UpgradeCheck | None = None,
+        shards: int = 0,
+    ) -> None:
+        """Prepare the check. `routing` has the stored classes by which the node has routed calls to the `shards`."""
+        self._seconds = options.check_seconds
+        self._directory = directory
+        self._start = start
+        self._machine = machine
+        self._routing = routing
+        self._shards = shards
+        self.groups: list[UpgradeCheck] = []
+
+    @property
+    def pending(self) -> list[GroupId]:
+        """The groups that have yet to be checked on the entries that the node missed."""
+        return [check.group for check in self.groups if check.compared_to is not None]
 
     async def compare(self, wal: Wal) -> None:
-        """Replay recorded commands through the old and the new class, unless the new class has run here before.
+        """Compare the old and the new class on what the node has stored, unless the new class has run here before.
 
         Raises:
             CannotServe: the classes behave differently. Nothing was changed.
         """
-        old_sources, code = self._sources.previous_class(), self._sources.name
-        if old_sources is None or not self._options.check_seconds:
+        changed = [check for check in self.groups if check.is_needed]
+        changed.sort(key=lambda check: -wal.recovered(check.group).last)
+        routing = [] if self._routing is None else [self._routing]
+        for check in (changed or self.groups or routing)[:1]:
+            check.announce()
+        # Prefer a replica's previous class, which has passed both checks and has put the keys where they are.
+        rejecting = next((check for check in (*changed, *routing) if check.is_needed), None)
+        if rejecting is None:
             return
-        if code in self._accepted:
-            self._log("runs a changed class because of --accept-code", code=code)
-            return
-        self._log("compares the changed class with the one before", before=str(old_sources), code=code)
-        last = wal.recovered(self.group).last
+        self._start.compared_entries = 0
         try:
-            await self._compare(wal, old_sources, after=0)
+            async with self._comparison(rejecting) as session:
+                if session is None:
+                    return
+                await self._compare_routes(session, wal, rejecting)
+                for check in changed:
+                    await self._compare_group(session, wal, check)
         finally:
             self._start.compared_entries = None
-        self._compared = old_sources, last
+        for check in changed:
+            # The only member of a group cannot have missed anything.
+            if len(_membership(wal, check.group).ids) > 1:
+                check.compared_to = wal.recovered(check.group).last
 
-    @property
-    def has_changed(self) -> bool:
-        """Whether the class was compared with a predecessor during this startup."""
-        return self._compared is not None
-
-    async def compare_received(self, wal: Wal) -> None:
-        """Compare the classes on the entries received since startup; the node may have been down for long.
+    async def compare_received(self, wal: Wal, groups: Sequence[GroupId]) -> None:
+        """Compare the classes on the entries that some `pending` groups have received since startup.
 
         Raises:
             CannotServe: the classes behave differently. The next start repeats the check.
         """
-        assert self._compared is not None, "`compare` must have found a changed class"
-        old_sources, last = self._compared
-        if self.group not in wal.groups() or wal.recovered(self.group).last == last:
+        checks = [check for check in self.groups if check.group in groups]
+        async with self._comparison(checks[0]) as session:
+            if session is not None and (
+                missed := [check for check in checks if await self._has_missed(session, wal, check)]
+            ):
+                await self._compare_routes(session, wal, missed[0])
+                for check in missed:
+                    await self._compare_group(session, wal, check)
+        for check in checks:
+            check.compared_to = None
+            if check.group in wal.groups():
+                await asyncio.to_thread(check.store_sources)
+
+    async def _has_missed(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> bool:
+        """Return whether a group has received commands or a snapshot since the first check."""
+        if check.group not in wal.groups():
+            return False
+        if wal.recovered(check.group).base.last.index > (check.compared_to or 0):
+            return True
+        history = self._history(wal, check.group, check.compared_to or 0)
+        return bool(await session.run(check, session.comparison.has_commands, history))
+
+    async def _compare_routes(self, session: "_Session", wal: Wal, rejecting: UpgradeCheck) -> None:
+        """Check that the new class finds the keys of all shards where the old class of `rejecting` has put them."""
+        if self._routing is None:
             return
-        try:
-            await self._compare(wal, old_sources, after=last)
-        except CannotServe:
-            self._sources.forget()
-            raise
+        stored = [check.group for check in self.groups if check.group in wal.groups()]
+        max_entries = max(_SHORT_CHECK_ENTRIES, _ROUTED_ENTRIES // max(len(stored), 1))
+        histories = [self._history(wal, group, 0, max_entries) for group in stored]
+        moved = await session.run(
+            self._routing, session.comparison.find_moved_key, rejecting.before, histories, self._shards
+        )
+        if moved and not wal.listed.was_removed(self._routing.group):
+            raise rejecting.rejection(moved, self._routing.name)
 
-    async def _compare(self, wal: Wal, old_sources: Path, *, after: Index) -> None:
-        if (difference := await self._difference(wal, old_sources, after)) and self.group in wal.groups():
-            outcome = (
-                "The node has stopped, after it served queries with the changed class for a moment"
-                if after
-                else "The node was not started, and nothing was changed"
-            )
-            machine_label = f"the state machine {self._name}: " if self._name else ""
-            codes = ",".join([*self._accepted, self._sources.name])
-            raise CannotServe(
-                f"{machine_label}{difference}. {self._changes(old_sources)}{outcome}: "
-                "start it with the class as it was (its"
-                f" sources are in {old_sources}), or correct the new one. In an "
-                f"emergency --accept-code {codes} starts it"
-                " all the same"
-            )
+    async def _compare_group(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> None:
+        if check.group not in wal.groups():
+            return
+        max_entries = _SHORT_CHECK_ENTRIES if session.comparison.is_late else None
+        history = self._history(wal, check.group, check.compared_to or 0, max_entries)
+        if self._start.compared_entries is not None and history.stretches:
+            self._start.compared_entries += wal.recovered(check.group).last - history.stretches[0].first + 1
+        outcome = await session.run(check, session.comparison.compare, check.before, history)
+        if outcome is None or check.group not in wal.groups():
+            return
+        if outcome.difference:
+            raise check.rejection(outcome.difference, check.name)
+        check.log("the changed class behaves like the previous class", commands=outcome.commands)
 
-    def _changes(self, old_sources: Path) -> str:
-        """Return a sentence that lists the changed source lines, or "" if there are none or too many."""
-        changes = self._sources.changes_since(old_sources)
-        return f"Changed since: {', '.join(changes)}. " if 0 < len(changes) <= _MAX_CHANGES else ""
+    def _history(
+        self, wal: Wal, group: GroupId, after: Index, max_entries: int | None = None
+    ) -> "GroupHistory":
+        """Locate a group's snapshot, and its newest entries after the index `after`."""
+        from raftlog.upgrade.process_comparison import GroupHistory
+        from raftlog.upgrade.recorded_commands import MAX_COMMANDS, first_compared
 
-    def store_sources(self) -> None:
-        """Store the sources of the class that is about to run, so that its next change can be checked."""
-        try:
-            self._sources.store()
-        except OSError as error:
-            self._log(
-                f"cannot keep the sources of the class, so its next change will not be checked: {error}"
-            )
+        recovered = wal.recovered(group)
+        after = max(after, recovered.base.last.index)
+        first = first_compared(after, recovered.last, min(max_entries or MAX_COMMANDS, MAX_COMMANDS))
+        return GroupHistory(
+            group,
+            snapshot=wal.snapshots.newest(group),
+            stretches=wal.stretches(group, first, recovered.last) if first <= recovered.last else (),
+            in_force=_membership(wal, group),
+            shard=0 if self._routing is None else group - self._routing.group,
+        )
 
-    async def _difference(self, wal: Wal, old_sources: Path, after: Index) -> str:
-        """Describe how the changed class behaves differently; "" if it does not, or cannot be compared."""
+    @asynccontextmanager
+    async def _comparison(self, check: UpgradeCheck) -> AsyncIterator["_Session | None"]:
+        """Provide the processes and the time limits for some comparisons, or None if the class cannot be compared."""
         # Imported late, because few starts need the module and importing it is slow.
-        from raftlog.upgrade.process_comparison import NotCompared
-
-        try:
-            compared = await self._run(self._prepare_comparison(wal, old_sources, after))
-        except (NotCompared, NotImportable) as reason:
-            self._log(f"the changed class was not compared with the one before: {reason}")
-            return ""
-        if not compared.difference:
-            self._log("the changed class behaves like the previous class", commands=compared.commands)
-        return compared.difference
-
-    def _prepare_comparison(self, wal: Wal, old_sources: Path, after: Index) -> "ProcessComparison":
-        """Prepare a comparison on the entries after index `after`.
-
-        Raises:
-            NotImportable: a subprocess could not import the class.
-        """
         from raftlog.upgrade.process_comparison import ProcessComparison
-        from raftlog.upgrade.recorded_commands import first_compared
 
-        recovered = wal.recovered(self.group)
-        newest = recovered.memberships[-1] if recovered.memberships else recovered.base.membership
-        first = first_compared(max(after, recovered.base.last.index), recovered.last)
-        if self._compared is None:
-            self._start.compared_entries = recovered.last - first + 1
-        return ProcessComparison(
-            self._directory,
-            before=old_sources,
-            machine=spec_of(self._machine),
-            snapshot=wal.snapshots.newest(self.group),
-            stretches=wal.stretches(self.group, first, recovered.last) if first <= recovered.last else (),
-            in_force=newest.membership,
-            group=self.group,
-        )
-
-    async def _run(self, comparison: "ProcessComparison") -> "CheckOutcome":
-        """Run a comparison in a worker thread, within the time limit `check_seconds`."""
-        thread = one_thread_executor("class-check")
-        loop = asyncio.get_running_loop()
-        seconds = self._options.check_seconds
-        timers = (
-            loop.call_later(seconds, comparison.finish),
-            loop.call_later(_ABORT_FACTOR * seconds, comparison.stop),
-        )
-        running = loop.run_in_executor(thread, comparison.compare)
         try:
-            return await asyncio.shield(running)
+            comparison = ProcessComparison(self._directory, spec_of(self._machine))
+        except NotImportable as reason:
+            check.log(f"{_NOT_COMPARED}: {reason}")
+            yield None
+            return
+        loop, thread = asyncio.get_running_loop(), one_thread_executor("class-check")
+        timers = (
+            loop.call_later(self._seconds, comparison.finish),
+            loop.call_later(max(_ABORT_FACTOR * self._seconds, _MIN_ABORT_SECONDS), comparison.stop),
+        )
+        try:
+            yield _Session(comparison, thread)
         except asyncio.CancelledError:
             comparison.stop()
-            await asyncio.wait([running])
-            running.exception()  # a stopped comparison raises, which asyncio would log
             raise
         finally:
             for timer in timers:
                 timer.cancel()
+            closed = loop.run_in_executor(thread, comparison.close)
             thread.shutdown(wait=False)
+            await asyncio.shield(closed)
+
+
+class _Session(NamedTuple):
+    """A `ProcessComparison` with the thread in which it runs."""
+
+    comparison: "ProcessComparison"
+    thread: Executor
+
+    async def run(self, check: UpgradeCheck, step: Callable[..., T], *arguments: object) -> T | None:
+        """Call a method of `comparison`. If the classes cannot be compared, log why and return None."""
+        from raftlog.upgrade.process_comparison import NotCompared
+
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self.thread, step, *arguments)
+        except NotCompared as reason:
+            check.log(f"{_NOT_COMPARED}: {reason}")
+            return None
+
+
+def _membership(wal: Wal, group: GroupId) -> Membership:
+    recovered = wal.recovered(group)
+    return (recovered.memberships[-1] if recovered.memberships else recovered.base.membership).membership

@@ -246,7 +246,7 @@ def _arguments_seen(old: Schema, commands: Sequence[RecordedCommand]) -> dict[tu
         call = old.calls.get(name) if isinstance(name, str) else None
         for (parameter, kind), value in zip(call.parameters if call else (), values, strict=False):
             known = seen.setdefault((parameter, kind.kind + kind.name), [])
-            if value not in known:
+            if value not in known and not isinstance(value, msgspec.Raw):  # has no untyped form to show
                 known.append(value)
     return seen
 

@@ -8,25 +8,29 @@ whether the node may start.
 import gc
 import sys
 import tempfile
-from contextlib import suppress
+import threading
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
 from decimal import setcontext
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 import msgspec
 
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
-from raftlog.core.versions import Versions
+from raftlog.core.versions import FIRST_RELEASE, Versions
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.node.replay.file_readers import UnusableFile, read_snapshot
 from raftlog.node.replay.job import MachineSpec
 from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.snapshots import Manifest
 from raftlog.upgrade.comparison import Comparison, without_failing
+from raftlog.upgrade.key_routes import Route
+from raftlog.upgrade.moved_keys import KeySamples, find_moved_key
 from raftlog.upgrade.recorded_commands import recorded_commands, versions_up_to
-from raftlog.upgrade.replay import Recording, Replayer, ReplayRequest
+from raftlog.upgrade.replay import RecordedCommand, Recording, Replayer, ReplayRequest
 from raftlog.upgrade.report import describe
 from raftlog.upgrade.schema import Schema
 from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
@@ -39,6 +43,9 @@ _HASH_SEED = 1
 
 MAX_SNAPSHOT_BYTES = 64 << 20
 """The snapshot size above which both versions start from the initial state, since each would hold a copy in memory."""
+_MAX_LATE_SNAPSHOT_BYTES = 2 << 20
+"""The same limit for the shards whose check begins after the time is up."""
+_FAILURES = CodeUnusable, UnusableFile, SnapshotRefused, WorkerEnded, OSError
 _SHORT_PASSES = 100, 1000
 """The command counts of the short first passes, which give a verdict if there is no time for the full pass."""
 
@@ -56,85 +63,145 @@ class CheckOutcome(msgspec.Struct, frozen=True):
     """The first difference with its cause and remedy; empty if there is none."""
 
 
+class GroupHistory(msgspec.Struct, frozen=True):
+    """The part of a group's history on which two versions are compared."""
+
+    group: GroupId
+    snapshot: Manifest | None
+    stretches: tuple[Stretch, ...]
+    """The locations of the entries from `first_compared` on."""
+    in_force: Membership
+    shard: int = 0
+
+
 class ProcessComparison:
-    """Compares the class that a node is about to run with the class that it ran last. Nothing stored is changed."""
+    """Compares the class that a node is about to run with the class that it ran last. Nothing stored is changed.
 
-    def __init__(
-        self,
-        directory: Path,
-        *,
-        before: Path,
-        machine: MachineSpec,
-        snapshot: Manifest | None,
-        stretches: tuple[Stretch, ...],
-        in_force: Membership,
-        group: GroupId = META_GROUP,
-    ) -> None:
-        """Prepare to compare `machine` with the class stored in the folder `before`.
+    All shards of a state machine share one pair of processes. The comparisons and `close` block for a long time, so
+    call them in a thread of their own. `finish` and `stop` are for another thread.
+    """
 
-        `stretches` locate the log entries from `first_compared` on.
-        """
+    def __init__(self, directory: Path, machine: MachineSpec) -> None:
         self._directory = directory
-        self._group = group
-        self._stretches = stretches
-        self._in_force = in_force
-        self._is_too_large = snapshot is not None and snapshot.size > MAX_SNAPSHOT_BYTES
-        if self._is_too_large:
-            snapshot = None
-        self._has_snapshot = snapshot is not None
-        self._spec = VersionSpec(str(directory), snapshot, in_force.versions, machine)
-        self._stored_folder = before
+        self._machine = machine
+        self._lock = threading.Lock()
+        """Guards the replacement of the processes, and the decision to kill them."""
+        self._processes = ExitStack()
         self._old, self._new = VersionProcess(), VersionProcess()
+        self._old_code: str | None = None
+        """The fingerprint of the class in the old process; None unless both processes are usable."""
         self._compared: int | None = None
-        """The number of commands known to behave the same; None until the first pass has succeeded."""
-        self._is_late = False
+        """The number of a group's commands known to behave the same; None until its first pass has succeeded."""
+        self.is_late = False
+        """Whether there is time only for a short check of each remaining group."""
+        self._is_stopped = False
 
-    def compare(self) -> CheckOutcome:
-        """Replay the commands through both versions. This blocks for a long time, so run it in its own thread.
+    def compare(self, before: Path, history: GroupHistory) -> CheckOutcome:
+        """Replay a group's commands through the class stored in the folder `before` and through the current class.
 
         Raises:
             NotCompared: a class or a file is unusable, a class is not deterministic, or the check was stopped too
                 early.
         """
         try:
-            with self._old, self._new:
-                return self._compare()
-        except (CodeUnusable, UnusableFile, SnapshotRefused, WorkerEnded, OSError) as error:
+            return self._compare(before, history)
+        except _FAILURES as error:
             if self._compared is not None:  # there was no time for more
                 return CheckOutcome(self._compared, "")
             raise NotCompared(str(error)) from error
+        finally:
+            with self._lock:
+                self._compared = None
+
+    def find_moved_key(self, before: Path, histories: Sequence[GroupHistory], shards: int) -> str:
+        """Describe a call that the current class sends to another shard than the class in `before`; "" if none.
+
+        `histories` are the shards that the node stores. Any change passes if they are all shards, and all are empty.
+
+        Raises:
+            NotCompared: a class or a file is unusable, or the check was stopped.
+        """
+        samples, budget = KeySamples(shards), MAX_SNAPSHOT_BYTES
+        try:
+            version = self._load(before, None, FIRST_RELEASE)
+            for history in histories:
+                for command in self._commands(history, version)[1:]:
+                    samples.commands.setdefault(command.body, set()).add(history.shard)
+                if history.snapshot is not None and history.snapshot.size <= budget:
+                    budget -= history.snapshot.size
+                    self._load(before, history.snapshot, history.in_force.versions)
+                    with suppress(SnapshotRefused):  # of a later version
+                        samples.stored += self._old.stored_keys(history.shard, shards)
+            has_data = (
+                samples.commands or len(histories) < shards or any(history.snapshot for history in histories)
+            )
+            return find_moved_key(self._old, self._new, samples) if has_data else ""
+        except _FAILURES as error:
+            raise NotCompared(str(error)) from error
+
+    def has_commands(self, history: GroupHistory) -> bool:
+        """Return whether a log may have commands, without starting the processes."""
+        try:
+            return len(self._commands(history, sys.maxsize)) > 1
+        except (UnusableFile, OSError):
+            return True
 
     def finish(self) -> None:
-        """End the check as soon as its first pass is complete. Safe to call from another thread."""
-        self._is_late = True
-        if self._compared is not None:
-            self.stop()
+        """End each group's check as soon as its first pass is complete."""
+        with self._lock:
+            self.is_late = True
+            if self._compared is not None:
+                self._kill()
 
     def stop(self) -> None:
-        """End the check at once; completed passes still count. Safe to call from another thread."""
+        """End this check and all later ones at once; completed passes still count."""
+        with self._lock:
+            self._is_stopped = True
+            self._kill()
+
+    def close(self) -> None:
+        """End the processes, and wait for them."""
+        self._processes.close()
+
+    def _kill(self) -> None:
+        self._old_code = None
         self._old.stop()
         self._new.stop()
 
-    def _load(self) -> int:
-        """Load both classes, and return the version of the old class.
+    def _load(self, before: Path, snapshot: Manifest | None, versions: Versions) -> int:
+        """Load both classes, in new processes if necessary, and return the version of the old class.
 
         The new class is held to that version. The group moves to a later version once its last node has the new
         class, and from then on the two classes may legitimately differ, as through a migration.
         """
-        self._old.load(msgspec.structs.replace(self._spec, kept=str(self._stored_folder)))
-        version = self._old.schema().version
-        versions = versions_up_to(self._spec.versions, version)
-        self._new.load(msgspec.structs.replace(self._spec, versions=versions))
+        with self._lock:
+            if self._is_stopped:
+                raise NotCompared("the check was stopped")
+            if must_start := self._old_code != before.name or self._old.has_ended or self._new.has_ended:
+                self._kill()
+                self._old, self._new, self._old_code = VersionProcess(), VersionProcess(), before.name
+        if must_start:
+            self._processes.close()
+            self._processes.enter_context(self._old)
+            self._processes.enter_context(self._new)
+        spec = VersionSpec(str(self._directory), snapshot, versions, self._machine)
+        version = self._old.load(msgspec.structs.replace(spec, kept=str(before))).version
+        self._new.load(msgspec.structs.replace(spec, versions=versions_up_to(versions, version)))
         return version
 
-    def _compare(self) -> CheckOutcome:
-        version = self._load()
-        commands = recorded_commands(self._directory, self._group, self._stretches, self._in_force, version)
+    def _commands(self, history: GroupHistory, version: int) -> list[RecordedCommand]:
+        return recorded_commands(self._directory, history.group, history.stretches, history.in_force, version)
+
+    def _compare(self, before: Path, history: GroupHistory) -> CheckOutcome:
+        max_bytes = _MAX_LATE_SNAPSHOT_BYTES if self.is_late else MAX_SNAPSHOT_BYTES
+        is_too_large = history.snapshot is not None and history.snapshot.size > max_bytes
+        snapshot = None if is_too_large else history.snapshot
+        commands = self._commands(history, self._load(before, snapshot, history.in_force.versions))
         membership, *rest = commands
         # Compare growing suffixes of the log, so that a check which runs out of time still has a verdict.
         for sample in (*([membership, *rest[-count:]] for count in _SHORT_PASSES), commands):
-            usable = without_failing(self._old, sample, from_snapshot=self._has_snapshot)
-            comparison = Comparison(self._old, self._new, usable, from_snapshot=self._has_snapshot)
+            usable = without_failing(self._old, sample, from_snapshot=snapshot is not None)
+            comparison = Comparison(self._old, self._new, usable, from_snapshot=snapshot is not None)
             finding = comparison.find()
             if finding is not None:
                 text = describe(
@@ -142,16 +209,16 @@ class ProcessComparison:
                 )
                 if finding.kind == "unsteady":
                     raise NotCompared(text)
-                if finding.kind == "start" and self._is_too_large:
+                if finding.kind == "start" and is_too_large:
                     raise NotCompared("its snapshot is too large to load, and its initial state has changed")
                 return CheckOutcome(comparison.count - 1, text)
             self._compared = comparison.count - 1
-            if self._is_late or len(sample) == len(commands):
+            if self.is_late or len(sample) == len(commands):
                 break
         return CheckOutcome(self._compared or 0, "")
 
 
-class VersionSpec(msgspec.Struct, frozen=True):
+class VersionSpec(msgspec.Struct, frozen=True, tag=True):
     """Tells a worker process which version of the class to load, and which state to start from."""
 
     directory: str
@@ -165,9 +232,24 @@ class VersionSpec(msgspec.Struct, frozen=True):
     """The folder of the stored class to load; empty to load the current class."""
 
 
+class _RoutesRequest(msgspec.Struct, frozen=True, tag=True):
+    bodies: list[bytes]
+
+
+class _KeysRequest(msgspec.Struct, frozen=True, tag=True):
+    shard: int
+    shards: int
+
+
+class _Request(msgspec.Struct, frozen=True):
+    content: VersionSpec | ReplayRequest | _RoutesRequest | _KeysRequest
+
+
 class _Reply(msgspec.Struct, frozen=True):
     declared: Schema | None = None
     recording: Recording | None = None
+    routes: list[Route] = []
+    keys: list[Any] = []
     refused: str = ""
     """The reason why the class cannot restore the snapshot, if it cannot."""
     unusable: str = ""
@@ -182,6 +264,8 @@ class VersionProcess:
 
     def __init__(self) -> None:
         self._schema: Schema | None = None
+        self.has_ended = False
+        """Whether the process has failed to start, or has exited without responding."""
         self._worker = Worker(
             (sys.executable, "-c", f"from {__name__} import main; main()"),
             hash_seed=_HASH_SEED,
@@ -190,7 +274,9 @@ class VersionProcess:
 
     def __enter__(self) -> Self:
         """Start the worker process. Raises OSError if the process cannot be created."""
+        self.has_ended = True
         self._worker.__enter__()
+        self.has_ended = False
         return self
 
     def __exit__(
@@ -198,35 +284,45 @@ class VersionProcess:
     ) -> None:
         self._worker.__exit__(kind, error, trace)
 
-    def load(self, spec: VersionSpec) -> None:
-        """Tell the worker which class to import. Call this once, before any other request."""
-        self._worker.send(spec)
+    def load(self, spec: VersionSpec) -> Schema:
+        """Have the worker import a class, and return its schema. A later call may change all but the class.
+
+        Raises:
+            CodeUnusable: the class cannot be imported.
+        """
+        self._schema = self._ask(_Request(spec)).declared
+        return self.schema()
 
     def stop(self) -> None:
         """Kill the worker process."""
         self._worker.kill()
 
     def schema(self) -> Schema:
-        """Return the schema of the class.
-
-        Raises:
-            CodeUnusable: the class cannot be imported.
-        """
-        if self._schema is None:
-            self._schema = self._reply().declared
-            assert self._schema is not None, "the worker's first reply must be the schema"
+        """Return the schema of the loaded class."""
+        assert self._schema is not None, "the class must be loaded first"
         return self._schema
 
     def replay(self, request: ReplayRequest) -> Recording:
         """Have the worker replay the requested commands, and return its recording."""
-        self.schema()  # the worker's first reply is the schema
-        self._worker.send(request)
-        recording = self._reply().recording
+        recording = self._ask(_Request(request)).recording
         assert recording is not None, "a replay is answered with a recording"
         return recording
 
-    def _reply(self) -> _Reply:
-        reply = self._worker.receive(_Reply)
+    def routes(self, bodies: list[bytes]) -> list[Route]:
+        """Return where the class sends each encoded call."""
+        return self._ask(_Request(_RoutesRequest(bodies))).routes
+
+    def stored_keys(self, shard: int, shards: int) -> list[Any]:
+        """Return a sample of the shard keys in the snapshot, which belongs to `shard`."""
+        return self._ask(_Request(_KeysRequest(shard, shards))).keys
+
+    def _ask(self, request: _Request) -> _Reply:
+        self._worker.send(request)
+        try:
+            reply = self._worker.receive(_Reply)
+        except WorkerEnded:
+            self.has_ended = True
+            raise
         if reply.refused:
             raise SnapshotRefused(reply.refused)
         if reply.unusable:
@@ -235,24 +331,28 @@ class VersionProcess:
 
 
 def main() -> None:
-    """Run the worker process: load one version of the class, and serve replay requests until the node disconnects."""
-    node = ParentProcess()
-    spec = node.receive(VersionSpec)
-    if spec is None:
-        return
+    """Run the worker process: load one version of the class, and serve requests until the node disconnects."""
+    node, replayer = ParentProcess(), None
     gc.disable()
-    with tempfile.TemporaryDirectory(dir=_scratch(spec), ignore_cleanup_errors=True) as folder:
-        try:
-            replayer = _replayer(spec, Path(folder))
-            node.send(_Reply(declared=replayer.schema()))
-        except Exception as error:  # noqa: BLE001 - whatever the import of a user's module raises
-            node.send(
-                _Reply(unusable=str(error) if isinstance(error, CodeUnusable) else describe_error(error))
-            )
-            return
-        while (request := node.receive(ReplayRequest)) is not None:
-            node.send(_answer(replayer, request))
+    with ExitStack() as files:
+        while (request := node.receive(_Request)) is not None:
+            try:
+                if isinstance(spec := request.content, VersionSpec):
+                    files.close()
+                    folder = tempfile.TemporaryDirectory(dir=_scratch(spec), ignore_cleanup_errors=True)
+                    replayer = _replayer(spec, Path(files.enter_context(folder)))
+                assert replayer is not None, "the class must be loaded first"
+                reply = _answer(replayer, request)
+            except SnapshotRefused as error:
+                reply = _Reply(refused=str(error))
+            except Exception as error:  # noqa: BLE001 - whatever a user's module raises
+                reply = _Reply(
+                    unusable=str(error) if isinstance(error, CodeUnusable) else describe_error(error)
+                )
+            node.send(reply)
             gc.collect()
+            if not gc.get_freeze_count():  # or the collection after each request would scan all modules
+                gc.freeze()
 
 
 def _scratch(spec: VersionSpec) -> Path | None:
@@ -281,10 +381,13 @@ def _replayer(spec: VersionSpec, folder: Path) -> Replayer:
     )
 
 
-def _answer(replayer: Replayer, request: ReplayRequest) -> _Reply:
-    try:
-        return _Reply(recording=replayer.replay(request))
-    except SnapshotRefused as error:
-        return _Reply(refused=str(error))
-    except Exception as error:  # noqa: BLE001 - as above
-        return _Reply(unusable=describe_error(error))
+def _answer(replayer: Replayer, request: _Request) -> _Reply:
+    match request.content:
+        case VersionSpec():
+            return _Reply(declared=replayer.schema())
+        case ReplayRequest() as replay:
+            return _Reply(recording=replayer.replay(replay))
+        case _RoutesRequest(bodies):
+            return _Reply(routes=replayer.routes(bodies))
+        case _KeysRequest(shard, shards):
+            return _Reply(keys=replayer.stored_keys(shard, shards))

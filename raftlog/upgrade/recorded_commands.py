@@ -21,9 +21,9 @@ MAX_BYTES = 8 << 20
 """The max total size of the commands that are compared."""
 
 
-def first_compared(base: Index, last: Index) -> Index:
+def first_compared(base: Index, last: Index, max_entries: int = MAX_COMMANDS) -> Index:
     """Return the index of the first entry to read for a comparison, in a log with the entries `base + 1` to `last`."""
-    return max(base + 1, last - MAX_COMMANDS + 1)
+    return max(base + 1, last - max_entries + 1)
 
 
 def recorded_commands(

@@ -6,6 +6,7 @@ Both are recorded as *leaves*: scalar values with their paths, such as `bills[1]
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -23,6 +24,7 @@ from raftlog.machine.state_machine import MACHINE, AnswerBeside, ApplyStopped, S
 from raftlog.machine.timer_table import command_to_fire
 from raftlog.machine.typed_machine import Machine
 from raftlog.upgrade.flatten import QUERY, Leaves, changed_timers, leaves, pending_timers, state_leaves
+from raftlog.upgrade.key_routes import Route, keys_in_state, route_of
 from raftlog.upgrade.schema import Schema, schema_of
 from raftlog.util.text import describe_error
 
@@ -45,7 +47,7 @@ class RecordedCommand(msgspec.Struct, frozen=True, array_like=True):
     """The payload of a membership entry; empty for a command."""
 
 
-class ReplayRequest(msgspec.Struct, frozen=True):
+class ReplayRequest(msgspec.Struct, frozen=True, tag=True):
     """A request to replay commands."""
 
     commands: list[RecordedCommand]
@@ -148,6 +150,15 @@ class Replayer:
                 break
         return recording
 
+    def routes(self, bodies: list[bytes]) -> list[Route]:
+        """Return where the class sends each encoded call, if its state machine is sharded."""
+        machine = type(self._make())
+        return [route_of(machine, body) for body in bodies]
+
+    def stored_keys(self, shard: int, shards: int) -> list[Any]:
+        """Return a sample of the shard keys in the snapshot, which belongs to `shard`. Raises SnapshotRefused."""
+        return keys_in_state(self._begin(from_snapshot=True).machine, shard, shards)
+
     def snapshot_after(self, commands: Sequence[RecordedCommand]) -> list[bytes]:
         """Apply these commands, and return a snapshot of the resulting state."""
         applier = self._begin(from_snapshot=True)
@@ -223,8 +234,16 @@ def answer_of(
     for event in events:
         place = f"event[{event.n}] {event.kind}"
         answer_leaves[f"{place} with key"] = repr(event.key)
-        answer_leaves.update(leaves(msgspec.msgpack.decode(event.body), place, typed_dicts))
+        answer_leaves.update(leaves(_untyped(event.body), place, typed_dicts))
     return Answer(result.kind, answer_leaves)
+
+
+def _untyped(body: bytes) -> object:
+    """Decode an event. One that has no untyped form, as with a timestamp out of range, is compared as bytes."""
+    try:
+        return msgspec.msgpack.decode(body)
+    except ValueError:
+        return body
 
 
 def _result_leaves(

@@ -78,6 +78,8 @@ class MethodSchema(msgspec.Struct, frozen=True):
     """The user's constants and functions that the method refers to, by name."""
     lines: dict[int, int] = {}
     """A hash of each line of the method's body, by line number."""
+    key_paths: tuple[str, ...] | None = None
+    """The names in the method's `shard_by`; empty for a function, and None without `shard_by`."""
 
     @property
     def signature(self) -> str:
@@ -138,6 +140,7 @@ def _call(machine: type[Machine], method: Method[..., ..., Any]) -> MethodSchema
         defaults={field.name: repr(field.default) for field in shape.fields if _has_default(field)},
         uses=dependencies_of(machine, function),
         lines=line_hashes(function.__code__),
+        key_paths=None if call.shard_rule is None else call.shard_rule.paths,
     )
 
 

@@ -3,8 +3,9 @@
     code/<fingerprint>/class.json       the module and name of the class, and the list of stored modules
     code/<fingerprint>/<module>.py      the source of each module
 
-Groups other than 0 use `code-<group>`. A node stores the sources before the class applies anything. The folder with
-the newest modification time belongs to the class that ran last.
+Groups other than 0 use `code-<group>`. Every node routes the calls of a sharded state machine, even without a replica,
+and keeps that class in `code-shards-<first group>` too. A node stores the sources once the class has passed its
+checks. The folder with the newest modification time belongs to the class that ran last.
 """
 
 import os
@@ -30,6 +31,7 @@ from raftlog.util.fsync import sync_file
 from raftlog.util.worker import importing_machine
 
 FOLDER = "code"
+_SHARDS_FOLDER = f"{FOLDER}-shards"
 _INDEX = "class.json"
 _UNFINISHED = "unfinished"
 _MAX_CLASSES = 5
@@ -77,8 +79,15 @@ class SourceStore:
 
     def for_group(self, group: GroupId) -> "SourceStore":
         """Return the store of a group with the same class, without reading the source files again."""
+        return self._in_folder(_folder_of(self._folder.parent, group))
+
+    def for_routing(self, first: GroupId) -> "SourceStore":
+        """Return the store of the class by which the node routes calls to the shards from group `first` on."""
+        return self._in_folder(self._folder.with_name(f"{_SHARDS_FOLDER}-{first}"))
+
+    def _in_folder(self, folder: Path) -> "SourceStore":
         store = copy(self)
-        store._folder = _folder_of(self._folder.parent, group)
+        store._folder = folder
         return store
 
     def previous_class(self) -> Path | None:
@@ -116,10 +125,6 @@ class SourceStore:
         os.utime(target)
         for old in _by_age(self._folder)[:-_MAX_CLASSES]:
             shutil.rmtree(old, ignore_errors=True)
-
-    def forget(self) -> None:
-        """Remove the current class's stored sources, so that the next start compares the class again."""
-        shutil.rmtree(self._folder / self.name, ignore_errors=True)
 
     def _write(self, target: Path) -> None:
         mode = self._folder.parent.stat().st_mode & 0o777
@@ -172,6 +177,9 @@ def remove_ended_code(directory: Path, listed: GroupList, node: NodeId) -> None:
         for folder in list(directory.glob(f"{FOLDER}-*")):
             group = folder.name.removeprefix(f"{FOLDER}-")
             if group.isdecimal() and not listed.is_on(GroupId(int(group)), node):
+                shutil.rmtree(folder, ignore_errors=True)
+            first = folder.name.removeprefix(f"{_SHARDS_FOLDER}-")
+            if first.isdecimal() and listed.was_removed(GroupId(int(first))):
                 shutil.rmtree(folder, ignore_errors=True)
 
 

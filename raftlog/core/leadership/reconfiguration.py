@@ -232,6 +232,10 @@ class Reconfiguration:
                 supported_versions.append(progress.versions)
                 if progress.origin.code != self._state.origin.code:
                     calls = membership.calls
+        # A class's new commands must not be admitted while a member holds back the version that has them.
+        supported_versions[0] = self._state.offered_versions
+        if any(offer.command_version < self._state.versions.command_version for offer in supported_versions):
+            calls = membership.calls
         return raise_versions(membership, supported_versions, calls)
 
     def record_match(self, node: NodeId, match: Index) -> bool:

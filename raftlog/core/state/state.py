@@ -105,6 +105,8 @@ class State:
         self.random = random
         self.versions = versions
         """The versions that this node supports."""
+        self.holds_version = False
+        """Whether this node keeps the group at its command version, because its class has yet to be checked."""
         self.calls = calls
         """The methods that this node's state machine knows, encoded like `Membership.calls`."""
         self.slot: int | None = None
@@ -236,6 +238,14 @@ class State:
     def peers(self) -> tuple[NodeId, ...]:
         """Every other node of the group, sorted."""
         return tuple(node for node in self.membership.ids if node != self.node)
+
+    @property
+    def offered_versions(self) -> Versions:
+        """The versions to which this node lets the group rise."""
+        if not self.holds_version:
+            return self.versions
+        in_force = self.membership.versions.command_version
+        return Versions(self.versions.level, min(self.versions.command_version, in_force))
 
     @property
     def has_groups_level(self) -> bool:

@@ -11,7 +11,13 @@ import pytest
 from msgspec.msgpack import encode
 
 from raftlog import Machine, MachineRefused, NotShardable, command, encode_call, has_shard_tag, shard_of_key
-from raftlog.machine.sharding import MalformedCall, NoShardKey, shard_of_call, why_not_shardable
+from raftlog.machine.sharding import (
+    MalformedCall,
+    NoShardKey,
+    shard_of_call,
+    why_keys_move,
+    why_not_shardable,
+)
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql
 
@@ -129,3 +135,24 @@ def test_classes_that_would_misplace_keys_cannot_be_sharded():
     assert "add shard_by=Shop.divide.shard_by" in why_not_shardable(Overridden)
     assert "knows no shards" in why_not_shardable(Tables)
     assert "was sharded by argument 2" in why_not_shardable(Next)
+
+
+@pytest.mark.parametrize(
+    "recorded, shard_by, passes",
+    [
+        ("argument 1", lambda call: [call.user], True),
+        ("argument 1 and argument 2", lambda call: (call.item, call.user), True),
+        ("argument 1", lambda call: [call.item], False),
+        ("argument 1", lambda call: [call.user.lower()], False),
+        ("argument 1", lambda call: [call.user or call.item], False),
+        ("a function", "user", True),
+        ("a function", None, False),
+    ],
+    ids=["same key", "same keys", "other key", "computed", "conditional", "from a function", "removed"],
+)
+def test_a_declaration_may_change_its_form(recorded, shard_by, passes) -> None:
+    class Carts(Machine):
+        @command(shard_by=shard_by)
+        def add(self, user: str, item: str) -> None: ...
+
+    assert (why_keys_move(Carts, {"add": recorded}) is None) == passes

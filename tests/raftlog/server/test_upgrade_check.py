@@ -3,6 +3,7 @@
 import asyncio
 import importlib
 import os
+import shutil
 import sys
 from collections.abc import Callable
 from contextlib import AsyncExitStack
@@ -29,9 +30,11 @@ from raftlog.core.settings import Settings
 from raftlog.core.versions import MANY_GROUPS
 from raftlog.machine.calls import encode_call
 from raftlog.server import Address, CannotServe, Server
-from raftlog.server.upgrade_check import UpgradeCheck, UpgradeChecks
+from raftlog.server.http_app import why_not_ready
+from raftlog.server.upgrade_check import MachineCheck, UpgradeChecks
 from raftlog.upgrade.source_store import SourceStore
 from raftlog.util.clock import SystemClock
+from raftlog.util.worker import Worker
 from tests.raftlog.upgrade.changed_classes import ALLOWED, HEAD, REWRITES, SHOP, Change
 from tests.support.cluster import submit
 from tests.support.polling import until
@@ -161,16 +164,131 @@ async def test_what_a_node_missed_is_compared_once_it_has_it(shop: Edit, tmp_pat
         async with Client(places[:2]) as client:
             assert await client.call(old.Shop.sell, old.Item("tea", 250)) == 250
         changed = shop(REWRITES["a renamed field"])
+        events = []
         with pytest.raises(ExceptionGroup) as ended:
             async with (
-                Server(options(tmp_path / "c", changed.Shop, listen=addresses[2])),
+                Server(
+                    options(tmp_path / "c", changed.Shop, listen=addresses[2]),
+                    on_event=lambda text, fields: events.append(text),
+                ),
                 asyncio.timeout(60),
             ):
                 await asyncio.Event().wait()
         assert ended.group_contains(CannotServe, match="returned 250, and now returns 0. Item.price seems")
+        assert "serving" not in events
         assert "returned 250, and now returns 0" in await refusal(tmp_path / "c", changed), (
             "it has not run here"
         )
+
+
+async def start_all(stack: AsyncExitStack, directory: Path, ports: list[int], **more: Any) -> list[Server]:
+    """Start a node on each port, and form a cluster of the nodes if they are new."""
+    more |= {"settings": Settings(election_timeout=300_000, heartbeat=50_000)}
+    servers = [
+        await stack.enter_async_context(
+            Server(options(directory / str(port), listen=Address("127.0.0.1", port), **more))
+        )
+        for port in ports
+    ]
+    if servers[0].waiting:
+        async with Operator() as operator:
+            await initialise(operator, [server.advertised for server in servers], CLUSTER)
+    return servers
+
+
+@pytest.mark.medium
+async def test_a_node_is_not_ready_and_holds_the_version_until_its_second_check_has_passed(
+    shop: Edit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ports, old = reserve_ports(2), shop()
+    async with AsyncExitStack() as stack:
+        servers = await start_all(stack, tmp_path, ports, machine=old.Shop)
+        async with servers[0].client() as client:
+            await client.call(old.Shop.deposit, "ann", 700)
+
+    gates, compare = [], MachineCheck.compare_received
+
+    async def compare_when_allowed(*arguments: Any) -> None:
+        gates.append(gate := asyncio.Event())
+        await gate.wait()
+        await compare(*arguments)
+
+    monkeypatch.setattr(MachineCheck, "compare_received", compare_when_allowed)
+    new = shop(ALLOWED["a migration"])
+    async with AsyncExitStack() as stack:
+        servers = await start_all(stack, tmp_path, ports, machine=new.Shop)
+        await until(lambda: len(gates) == 2, 60)
+        for server in servers:
+            assert not server.status().serving
+            assert "entries that it missed: 0 of 1 groups" in why_not_ready(server.status())
+            assert SourceStore(server.folder, new.Shop).previous_class(), "a restart would check again"
+        gates[0].set()
+        await until(lambda: any(server.node.serving for server in servers), 60)
+        async with servers[0].client() as client:
+            await client.call(old.Shop.deposit, "ann", 1)
+        assert [server.node.status().membership.versions.command_version for server in servers] == [1, 1]
+
+        gates[1].set()
+        for server in servers:
+            await until(partial(has_migrated, server), 60)
+            await until(lambda server=server: why_not_ready(server.status()) is None, 60)
+            assert SourceStore(server.folder, new.Shop).previous_class() is None
+
+
+@pytest.mark.slow
+async def test_a_shard_without_a_quorum_keeps_only_its_own_check_waiting(shop: Edit, tmp_path: Path) -> None:
+    sharded = {"@command\n    def bill": '@command(shard_by="number")\n    def bill'}
+    ports, old = reserve_ports(3), shop(Change(sharded))
+    async with AsyncExitStack() as stack:
+        servers = await start_all(stack, tmp_path, ports)
+        await until(partial(has_level, servers[0]), 60)
+        await servers[0].node.placer.add("shop", "changed_shop:Shop", old.Shop, shards=3, replicas=2)
+        await until(lambda: sum(len(server.node.groups()) for server in servers) == 3 + 6, 60)
+
+    new = shop(Change(sharded | ALLOWED["a removed attribute"].edits))
+    async with AsyncExitStack() as stack:
+        servers = await start_all(stack, tmp_path, ports[:2])
+        await until(lambda: all(why_not_ready(server.status()) is None for server in servers), 60)
+        waiting = next(
+            server for server in servers if "cannot be compared" in str(server.status().impairments)
+        )
+        folders = [waiting.folder / f"code-{group}" for group in waiting.node.groups()[1:]]
+        code = SourceStore(tmp_path, new.Shop).name
+        assert not all((folder / code).exists() for folder in folders)
+
+        await waiting.node.machines.remove("shop")
+        await until(lambda: not any(server._runner._pending_checks for server in servers), 60)
+        await until(lambda: all(server.node.serving for server in servers), 60)
+
+
+@pytest.mark.slow
+async def test_a_class_that_moves_keys_starts_neither_with_nor_without_replicas(
+    shop: Edit, tmp_path: Path
+) -> None:
+    def keyed_by(key: str) -> ModuleType:
+        rule = f"@command(shard_by=lambda call: [{key}])\n    def bill"
+        return shop(Change({"@command\n    def bill": rule}))
+
+    ports, old = reserve_ports(3), keyed_by("call.number")
+    async with AsyncExitStack() as stack:
+        servers = await start_all(stack, tmp_path, ports)
+        await until(partial(has_level, servers[0]), 60)
+        await servers[0].node.placer.add("shop", "changed_shop:Shop", old.Shop, shards=2, replicas=1)
+        async with servers[0].client() as client:
+            for number in range(10, 20):
+                await client.call(old.Shop.bill, number, old.State.OPEN)
+        await until(lambda: all(server.node.machines.class_of(1) for server in servers), 60)
+        router, *_, holder = sorted(servers, key=lambda server: len(server.node.groups()))
+        assert router.node.groups() == (META_GROUP,)
+
+    keyed_by("call.number // 10")
+    for server, call in ((holder, r"the recorded command Shop.bill\(1"), (router, "this call is an example")):
+        with pytest.raises(CannotServe, match=f"^the state machine shop: .*{call}"):
+            async with Server(options(server.folder)):
+                pass
+    keyed_by("str(call.number)")
+    async with Server(options(router.folder)):
+        assert len(list((router.folder / "code-shards-1").iterdir())) == 2
 
 
 async def has_migrated(server: Server) -> bool:
@@ -193,7 +311,7 @@ async def test_a_migration_that_has_run_is_no_difference(
         await until(partial(has_migrated, server), timeout=60, what="the migration has run")
         if with_snapshot:
             await snapshot(server)
-    SourceStore(data, new.Shop).forget()
+    shutil.rmtree(data / "code" / SourceStore(data, new.Shop).name)
     async with Server(options(data, new.Shop), on_event=lambda text, fields: events.append((text, fields))):
         pass
     compared = [
@@ -352,7 +470,7 @@ async def test_further_class_that_is_too_old_or_comes_late_does_not_run(
 
 
 @pytest.mark.medium
-async def test_shards_are_compared_longest_log_first_within_one_time_limit(
+async def test_all_shards_are_compared_longest_log_first_also_after_the_time_limit(
     shop: Edit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sharded = {"@command\n    def bill": '@command(shard_by="number")\n    def bill'}
@@ -381,16 +499,17 @@ async def test_shards_are_compared_longest_log_first_within_one_time_limit(
         with pytest.raises(CheckFailed, match=r"in the shard shop\.1"):
             await check()
 
-    compared = set()
+    compared, started, start = [], [], Worker.__enter__
+    monkeypatch.setattr(Worker, "__enter__", lambda worker: started.append(worker) or start(worker))
 
-    async def find_no_difference(check: UpgradeCheck, *_: object) -> str:
-        compared.add(check.group)
-        await asyncio.sleep(0.002)
-        return ""
+    def note(text: str, fields: dict[str, object]) -> None:
+        if text == "the changed class behaves like the previous class":
+            compared.append((fields["machine"], fields["commands"]))
 
-    monkeypatch.setattr(UpgradeCheck, "_difference", find_no_difference)
-    async with member(data, check_seconds=0.001):
-        assert compared == {2}
+    shop(Change(sharded | ALLOWED["a removed attribute"].edits))
+    async with Server(options(data, check_seconds=1e-9), on_event=note):
+        assert compared == [("shop.1", 3), ("shop.0", 0), ("shop.2", 0)]
+        assert len(started) == 2, "the shards share one pair of processes"
 
 
 def test_a_replica_returns_after_its_class_has_changed(shop: Edit, tmp_path: Path) -> None:

@@ -1,8 +1,10 @@
 """`check_upgrade` finds changes that give recorded commands another meaning, and accepts all others."""
 
+from datetime import UTC, datetime
 from pathlib import Path
 from random import SystemRandom
 
+import msgspec
 import pytest
 
 from raftlog import CheckFailed, Context, Machine, check_upgrade, command, encode_call, query
@@ -149,3 +151,26 @@ def test_a_migration_that_fails_is_found(tmp_path: Path) -> None:
     before, after, calls = classes(change._replace(edits=edits), tmp_path)
     with pytest.raises(CheckFailed, match=r"the migration to version 2 .* TypeError"):
         check_upgrade(before.Shop, after.Shop, calls)
+
+
+def test_a_timestamp_out_of_range_does_not_hide_a_difference() -> None:
+    def diary(step: int) -> type[Machine]:
+        class Diary(Machine):
+            @command
+            def note(self, at: datetime) -> int:
+                return step
+
+            @query
+            def has(self, at: datetime) -> bool:
+                return False
+
+        return Diary
+
+    old = diary(1)
+    beyond_year_9999 = msgspec.msgpack.encode(
+        ["note", msgspec.msgpack.Ext(-1, bytes(4) + (1 << 40).to_bytes(8))]
+    )
+    commands = [beyond_year_9999, encode_call(old.note, datetime(2020, 1, 1, tzinfo=UTC))]
+    check_upgrade(old, diary(1), commands)
+    with pytest.raises(CheckFailed, match="returned 1, and now returns 2"):
+        check_upgrade(old, diary(2), commands)
