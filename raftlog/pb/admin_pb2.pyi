@@ -1203,7 +1203,7 @@ class StartProgress(_message.Message):
     TOTAL_FIELD_NUMBER: _builtins.int
     SECONDS_LEFT_FIELD_NUMBER: _builtins.int
     stage: _builtins.str
-    """"reading" the log, counted in bytes, or "applying" the log, counted in entries"""
+    """"reading" (counted in bytes), "comparing" or "applying" (in entries), or "checking" (in groups)"""
     done: _builtins.int
     total: _builtins.int
     seconds_left: _builtins.float
