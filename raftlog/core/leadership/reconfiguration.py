@@ -221,7 +221,7 @@ class Reconfiguration:
         A silent member may be down for a rollback to an earlier release, which must stay possible until that member
         responds.
         """
-        supported_versions, calls = [self._state.versions], self._state.calls
+        supported_versions, calls = [self._state.offered_versions], self._state.calls
         if (supported_versions[0], calls) == (membership.versions, membership.calls):
             return None
         for node in membership.ids:
@@ -233,7 +233,6 @@ class Reconfiguration:
                 if progress.origin.code != self._state.origin.code:
                     calls = membership.calls
         # A class's new commands must not be admitted while a member holds back the version that has them.
-        supported_versions[0] = self._state.offered_versions
         if any(offer.command_version < self._state.versions.command_version for offer in supported_versions):
             calls = membership.calls
         return raise_versions(membership, supported_versions, calls)

@@ -447,6 +447,7 @@ def build_heartbeat_ack(state: State, message: Heartbeat) -> HeartbeatAck:
         if state.skipped_digest_index == message.wants_state_digest
         else 0,
         wall=state.reported_wall,
+        unreproduced=state.unreproduced,
     )
 
 

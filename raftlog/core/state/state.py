@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog.core.digests import UNKNOWN_ORIGIN, Digests, StateDigest
+from raftlog.core.digests import UNKNOWN_ORIGIN, Digests, StateDigest, Unreproduced
 from raftlog.core.entry import Entry, EntryKind, create_entry
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import Membership, MembershipAt, decode_membership
@@ -107,6 +107,12 @@ class State:
         """The versions that this node supports."""
         self.holds_version = False
         """Whether this node keeps the group at its command version, because its class has yet to be checked."""
+        self.holds_level = False
+        """Whether this node keeps the feature level from rising, so that its operator can still roll back."""
+        self.unreproduced: Unreproduced | None = None
+        """The recorded digest that this node's replay has failed to reproduce, for the leader to compare."""
+        self.disputed: Unreproduced | None = None
+        """The last such digest that a follower has reported to this node."""
         self.calls = calls
         """The methods that this node's state machine knows, encoded like `Membership.calls`."""
         self.slot: int | None = None
@@ -242,10 +248,11 @@ class State:
     @property
     def offered_versions(self) -> Versions:
         """The versions to which this node lets the group rise."""
-        if not self.holds_version:
-            return self.versions
-        in_force = self.membership.versions.command_version
-        return Versions(self.versions.level, min(self.versions.command_version, in_force))
+        own, in_force = self.versions, self.membership.versions
+        return Versions(
+            min(own.level, in_force.level) if self.holds_level else own.level,
+            min(own.command_version, in_force.command_version) if self.holds_version else own.command_version,
+        )
 
     @property
     def has_groups_level(self) -> bool:
