@@ -105,6 +105,8 @@ class State:
         self.random = random
         self.versions = versions
         """The versions that this node supports."""
+        self.holds_version = False
+        """Whether this node keeps the group at its command version, because its class has yet to be checked."""
         self.holds_level = False
         """Whether this node keeps the feature level from rising, so that its operator can still roll back."""
         self.unreproduced: Unreproduced | None = None
@@ -246,8 +248,11 @@ class State:
     @property
     def offered_versions(self) -> Versions:
         """The versions to which this node lets the group rise."""
-        own, level = self.versions, self.membership.versions.level
-        return Versions(min(own.level, level), own.command_version) if self.holds_level else own
+        own, in_force = self.versions, self.membership.versions
+        return Versions(
+            min(own.level, in_force.level) if self.holds_level else own.level,
+            min(own.command_version, in_force.command_version) if self.holds_version else own.command_version,
+        )
 
     @property
     def has_groups_level(self) -> bool:
