@@ -55,7 +55,9 @@ def extract_previous_release(directory: Path) -> Release:
             f"the previous release, commit {PREVIOUS_COMMIT[:7]}, is missing: this test needs a full git clone, "
             "not a shallow clone or a source archive"
         )
-    packed = subprocess.check_output(["git", "archive", "--format=zip", PREVIOUS_COMMIT, *_PACKAGES], cwd=ROOT)
+    packed = subprocess.check_output(
+        ["git", "archive", "--format=zip", PREVIOUS_COMMIT, *_PACKAGES], cwd=ROOT
+    )
     with zipfile.ZipFile(io.BytesIO(packed)) as archive:
         archive.extractall(directory)
     program = "import raftlog, raftlog.core.versions as v; print(raftlog.__version__, v.LEVEL, v.__file__, sep='\\n')"

@@ -25,7 +25,7 @@ DEADLINE = 240.0
 
 _ACCOUNTS = 8
 _AMOUNT = Decimal("1.19")
-_PAUSE = 0.02
+_PAUSE = 0.1
 """The seconds between rounds, which leave the processors to nodes that are starting."""
 
 
@@ -93,13 +93,13 @@ async def main(name: str, addresses: list[str]) -> None:
         load = CheckedLoad(client, name)
         while True:
             await load.run_round()
-            print(ROUND, end="", flush=True)
+            os.write(sys.stdout.fileno(), ROUND.encode())
             await asyncio.sleep(_PAUSE)
             if select.select([sys.stdin], [], [], 0)[0]:
                 if not os.read(sys.stdin.fileno(), 1):
                     return
                 await load.verify()
-                print(VERIFIED, end="", flush=True)
+                os.write(sys.stdout.fileno(), VERIFIED.encode())
 
 
 if __name__ == "__main__":
