@@ -2,6 +2,7 @@
 
 import asyncio
 import faulthandler
+import os
 import re
 import subprocess
 import sys
@@ -110,7 +111,8 @@ async def running_cluster(directory: Path, release: Release) -> AsyncIterator["M
 class MixedCluster:
     """Three nodes and their client programs, each with a release of its own.
 
-    Every wait fails at once if a process has exited unexpectedly, as a client does after a failed call.
+    Every wait fails at once if a process has exited unexpectedly, as a client does after a failed call, or if a
+    replica was repaired.
     """
 
     def __init__(self, directory: Path, operator: Operator) -> None:
@@ -175,9 +177,7 @@ class MixedCluster:
         await self._command("snapshot", f"--patience={TIMEOUT}", *map(self._addresses.get, self._releases))
 
     async def compare_replicas(self) -> None:
-        """Assert that all replicas are equal, and that none became equal by a repair."""
         await self._command("compare", f"--patience={TIMEOUT}", f"--timeout={TIMEOUT}", *self._node_flags())
-        assert list(self._directory.rglob("*.bad")) == []
 
     async def until_level(self, level: int) -> None:
         async def reached() -> bool:
@@ -303,6 +303,11 @@ class MixedCluster:
         def checked_condition() -> Awaitable[T]:
             for name, process in self._processes.items():
                 assert process.poll() is None, f"{name} has exited: {self._output(name)[-3000:]}"
+            # A node that diverges repairs itself from the others, and leaves only its renamed snapshots as a trace.
+            repaired = [
+                file for _, _, files in os.walk(self._directory) for file in files if file.endswith(".bad")
+            ]
+            assert repaired == [], "a replica has diverged, or could not read its snapshot"
             return condition()
 
         return await until(checked_condition, TIMEOUT, what=what, interval=0.1)
