@@ -36,6 +36,7 @@ from raftlog.client.cluster_file import (
 from raftlog.core.ids import ClusterId, NodeId
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, spec_of_class, why_not_importable
 from raftlog.node.membership.removal import EXIT_CODE
+from raftlog.node.results import REPLAY_DIFFERS_TEXT
 from raftlog.util.clock import SystemClock
 from raftlog.util.event_loop import require_asyncio
 from raftlog.util.worker import refuse_if_importing
@@ -58,6 +59,10 @@ _RESIZE_SECONDS = 3600.0
 _MAX_PORT = 65_535
 _STEADY_SECONDS = 10.0
 _BACKOFFS = (0.2, 0.5, 1.0, 2.0, 5.0, 10.0)
+
+
+class ReplayDiffers(ClusterFailed):
+    """A node runs, but does not serve until an operator undoes a change or runs `raftlog accept`."""
 
 
 class NodeProcess:
@@ -349,15 +354,19 @@ class LocalCluster:
         """Wait until the nodes (by default all running nodes) have replayed, checked their classes and know a leader.
 
         Raises:
-            ClusterFailed: one of the nodes exited, or no node made progress for `seconds`.
+            ClusterFailed: one of the nodes exited or has halted its replay, or no node made progress for `seconds`.
         """
         awaited = (
             nodes if nodes is not None else (n for n, node in enumerate(self._processes) if node.should_run)
         )
-        late = await self._wait_for_nodes(
-            awaited, lambda node, status: status is not None and status.serving, seconds=seconds
-        )
-        if late:
+
+        def is_serving(node: NodeProcess, status: StatusReply | None) -> bool:
+            for problem in () if status is None or status.serving else status.impairments:
+                if problem.startswith(REPLAY_DIFFERS_TEXT):
+                    raise ReplayDiffers(f"{node.entry.name}: {problem}")
+            return status is not None and status.serving
+
+        if late := await self._wait_for_nodes(awaited, is_serving, seconds=seconds):
             names = ", ".join(self.names[node] for node in late)
             raise ClusterFailed(
                 f"{names} did not start serving within {seconds:g} s; see {self.log_of(late[0])}"

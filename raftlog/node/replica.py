@@ -659,8 +659,10 @@ class Replica:
 
     @property
     def replays_to(self) -> Index | None:
-        """The index that the replica must apply before it serves; None once that index is applied."""
-        return None if self.applied >= self._replay_to else self._replay_to
+        """The index that the replica must apply before it serves; None once that index is applied, or after a halt."""
+        return (
+            None if self.applied >= self._replay_to or self.replay.mismatch is not None else self._replay_to
+        )
 
     @property
     def idle(self) -> bool:
@@ -734,7 +736,8 @@ class Replica:
         return {
             "not_applying": self.apply_queue.problem is not None,
             "snapshots_fail": self.snapshot_schedule.problem is not None,
-            "replay_differs": self.replay.mismatch is not None or self.replay.has_fault,
+            "replay_differs": self.replay.mismatch is not None,
+            "replay_unconfirmed": self.replay.has_fault,
             "fenced": bool(raft.state.fence.reason),
             "states_differ": bool(raft.role.differs),
             "log_incomplete": bool(self.context.wal.impairment(self.group)),

@@ -191,6 +191,8 @@ def why_not_ready(status: NodeStatus) -> str | None:
     """Return why the node cannot serve clients now, or None if it can."""
     if not status.cluster_id:
         return "the node waits to be initialised, or to join a cluster"
+    if not status.serving and status.measures is not None and status.measures.problems["replay_differs"]:
+        return "the node's replay differs from what was acknowledged: see `raftlog status`"
     if status.start is not None:
         return f"the node is starting, and {status.start}"
     if not status.serving:

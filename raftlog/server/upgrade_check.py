@@ -19,10 +19,13 @@ from raftlog.core.membership import Membership
 from raftlog.core.versions import Versions
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.replay import spec_of
+from raftlog.node.results import REPLAY_DIFFERS_TEXT
+from raftlog.node.results.expected_results import describe_changes
 from raftlog.server.errors import CannotServe
 from raftlog.server.machine_loader import BadMachine
 from raftlog.server.options import ServeOptions
 from raftlog.server.startup_progress import StartupProgress
+from raftlog.server.surroundings import surroundings
 from raftlog.storage import Wal
 from raftlog.upgrade.source_store import SourceStore, remove_ended_code
 from raftlog.util.resource_errors import one_thread_executor
@@ -203,7 +206,7 @@ class UpgradeCheck:
         elif self.before is not None:
             self.log("runs a changed class because of --accept-code", code=code)
 
-    def rejection(self, difference: str, name: str) -> CannotServe:
+    def rejection(self, difference: str, name: str, remedy: str = "") -> CannotServe:
         """Return the error that stops the node because of a difference in the state machine or shard `name`."""
         assert self.before is not None, "only a changed class is rejected"
         outcome = (
@@ -212,12 +215,16 @@ class UpgradeCheck:
             else "The node was not started, and nothing was changed"
         )
         machine_label = f"the state machine {name}: " if name else ""
-        changes = self._sources.changes_since(self.before)
+        changes = [] if remedy else self._sources.changes_since(self.before)
         changed = f"Changed since: {', '.join(changes)}. " if 0 < len(changes) <= _MAX_CHANGES else ""
         codes = ",".join([*self._accepted, self._sources.name])
+        remedy = (
+            remedy
+            or f"start it with the class as it was (its sources are in {self.before}), or correct the new one"
+        )
         return CannotServe(
-            f"{machine_label}{difference}. {changed}{outcome}: start it with the class as it was (its sources are in "
-            f"{self.before}), or correct the new one. In an emergency --accept-code {codes} starts it all the same"
+            f"{machine_label}{difference}. {changed}{outcome}: {remedy}. In an emergency --accept-code {codes} starts "
+            "it all the same"
         )
 
     def store_sources(self) -> None:
@@ -283,6 +290,7 @@ class MachineCheck:
                 if session is None:
                     return
                 await self._compare_routes(session, wal, rejecting)
+                await self._compare_results(session, wal, changed)
                 for check in changed:
                     await self._compare_group(session, wal, check)
         finally:
@@ -332,6 +340,34 @@ class MachineCheck:
         )
         if moved and not wal.listed.was_removed(self._routing.group):
             raise rejecting.rejection(moved, self._routing.name)
+
+    async def _compare_results(self, session: "_Session", wal: Wal, changed: Sequence[UpgradeCheck]) -> None:
+        """Check that nothing but the class has changed: the old class must still give the acknowledged results."""
+        from raftlog.upgrade.recorded_results import RecordedResults
+
+        now = asyncio.get_running_loop().time
+        deadline = now() + self._seconds / 2
+        for check in changed:
+            records, recovered = wal.results.records_of(check.group), wal.recovered(check.group)
+            header, start = records.header, (recovered.snapshot or recovered.base.last).index
+            last = min(records.last.index, recovered.last)
+            is_of_old_class = check.before is not None and header.sources == check.before.name
+            if not is_of_old_class or recovered.fenced or not header.since <= start < last:
+                continue
+            recorded = RecordedResults(
+                records,
+                wal.snapshots.newest(check.group),
+                wal.stretches(check.group, start + 1, last),
+                recovered.base.membership.membership.versions,
+                deadline - now(),
+            )
+            step = session.comparison.find_unreproduced
+            if text := await session.run(check, step, check.before, recorded, recovered.versions):
+                current = surroundings(self._machine)
+                before = {name: version for name, version in header.surroundings.items() if name in current}
+                changes = describe_changes(before, {name: current[name] for name in before})
+                problem = f"{REPLAY_DIFFERS_TEXT}, even with the class as it was"
+                raise check.rejection(f"{problem}: {text}. {changes}", check.name, "undo that change")
 
     async def _compare_group(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> None:
         if check.group not in wal.groups():

@@ -11,7 +11,6 @@ its first damaged frame. Records may therefore be missing, which makes a check l
 
 import asyncio
 import struct
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
@@ -19,6 +18,7 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
+from raftlog.core.entry import CommandId
 from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Term
 from raftlog.storage.directory.identity import DirectoryIdentity
 from raftlog.storage.disk import DiskError
@@ -47,7 +47,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, tag=0):
     sources: str = ""
     """The fingerprint of the user's own modules; empty for a ready-made state machine."""
     variant: str = ""
-    """What else an operator can change on purpose: the class within those modules, and the skipped commands."""
+    """The name and version of the class within those modules."""
+    skipped: tuple[CommandId, ...] = ()
     surroundings: Mapping[str, str] = {}
     """The versions of Python, libraries and data files, which may explain a difference."""
     trusted: Index = 0
@@ -91,26 +92,26 @@ _decode: Callable[[bytes], Header | _Entries | StateRecord] = msgspec.msgpack.De
 ).decode
 
 
-class GroupRecords:
+class GroupRecords(msgspec.Struct):
     """The records of one group that were on disk at startup. Entry records stay encoded until they are needed."""
 
-    def __init__(self, header: Header) -> None:
-        self.header = header
-        self.last: EntryId = NOTHING
-        """The last entry that has a record."""
-        self.states: list[StateRecord] = []
-        self._frames: deque[bytes] = deque()
+    header: Header
+    last: EntryId = NOTHING
+    """The last entry that has a record."""
+    states: list[StateRecord] = []
+    frames: list[bytes] = []
 
     def add_entries(self, last: EntryRecord, frame: bytes) -> None:
         """Add an encoded frame of entry records, of which `last` is the newest."""
         if last.index > self.last.index:
             self.last = EntryId(last.term, last.index)
-            self._frames.append(frame)
+            self.frames.append(frame)
 
     def pop_entries(self) -> Iterator[EntryRecord]:
         """Yield the entry records in order, and free them."""
-        while self._frames:
-            frame = _decode(self._frames.popleft())
+        frames, self.frames = self.frames[::-1], []
+        while frames:
+            frame = _decode(frames.pop())
             assert isinstance(frame, _Entries), f"{frame} is among the entries"
             yield from frame.records
 

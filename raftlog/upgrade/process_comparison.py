@@ -6,6 +6,7 @@ whether the node may start.
 """
 
 import gc
+import math
 import sys
 import tempfile
 import threading
@@ -24,12 +25,14 @@ from raftlog.core.versions import FIRST_RELEASE, Versions
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.node.replay.file_readers import UnusableFile, read_snapshot
 from raftlog.node.replay.job import MachineSpec
+from raftlog.node.results.expected_results import Mismatch
 from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.snapshots import Manifest
 from raftlog.upgrade.comparison import Comparison, without_failing
 from raftlog.upgrade.key_routes import Route
 from raftlog.upgrade.moved_keys import KeySamples, find_moved_key
 from raftlog.upgrade.recorded_commands import recorded_commands, versions_up_to
+from raftlog.upgrade.recorded_results import RecordedResults, find_unreproduced
 from raftlog.upgrade.replay import RecordedCommand, Recording, Replayer, ReplayRequest
 from raftlog.upgrade.report import describe
 from raftlog.upgrade.schema import Schema
@@ -139,6 +142,27 @@ class ProcessComparison:
         except _FAILURES as error:
             raise NotCompared(str(error)) from error
 
+    def find_unreproduced(self, before: Path, recorded: RecordedResults, in_force: Versions) -> str:
+        """Describe a recorded result that neither the class in `before` nor the current class reproduces; "" if none.
+
+        Raises:
+            NotCompared: a class or a file is unusable, or the check was stopped.
+        """
+        max_bytes = _MAX_LATE_SNAPSHOT_BYTES if recorded.seconds <= 0 else MAX_SNAPSHOT_BYTES
+        if recorded.snapshot is not None and recorded.snapshot.size > max_bytes:
+            raise NotCompared("its snapshot is too large to check the recorded results")
+        try:
+            self._load(before, None, in_force)
+            if (mismatch := self._old.find_unreproduced(recorded)) is None:
+                return ""
+            # The new class may be the repair, or may no longer need what has changed.
+            again = msgspec.structs.replace(
+                recorded, compares_states=mismatch.recorded.is_state, seconds=math.inf
+            )
+            return "" if self._new.find_unreproduced(again) is None else mismatch.text
+        except _FAILURES as error:
+            raise NotCompared(str(error)) from error
+
     def has_commands(self, history: GroupHistory) -> bool:
         """Return whether a log may have commands, without starting the processes."""
         try:
@@ -242,7 +266,7 @@ class _KeysRequest(msgspec.Struct, frozen=True, tag=True):
 
 
 class _Request(msgspec.Struct, frozen=True):
-    content: VersionSpec | ReplayRequest | _RoutesRequest | _KeysRequest
+    content: VersionSpec | ReplayRequest | _RoutesRequest | _KeysRequest | RecordedResults
 
 
 class _Reply(msgspec.Struct, frozen=True):
@@ -250,6 +274,7 @@ class _Reply(msgspec.Struct, frozen=True):
     recording: Recording | None = None
     routes: list[Route] = []
     keys: list[Any] = []
+    mismatch: Mismatch | None = None
     refused: str = ""
     """The reason why the class cannot restore the snapshot, if it cannot."""
     unusable: str = ""
@@ -316,6 +341,10 @@ class VersionProcess:
         """Return a sample of the shard keys in the snapshot, which belongs to `shard`."""
         return self._ask(_Request(_KeysRequest(shard, shards))).keys
 
+    def find_unreproduced(self, recorded: RecordedResults) -> Mismatch | None:
+        """Return the first recorded result that the class does not reproduce."""
+        return self._ask(_Request(recorded)).mismatch
+
     def _ask(self, request: _Request) -> _Reply:
         self._worker.send(request)
         try:
@@ -332,17 +361,18 @@ class VersionProcess:
 
 def main() -> None:
     """Run the worker process: load one version of the class, and serve requests until the node disconnects."""
-    node, replayer = ParentProcess(), None
+    node, replayer, directory = ParentProcess(), None, Path()
     gc.disable()
     with ExitStack() as files:
         while (request := node.receive(_Request)) is not None:
             try:
                 if isinstance(spec := request.content, VersionSpec):
                     files.close()
+                    directory = Path(spec.directory)
                     folder = tempfile.TemporaryDirectory(dir=_scratch(spec), ignore_cleanup_errors=True)
                     replayer = _replayer(spec, Path(files.enter_context(folder)))
                 assert replayer is not None, "the class must be loaded first"
-                reply = _answer(replayer, request)
+                reply = _answer(replayer, request, directory)
             except SnapshotRefused as error:
                 reply = _Reply(refused=str(error))
             except Exception as error:  # noqa: BLE001 - whatever a user's module raises
@@ -381,7 +411,7 @@ def _replayer(spec: VersionSpec, folder: Path) -> Replayer:
     )
 
 
-def _answer(replayer: Replayer, request: _Request) -> _Reply:
+def _answer(replayer: Replayer, request: _Request, directory: Path) -> _Reply:
     match request.content:
         case VersionSpec():
             return _Reply(declared=replayer.schema())
@@ -391,3 +421,5 @@ def _answer(replayer: Replayer, request: _Request) -> _Reply:
             return _Reply(routes=replayer.routes(bodies))
         case _KeysRequest(shard, shards):
             return _Reply(keys=replayer.stored_keys(shard, shards))
+        case RecordedResults() as recorded:
+            return _Reply(mismatch=find_unreproduced(replayer.make, recorded, directory, replayer.folder))

@@ -113,16 +113,16 @@ class Replayer:
         group that wrote `snapshot`.
         """
         self._group = group
-        self._make = make
+        self.make = make
         self._versions = versions
         self._snapshot = snapshot
-        self._folder = folder
+        self.folder = folder
         self._typed_dicts: frozenset[frozenset[str]] = frozenset()
         self._faults: list[str] = []
 
     def schema(self) -> Schema:
         """Return the schema of the class. Call this before `replay`, which needs to know the class's typed dicts."""
-        class_schema = schema_of(type(self._make()))
+        class_schema = schema_of(type(self.make()))
         self._typed_dicts = class_schema.typed_dicts
         return class_schema
 
@@ -152,7 +152,7 @@ class Replayer:
 
     def routes(self, bodies: list[bytes]) -> list[Route]:
         """Return where the class sends each encoded call, if its state machine is sharded."""
-        machine = type(self._make())
+        machine = type(self.make())
         return [route_of(machine, body) for body in bodies]
 
     def stored_keys(self, shard: int, shards: int) -> list[Any]:
@@ -168,10 +168,10 @@ class Replayer:
 
     def _begin(self, *, from_snapshot: bool) -> Applier:
         applier = Applier(
-            self._make,
+            self.make,
             group=self._group,
             versions=self._versions,
-            folder=self._folder,
+            folder=self.folder,
             on_fault=lambda fault: self._faults.append(describe_error(fault.cause)),
         )
         if self._snapshot is not None and from_snapshot:

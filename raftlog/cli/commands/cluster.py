@@ -12,7 +12,7 @@ from rich.text import Text
 
 from raftlog.admin import Operator
 from raftlog.admin.group_view import GroupView, group_views
-from raftlog.admin.local_cluster import LocalCluster
+from raftlog.admin.local_cluster import LocalCluster, ReplayDiffers
 from raftlog.admin.status import settled_status
 from raftlog.cli.commands.status import as_document, as_table
 from raftlog.cli.exit_codes import CommandFailed
@@ -205,9 +205,14 @@ async def _report_added_front_ends(
 
 async def until_serving(cluster: LocalCluster) -> None:
     """Wait without a timeout until the cluster is serving, since nodes may have gigabytes of state to load."""
+    last_difference = ""
     while True:
         try:
             return await cluster.until_serving()
+        except ReplayDiffers as halted:  # `raftlog accept` needs the nodes to keep running
+            if str(halted) != last_difference:
+                print_note(last_difference := str(halted))
+            await asyncio.sleep(1)
         except ClusterFailed as failed:  # the supervisor restarts the node
             print_note(f"{failed}; still waiting")
 

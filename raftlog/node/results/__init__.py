@@ -4,3 +4,6 @@
 - `expected_results`: compares a replay with the records, and describes the first difference.
 - `state_recorder`: records digests of the state, for differences that no result reveals.
 """
+
+REPLAY_DIFFERS_TEXT = "replay differs from what was acknowledged"
+"""The start of a halted replica's problem in a node's status."""

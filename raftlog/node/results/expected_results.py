@@ -40,8 +40,10 @@ class OtherHistory(Exception):
 class ExpectedResults:
     """The records that a replay has yet to reach. Entries must be compared in order, but any may be left out."""
 
-    def __init__(self, applier: Applier, records: GroupRecords, start: Index) -> None:
-        """Expect `records` in a replay that begins after the index `start`."""
+    def __init__(
+        self, applier: Applier, records: GroupRecords, start: Index, code: int | None = None
+    ) -> None:
+        """Expect `records` after the index `start`. Of their states, only those with this `code` are expected."""
         self._applier = applier
         self._entries = records.pop_entries()
         self._next = next(self._entries, None)
@@ -49,7 +51,7 @@ class ExpectedResults:
         states = [
             state
             for state in sorted(records.states, key=attrgetter("index"))
-            if state.index > start and state.code == applier.class_versions.code
+            if state.index > start and state.code == code
         ]
         self.states: dict[Index, int] = {}
         """The recorded digests of the attributes, by the indexes at which to compare them."""
@@ -141,9 +143,8 @@ def deliberate_part(header: Header, applier: Applier) -> Header:
     """
     newest = applier.class_versions.newest
     sources = own_fingerprint(newest)
-    variant = [f"{newest.__qualname__} {newest.version}"] if sources else []
-    variant += map(str, applier.skipped)
-    return msgspec.structs.replace(header, sources=sources, variant=" ".join(variant))
+    variant = f"{newest.__qualname__} {newest.version}" if sources else ""
+    return msgspec.structs.replace(header, sources=sources, variant=variant, skipped=applier.skipped)
 
 
 def name_command(applier: Applier, entry: Entry, ordinal: int) -> str:

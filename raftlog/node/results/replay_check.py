@@ -17,6 +17,7 @@ from raftlog.machine.applying.state_parts import AttributeDigest
 from raftlog.machine.result import Kind
 from raftlog.node.applying.apply_queue import Applied, ApplyQueue
 from raftlog.node.context import GroupContext
+from raftlog.node.results import REPLAY_DIFFERS_TEXT
 from raftlog.node.results.expected_results import (
     ExpectedResults,
     Mismatch,
@@ -101,7 +102,7 @@ class ReplayCheck:
         ):
             self._begin_epoch(start, fault="")
         else:
-            self._expected = ExpectedResults(applier, records, start)
+            self._expected = ExpectedResults(applier, records, start, applier.class_versions.code)
             self._recorded_to = last.index
             self._checks_until = max(recovered.last, last.index, *self._expected.states)
             self.verify_to = last.index if is_in_log else 0
@@ -290,7 +291,7 @@ class ReplayCheck:
         before = self._header.surroundings
         changes = f"{describe_changes(before, self._surroundings)}. " if before else ""
         reason = (
-            f"replay differs from what was acknowledged, so this node does not serve: {mismatch.text}. {changes}"
+            f"{REPLAY_DIFFERS_TEXT}, so this node does not serve: {mismatch.text}. {changes}"
             f"Undo the change and restart the node, or accept the new outcome with `raftlog accept` ({_MANUAL})"
         )
         self._queue.halt(reason)

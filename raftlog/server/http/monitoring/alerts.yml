@@ -127,7 +127,7 @@ groups:
           description: "Free some space, or reduce the log retention; see `raftlog docs snapshots`."
 
       - alert: RaftlogStateInDoubt
-        expr: raftlog_problem{problem=~"fenced|states_differ|not_applying"} == 1
+        expr: raftlog_problem{problem=~"fenced|states_differ|not_applying|replay_unconfirmed"} == 1
         for: 30s
         labels:
           severity: critical
@@ -168,7 +168,7 @@ groups:
 
       - alert: RaftlogNodeImpaired
         expr: >-
-          raftlog_problem{problem!~"disk_full|fenced|states_differ|not_applying|migration_failed|machine_missing"} == 1
+          raftlog_problem{problem!~"disk_full|fenced|states_differ|not_applying|replay_differs|replay_unconfirmed|migration_failed|machine_missing"} == 1
           unless on (job, instance) raftlog_problem{problem="disk_full"} == 1
         for: 5m
         labels:

@@ -1,0 +1,123 @@
+"""Real nodes whose class reads an environment variable, a data file and a library do not serve a changed replay."""
+
+import asyncio
+import importlib
+import json
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from raftlog import Client
+from raftlog.admin.local_cluster import ClusterFailed, LocalCluster
+from raftlog.server.surroundings import surroundings
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+SOURCE = """
+import os
+from pathlib import Path
+
+import sortedcontainers
+
+from raftlog import Machine, command, query
+
+FEE = int((Path(__file__).parent / "fee.txt").read_text())
+
+
+class Till(Machine):
+    total: int = 0
+
+    @command
+    def sell(self, cents: int) -> None:
+        self.total += cents * int(os.environ["TILL_RATE"]) + FEE
+
+    @query
+    def read(self) -> int:
+        return self.total
+"""
+SECONDS = 120
+
+
+@pytest.fixture
+def till(tmp_path, monkeypatch):
+    (tmp_path / "changing_till.py").write_text(SOURCE)
+    (tmp_path / "fee.txt").write_text("1")
+    monkeypatch.setenv("TILL_RATE", "2")
+    monkeypatch.syspath_prepend(str(tmp_path))
+    monkeypatch.delitem(sys.modules, "changing_till", raising=False)
+    return importlib.import_module("changing_till").Till
+
+
+async def restart(cluster, number=signal.SIGKILL):
+    for node in cluster.members:
+        cluster.kill(node, number)
+    for node in cluster.members:
+        await cluster.gone(node)
+    await asyncio.gather(*map(cluster.restart, cluster.members))
+    await cluster.until_serving(seconds=SECONDS)
+
+
+async def call(cluster, *arguments):
+    async with Client(cluster.addresses, deadline=SECONDS) as client:
+        return await client.call(*arguments)
+
+
+async def raftlog(cluster, *words):
+    command = [sys.executable, "-m", "raftlog", *words, "--dir", cluster.directory, "--timeout", str(SECONDS)]
+    return await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
+
+
+def test_the_surroundings_name_what_a_class_reads_and_show_no_secret(till, monkeypatch):
+    monkeypatch.setenv("TILL_RATE", "s3cret")
+    found = surroundings(till)
+    assert {
+        "Python",
+        "raftlog",
+        "sortedcontainers",
+        "the file fee.txt",
+        "the environment variable TILL_RATE",
+    } <= {*found}
+    assert "s3cret" not in str(found)
+
+
+async def test_a_change_is_named_and_can_be_undone_or_accepted(tmp_path, till, monkeypatch):
+    async with LocalCluster(tmp_path / "c", machine="changing_till:Till") as cluster:
+        await cluster.until_serving(seconds=SECONDS)
+        await call(cluster, till.sell, 10)
+        await raftlog(cluster, "compare")  # every node has applied the command
+        monkeypatch.setenv("TILL_RATE", "3")
+        with pytest.raises(
+            ClusterFailed, match=r"\(Till.sell\).*Changed since: the environment variable TILL_RATE\."
+        ):
+            await restart(cluster)
+        monkeypatch.setenv("TILL_RATE", "2")
+        await restart(cluster)
+        assert await call(cluster, till.read) == 21
+
+        (tmp_path / "fee.txt").write_text("5")
+        with pytest.raises(ClusterFailed, match=r"Changed since: the file fee\.txt\."):
+            await restart(cluster, signal.SIGTERM)
+        for node in cluster.members:
+            with pytest.raises(ClusterFailed, match="replay differs"):
+                await cluster.until_serving([node], seconds=SECONDS)
+        accepted = await raftlog(cluster, "accept", "--json")
+        assert accepted.returncode == 0, accepted.stderr
+        assert sorted(row["node"] for row in json.loads(accepted.stdout)["accepted"]) == ["n1", "n2", "n3"]
+        await cluster.until_serving(seconds=SECONDS)
+        assert await call(cluster, till.read) == 25
+
+
+async def test_a_change_that_comes_with_a_new_class_is_noticed(tmp_path, till, monkeypatch):
+    async with LocalCluster(tmp_path / "c", nodes=1, machine="changing_till:Till") as cluster:
+        await cluster.until_serving(seconds=SECONDS)
+        await call(cluster, till.sell, 10)
+        (tmp_path / "changing_till.py").write_text(f"{SOURCE}\n# a comment\n")
+        monkeypatch.setenv("TILL_RATE", "3")
+        with pytest.raises(ClusterFailed, match=r"even with the class as it was.*Till.sell.*TILL_RATE"):
+            await restart(cluster)
+        monkeypatch.setenv("TILL_RATE", "2")
+        await cluster.restart(0)
+        await cluster.until_serving(seconds=SECONDS)
+        assert await call(cluster, till.read) == 21
