@@ -641,7 +641,7 @@ class Replica:
     def _take_snapshot(self, now: Micros) -> None:
         trusted = self._is_trusted and not self.replay.has_fault
         if trusted and self.snapshot_schedule.due(now) and self.apply_queue.can_capture:
-            work = self.snapshot_schedule.begin_snapshot(self.applier, now)
+            work = self.snapshot_schedule.begin_snapshot(self.applier, now, self.replay.last_state)
             if work is not None:
                 self.context.start_background(work)
 

@@ -66,7 +66,7 @@ class LocalDisk:
         self._writer = _DiskThread("disk-write", directory, self._opener)
         self._reader = _DiskThread("disk-read", directory, self._opener)
         self._allocator = _DiskThread("disk-allocate", directory, self._opener)
-        self.journal = None if read_only else LocalJournal(directory / RESULTS, self._allocator.run)
+        self.journal = LocalJournal(directory / RESULTS, self._allocator.run)
         self._poisoned: dict[str, str] = {}
         self._failed_syncs: set[Path] = set()
         """Files outside the directory whose sync failed. `add` copies them instead of linking them."""
@@ -139,8 +139,7 @@ class LocalDisk:
         self._opener.closing.set()
         for thread in (self._allocator, self._writer, self._reader):
             await thread.close()
-        if self.journal is not None:
-            self.journal.close()
+        self.journal.close()
         if self._lock is not None:
             os.close(self._lock)
 

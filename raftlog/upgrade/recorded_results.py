@@ -14,11 +14,10 @@ import msgspec
 from raftlog.core.ids import Index
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.apply_queue import CommandReports
 from raftlog.node.replay.file_readers import read_entries, read_snapshot
-from raftlog.node.results.expected_results import ExpectedResults, Mismatch, OtherHistory
+from raftlog.node.results.expected_results import ExpectedResults, Mismatch
 from raftlog.storage.result_log import GroupRecords
 from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.snapshots import Manifest
@@ -61,13 +60,7 @@ def find_unreproduced(
     expected = ExpectedResults(applier, recorded.records, start, code)
     for stretch in recorded.stretches:
         for entry in read_entries(directory, header.group, stretch):
-            results = reports.results_for_callers(entry.index, applier.apply(entry))
-            has_state = entry.index in expected.states
-            state = applier.run_isolated(digest_attributes, applier.machine) if has_state else None
-            try:
-                mismatch = expected.compare(entry, results, applier.digest, state, reports.faults)
-            except OtherHistory:
-                return None
+            mismatch = expected.apply(entry, reports.faults)
             if mismatch is not None or (entry.index > start + _MIN_ENTRIES and time.monotonic() > deadline):
                 return mismatch
             reports.faults.clear()

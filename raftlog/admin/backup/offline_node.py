@@ -13,6 +13,7 @@ from raftlog.storage import DirectoryIdentity, Disk, LogDamaged, StorageRefused
 from raftlog.storage.directory.group_list import load_group_list
 from raftlog.storage.directory.identity import INTERRUPTED_RESTORE, RESTORING, load_identity
 from raftlog.storage.directory.skipped_commands import load_all_skipped
+from raftlog.storage.result_log import GroupRecords, ResultLog
 from raftlog.storage.segments.group_index import GroupLog
 from raftlog.storage.segments.records import GroupCheckpoint
 from raftlog.storage.segments.segment import segment_sequences
@@ -35,6 +36,8 @@ class OfflineGroup(msgspec.Struct, frozen=True, kw_only=True):
     """The newest intact snapshot. Later entries come from the log."""
     skipped: tuple[CommandId, ...] = ()
     """The commands that operators have told the node to skip."""
+    records: GroupRecords | None = None
+    """What applying the entries produced on the node."""
 
     @property
     def group(self) -> GroupId:
@@ -141,10 +144,15 @@ async def read_offline_node(disk: Disk) -> OfflineNode:
             snapshots.add(await read_manifest(disk, identity.cluster, name))
         except LogDamaged as error:
             damage.append(str(error.damage))
+    results = ResultLog(getattr(disk, "journal", None), identity)
+    await results.load()
     offline_groups = []
     for log in groups:
         snapshot = await _newest_intact_snapshot(snapshots, log.group, damage)
-        offline_groups.append(OfflineGroup(log=log, snapshot=snapshot, skipped=skipped.get(log.group, ())))
+        records = None if log.fenced else results.records_of(log.group)
+        offline_groups.append(
+            OfflineGroup(log=log, snapshot=snapshot, skipped=skipped.get(log.group, ()), records=records)
+        )
         if log.impairment:
             damage.append(
                 f"group {log.group} had lost entries before, and had not recovered them: {log.impairment}"

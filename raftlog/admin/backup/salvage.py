@@ -24,6 +24,8 @@ from raftlog.machine.applying.faults import NewerCommandVersion
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
 from raftlog.node.replay.file_readers import UnusableFile, read_entries, read_snapshot
+from raftlog.node.results import REPLAY_DIFFERS_TEXT
+from raftlog.node.results.expected_results import expected_of
 from raftlog.storage.snapshots import Manifest, SnapshotId
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
@@ -146,6 +148,7 @@ async def salvage(
     accept_loss: Collection[str] = (),
     replace: bool = False,
     on_entry: Callable[[Index], None] = lambda index: None,
+    on_warning: Callable[[str], None] = lambda text: None,
     failpoints: Failpoints = INERT,
 ) -> tuple[Manifest, ...]:
     """Rebuild the state of every group from stopped nodes, and write it to a backup. The directories are only read.
@@ -169,6 +172,7 @@ async def salvage(
         clock: generates the snapshot ids and dates the backup.
         replace: overwrite the file if it exists.
         on_entry: called with the index of each applied entry.
+        on_warning: called if a command now has another outcome than the node has recorded.
         failpoints: this process's failpoints.
 
     Raises:
@@ -184,7 +188,7 @@ async def salvage(
     async def write(source: Path, group: OfflineGroup, make: Callable[[], StateMachine]) -> Applier:
         with scratch_folder(file) as folder:
             (folder / "files").mkdir()
-            applier = _replay(source, group, make, on_entry, folder / "files")
+            applier = _replay(source, group, make, on_entry, on_warning, folder / "files")
             if applier.applied == NOTHING:  # nodes that join later need a snapshot, with the new members
                 applier.apply(
                     create_entry(group=group.group, at=_FIRST, kind=EntryKind.NO_OP, log_time=header.taken_at)
@@ -251,6 +255,7 @@ def _replay(
     offline: OfflineGroup,
     machine: Callable[[], StateMachine],
     on_entry: Callable[[Index], None],
+    on_warning: Callable[[str], None],
     files: Path,
 ) -> Applier:
     """Rebuild a group's state up to its last entry. `files` is the folder for state machines that keep files."""
@@ -264,10 +269,18 @@ def _replay(
         if offline.snapshot is not None:
             applier.restore(read_snapshot(directory, offline.snapshot))
         if offline.needs_replay:
-            first = applier.applied.index + 1
+            first, records = applier.applied.index + 1, offline.records
+            expected = None if records is None else expected_of(applier, records, first - 1)
             for stretch in offline.log.stretches(first, offline.last.index):
                 for entry in read_entries(directory, offline.group, stretch):
-                    applier.apply(entry)
+                    if expected is None:
+                        applier.apply(entry)
+                    elif (mismatch := expected.apply(entry, {})) is not None:
+                        expected = None
+                        on_warning(
+                            f"{REPLAY_DIFFERS_TEXT}, so the backup has another state: {mismatch.text}. Salvage "
+                            "again with the node's Python, libraries, data files and environment"
+                        )
                     on_entry(entry.index)
     except (UnusableFile, SnapshotRefused, ApplyStopped, NewerCommandVersion) as error:
         raise CannotSalvage(f"group {offline.group} after {applier.applied}: {error}") from error

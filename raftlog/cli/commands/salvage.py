@@ -26,7 +26,7 @@ from raftlog.cli.invocation import Invocation, json_option, tls_options
 from raftlog.cli.machines import DEFAULT_MACHINE, find_machine, listed_machine_loader
 from raftlog.cli.output import utc_date
 from raftlog.cli.parameters import EXISTING_DIRECTORY, FILE
-from raftlog.cli.terminal import bytes_bar, progress, read_reporter
+from raftlog.cli.terminal import bytes_bar, print_note, progress, read_reporter
 from raftlog.core.ids import NOTHING
 from raftlog.machine.naming import group_label
 from raftlog.server import Address
@@ -262,6 +262,7 @@ async def _write_backup(
                 clock=SystemClock(),
                 replace=replace,
                 on_entry=lambda index: bar.update(task, completed=index),
+                on_warning=print_note,
                 failpoints=failpoints_from_environment(),
             )
         except CannotSalvage as error:

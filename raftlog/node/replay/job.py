@@ -10,7 +10,7 @@ from collections.abc import Callable
 import msgspec
 
 from raftlog.core.entry import CommandId
-from raftlog.core.ids import ClusterId, GroupId
+from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.versions import FIRST_RELEASE, Versions
 from raftlog.machine.applying.isolation import DecimalSettings
@@ -64,6 +64,8 @@ class SnapshotJob(msgspec.Struct, frozen=True, kw_only=True):
     """The node's data directory. The `SnapshotBuilder` fills in this field and `stretches`."""
     stretches: int = 0
     """The number of `Stretch` messages that follow, which locate the entries to replay."""
+    earlier_state: tuple[Index, int] | None = None
+    """The index and attribute digest of a state that the node had. The worker imports libraries and files anew."""
 
 
 class JobOutcome(msgspec.Struct, frozen=True):

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import SnapshotNotRestorable, verify_snapshot
+from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import ApplyStopped
@@ -73,7 +74,7 @@ def build_snapshot(job: SnapshotJob, stretches: Iterator[Stretch]) -> Manifest:
     """Restore the previous snapshot, apply the later entries, write the new snapshot, and return its manifest.
 
     Raises:
-        UnusableFile: a file is damaged, the entries end at the wrong place, or the state machine's code has changed.
+        UnusableFile: a file is damaged, the entries end at the wrong place, or the code or its results have changed.
         SnapshotRefused: the previous snapshot cannot be restored.
         ApplyStopped: an entry cannot be applied.
         SnapshotNotRestorable: the new snapshot cannot be restored.
@@ -92,9 +93,17 @@ def build_snapshot(job: SnapshotJob, stretches: Iterator[Stretch]) -> Manifest:
     if job.begins_with is not None:
         applier.restore(read_snapshot(directory, job.begins_with))
         gc.freeze()
+    checked_index, expected = job.earlier_state or (0, 0)
     for stretch in stretches:
         for entry in read_entries(directory, job.group, stretch):
             applier.apply(entry)
+            if entry.index == checked_index:
+                state = applier.run_isolated(digest_attributes, applier.machine)
+                if state is None or state.digest != expected:
+                    raise UnusableFile(
+                        f"the state after entry {entry.index} differs from the node's: a library or a data file may "
+                        "have changed since the node was started"
+                    )
     if (applier.applied, applier.log_time) != (job.meta.last, job.meta.log_time):
         raise UnusableFile(f"the entries end with {applier.applied} instead of {job.meta.last}")
     manifest = asyncio.run(_write(job, applier, directory))

@@ -15,7 +15,7 @@ from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.ids import EntryId, Index, Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.fingerprint import own_fingerprint
-from raftlog.machine.applying.state_parts import AttributeDigest
+from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
 from raftlog.machine.result import Kind, Result
 from raftlog.node.digest_budget import digest_cost
 from raftlog.storage.result_log import EntryRecord, GroupRecords, Header
@@ -92,6 +92,19 @@ class ExpectedResults:
             self._state_equal_at = entry.index
         return None
 
+    def apply(self, entry: Entry, faults: Mapping[tuple[Index, int], str]) -> Mismatch | None:
+        """Apply an entry outside a node, and compare it. The records of another history are ignored."""
+        applier = self._applier
+        results = applier.apply(entry)
+        state = (
+            applier.run_isolated(digest_attributes, applier.machine) if entry.index in self.states else None
+        )
+        try:
+            return self.compare(entry, results, applier.digest, state, faults)
+        except OtherHistory:
+            self._next, self.states = None, {}
+            return None
+
     def _describe(
         self,
         entry: Entry,
@@ -122,6 +135,14 @@ class ExpectedResults:
         if equal_at == entry.index - 1 and count == 1:
             return last
         return f"a command from {equal_at + 1}.0 up to {last}"
+
+
+def expected_of(applier: Applier, records: GroupRecords, start: Index) -> ExpectedResults | None:
+    """Return what a replay after the index `start` must reproduce, or None if the records do not bind that replay."""
+    header = records.header
+    if not header.epoch or deliberate_part(header, applier) != header or start < header.since:
+        return None
+    return ExpectedResults(applier, records, start, applier.class_versions.code)
 
 
 def record_of(entry: Entry, results: Sequence[Result], digest: int) -> EntryRecord:

@@ -25,6 +25,7 @@ from raftlog.node.results.expected_results import (
     deliberate_part,
     describe_changes,
     describe_fault,
+    expected_of,
     record_of,
 )
 from raftlog.storage.result_log import EntryRecord, GroupRecords, StateRecord
@@ -80,6 +81,8 @@ class ReplayCheck:
         self._expected = ExpectedResults(applier, GroupRecords(header), start)
         self._last: EntryRecord | None = None
         """The newest record. A rebuild in this process is compared with it."""
+        self.last_state: tuple[Index, int] | None = None
+        """The index and digest of the newest state that was recorded or has proved right."""
         self._recorded_to = self.verify_to = 0
         """The end of the replay that the records cover. Those entries were applied, so they are committed."""
         self._unrecorded_after = max(start, header.trusted, 0 if header.fault else records.last.index)
@@ -92,17 +95,12 @@ class ReplayCheck:
         last = records.last
         term = next((run.term for run in reversed(recovered.runs) if run.first <= last.index), None)
         is_in_log = start < last.index <= recovered.last
-        if (
-            deliberate_part(header, applier) != header
-            or not header.epoch
-            or not recovered.last  # a new replica, although the group was here before
-            or recovered.fenced
-            or start < header.since
-            or (is_in_log and term != last.term)
-        ):
+        expected = expected_of(applier, records, start)
+        is_new = not recovered.last  # although a replica of the group may have been here before
+        if expected is None or is_new or recovered.fenced or (is_in_log and term != last.term):
             self._begin_epoch(start, fault="")
         else:
-            self._expected = ExpectedResults(applier, records, start, applier.class_versions.code)
+            self._expected = expected
             self._recorded_to = last.index
             self._checks_until = max(recovered.last, last.index, *self._expected.states)
             self.verify_to = last.index if is_in_log else 0
@@ -161,11 +159,12 @@ class ReplayCheck:
 
     def record_state(self, index: Index, digest: AttributeDigest) -> None:
         """Record the digest of the state machine's attributes after the entry at `index`."""
-        code = self._applier.class_versions.code
+        code, self.last_state = self._applier.class_versions.code, (index, digest.digest)
         self._log.write_state(StateRecord(self._group, index, code, digest.digest, digest.size))
 
     def stop_recording_states(self) -> None:
         """Void the digests of the state, because a query has changed the state."""
+        self.last_state = None
         self._write_header(queries_write=True)
 
     def before_fetch(self, index: Index) -> None:
@@ -188,7 +187,8 @@ class ReplayCheck:
     def _begin_epoch(self, since: Index, **changes: object) -> None:
         self._expect_nothing()
         self._unwitnessed, self._unwitnessed_range = {}, range(0)
-        self._last, self._recorded_to, self.verify_to = None, 0, 0
+        self._last = self.last_state = None
+        self._recorded_to = self.verify_to = 0
         self._header = deliberate_part(self._header, self._applier)
         self._write_header(
             **{
@@ -221,6 +221,8 @@ class ReplayCheck:
             if (mismatch := self._compare(applied)) is not None:
                 self._halt(mismatch)
                 return count
+            if applied.state is not None:
+                self.last_state = applied.entry.index, applied.state.digest
             if self._has_old_entries:
                 self._check_old_entry(applied)
             if applied.entry.index in self._unwitnessed_range:

@@ -20,7 +20,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog.core.ids import GroupId
+from raftlog.core.ids import GroupId, Index
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import LocalFailure
@@ -79,6 +79,8 @@ class StatePoint(msgspec.Struct, frozen=True):
 
     meta: SnapshotMeta
     digest: int
+    earlier_state: tuple[Index, int] | None = None
+    """The index and attribute digest of a recent state, through which a replay must pass."""
 
 
 async def snapshot_by_replay(
@@ -115,6 +117,7 @@ async def snapshot_by_replay(
             id=id,
             part_size=snapshots.part_size,
             urgent=urgent,
+            earlier_state=point.earlier_state,
         )
         building = snapshot_builder.make(job, wal.stretches(group, after + 1, point.meta.last.index))
         manifest = await _run_unless_overtaken(overtaken, building)

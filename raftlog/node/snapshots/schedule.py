@@ -271,7 +271,9 @@ class SnapshotSchedule:
             log_too_large and self._group in wal.groups_in_oldest_segment
         )
 
-    def begin_snapshot(self, applier: Applier, now: Micros) -> Coroutine[object, object, object] | None:
+    def begin_snapshot(
+        self, applier: Applier, now: Micros, earlier_state: tuple[Index, int] | None = None
+    ) -> Coroutine[object, object, object] | None:
         """Start a snapshot of the current state, which must not have a half-applied entry.
 
         Return a coroutine that writes the snapshot while applying continues, or None if the state cannot be
@@ -286,7 +288,7 @@ class SnapshotSchedule:
             self._since, self._busy = SinceSnapshot(index, now), True
             return self._clean_up()
         meta = SnapshotMeta(applier.applied, self._raft.state.membership_at(index), applier.log_time)
-        maker = self._choose_maker(applier, StatePoint(meta, applier.digest), now)
+        maker = self._choose_maker(applier, StatePoint(meta, applier.digest, earlier_state), now)
         if maker is not None:
             self._busy, self._requested, self._written = True, False, 0
             self._idle.clear()

@@ -10,8 +10,12 @@ import sys
 import pytest
 
 from raftlog import Client
+from raftlog.admin.backup.offline_node import read_offline_node
+from raftlog.admin.backup.salvage import salvage
 from raftlog.admin.local_cluster import ClusterFailed, LocalCluster
 from raftlog.server.surroundings import surroundings
+from raftlog.storage import LocalDisk
+from raftlog.util.clock import SystemClock
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -121,3 +125,18 @@ async def test_a_change_that_comes_with_a_new_class_is_noticed(tmp_path, till, m
         await cluster.restart(0)
         await cluster.until_serving(seconds=SECONDS)
         assert await call(cluster, till.read) == 21
+
+
+async def test_a_salvage_in_other_surroundings_warns(tmp_path, till, monkeypatch):
+    async with LocalCluster(tmp_path / "c", nodes=1, machine="changing_till:Till") as cluster:
+        await cluster.until_serving(seconds=SECONDS)
+        await call(cluster, till.sell, 10)
+    for rate, count in (("2", 0), ("3", 1)):
+        monkeypatch.setenv("TILL_RATE", rate)
+        disk, warnings = LocalDisk(source := tmp_path / "c" / "n1", read_only=True), []
+        offline = await read_offline_node(disk)
+        await disk.close()
+        await salvage(
+            source, offline, tmp_path / rate, machine=till, clock=SystemClock(), on_warning=warnings.append
+        )
+        assert ["(Till.sell) now leaves another state" in text for text in warnings] == [True] * count

@@ -20,6 +20,7 @@ from raftlog.core.ids import META_GROUP, ClusterId, EntryId, Index, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.persistent_state import HardState, SnapshotMeta
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.calls import encode_call
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.replay import ReplaySnapshotBuilder, spec_of
@@ -44,6 +45,7 @@ from tests.raftlog.node.replay.machines import (
     Unsorted,
     WaitsAtPipe,
 )
+from tests.raftlog.node.results.support import OUTSIDE, Till
 from tests.support import ROOT
 
 AT = MembershipAt(0, Membership(voters=(NodeId(1),), members=(Member(NodeId(1), "n1", "h:1", "h:1"),)))
@@ -66,6 +68,7 @@ class MachineLog:
         self.applier = Applier(make)
         self.machine = msgspec.structs.replace(spec_of(make), versions=self.applier.first_versions)
         self.wal: Wal
+        self.earlier_state: tuple[Index, int] | None = None
 
     async def __aenter__(self) -> "MachineLog":
         self._disk = LocalDisk(self.directory)
@@ -95,7 +98,9 @@ class MachineLog:
     def point(self) -> StatePoint:
         """The state as it stands."""
         applier = self.applier
-        return StatePoint(SnapshotMeta(applier.applied, AT, applier.log_time), applier.digest)
+        return StatePoint(
+            SnapshotMeta(applier.applied, AT, applier.log_time), applier.digest, self.earlier_state
+        )
 
     def snapshot_builder(self, **options: object) -> ReplaySnapshotBuilder:
         return ReplaySnapshotBuilder(self.directory, entropy=SystemClock().entropy, **options)
@@ -413,3 +418,18 @@ def test_a_machine_defined_in_the_started_program_cannot_be_imported_by_a_worker
     )  # a worker of pytest has none
     with pytest.raises(NotImportable, match="module of its own"):
         spec_of(other)
+
+
+@pytest.mark.parametrize("rate_of_the_node", [2, 3])
+async def test_no_snapshot_has_a_state_that_the_node_never_had(tmp_path, monkeypatch, rate_of_the_node):
+    monkeypatch.setitem(OUTSIDE, "rate", rate_of_the_node)  # the worker imports the module anew, and finds 2
+    async with MachineLog(Till, tmp_path) as log:
+        await log.write([encode_call(Till.sell_quietly, 10)])
+        log.earlier_state = 1, digest_attributes(log.applier.machine).digest
+        await log.write([encode_call(Till.note)])
+        if rate_of_the_node == 2:
+            await log.build_snapshot()
+            assert (await log.restore_newest(Till)).machine.total == 20
+        else:
+            with pytest.raises(SnapshotNotTaken, match="after entry 1 differs from the node's"):
+                await log.build_snapshot()
