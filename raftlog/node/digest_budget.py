@@ -4,6 +4,7 @@ from typing import Final
 
 from raftlog.core.ids import Micros
 
+BYTES_PER_MICROSECOND: Final = 50
 _SHARE: Final = 100
 """Digests of small states take at most one part in this many of the time."""
 _MAX_CREDIT: Final[Micros] = 100_000
@@ -12,8 +13,8 @@ _AT_EXIT: Final[Micros] = 2_000_000
 
 
 def digest_cost(size: int) -> Micros:
-    """Return a generous estimate of the time to digest a state of `size` bytes. A clock would not be deterministic."""
-    return 250 + size // 50
+    """Return an estimate of the time to digest a state of `size` bytes, which is generous for most states."""
+    return 250 + size // BYTES_PER_MICROSECOND
 
 
 class DigestBudget:

@@ -415,6 +415,8 @@ class Replica:
 
     def _end_full_run(self, now: Micros) -> None:
         """Start a snapshot if one is due, and time out callers that have waited too long."""
+        if self.raft.state.fetching is None:
+            self.replay.after_fetch()
         self._take_snapshot(now)
         self.proposals.expire_overdue(now)
         self.transfer.answer_when_ended(now)
@@ -507,7 +509,9 @@ class Replica:
                     self._reads.reject(read.id, self._errors.not_leader(known=read.leader is not None))
         if ready.snapshot_wanted:
             self.snapshot_schedule.request()
-        if ready.fetch is not None:
+        if ready.fetch is not None and not self.replay.may_fetch():
+            self.raft.fetch_failed(now)
+        elif ready.fetch is not None:
             self.replay.before_fetch(ready.fetch.last.index)
             self._fetcher.begin(ready.fetch)
         for event in ready.events:

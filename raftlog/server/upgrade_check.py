@@ -352,7 +352,8 @@ class MachineCheck:
             header, start = records.header, (recovered.snapshot or recovered.base.last).index
             last = min(records.last.index, recovered.last)
             is_of_old_class = check.before is not None and header.sources == check.before.name
-            if not is_of_old_class or recovered.fenced or not header.since <= start < last:
+            is_void = recovered.fenced or header.is_fetching or header.fault
+            if not is_of_old_class or is_void or not header.since <= start < last:
                 continue
             recorded = RecordedResults(
                 records,

@@ -2,11 +2,11 @@
 
 The log is a `Journal` in the folder `results`, shared by all groups. Earlier releases ignore the folder. A file is
 
-    8  magic "RAFTLRES"     4  format version     8  cluster id     8  node id
+    8  magic "RAFTLRES"     4  format version     8  cluster id     8  node id     8  xxh3-64 of those
     frames:  4  length     8  xxh3-64 of the body     body, in MessagePack: a `Header`, `_Entries` or `StateRecord`
 
-Each file begins with the current `Header` of every group, so that old files can be removed. Reading a file ends at
-its first damaged frame. Records may therefore be missing, which makes a check less exact but never wrong.
+Each file begins with the current `Header` of every group, so that old files can be removed. A file may have a torn
+end. Missing records make a check less exact, but never wrong. Damage may hide a header, and so voids all before it.
 """
 
 import asyncio
@@ -31,6 +31,8 @@ FILE_SIZE: Final = 4 << 20
 SYNC_SECONDS: Final = 0.5
 """How long an append may wait for its sync. A power failure loses the records of at most this time."""
 
+_MAX_SEARCH = 16 << 10
+"""How far after a bad frame to look for an intact frame, which tells damage from a torn end."""
 _MAGIC = b"RAFTLRES"
 _FILE_HEAD = struct.Struct("<8sIQQ")
 _FRAME_HEAD = struct.Struct("<IQ")
@@ -57,6 +59,10 @@ class Header(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """The first command that faulted in the replay of an earlier release's log, until an operator accepts it."""
     queries_write: bool = False
     """Whether a query has changed the state, which no replay repeats. The group's `StateRecord`s are then void."""
+    fault_index: Index = 0
+    """The index of the entry of `fault`."""
+    is_fetching: bool = False
+    """Whether a peer's snapshot may have replaced the recorded state, in which case the records are void."""
 
 
 class EntryRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -125,12 +131,14 @@ class ResultLog:
     def __init__(self, journal: Journal | None, identity: DirectoryIdentity) -> None:
         """Without a `journal`, nothing is recorded."""
         self._journal = journal
-        self._head = _FILE_HEAD.pack(_MAGIC, FORMAT, identity.cluster or 0, identity.node)
+        self._head = file_head(FORMAT, identity)
         self._loaded: dict[GroupId, GroupRecords] = {}
         self._headers: dict[GroupId, Header] = {}
         self._files: dict[int, dict[GroupId, Index]] = {}
         """For each file, the last index that it mentions of each group."""
         self._number = self._epoch = 0
+        self._last_good = 0
+        """The number of the newest file that is known to begin with all headers."""
         self._size = FILE_SIZE
         """The size of the current file; `FILE_SIZE` if the next append must begin a file."""
         self._has_unsynced = asyncio.Event()
@@ -175,21 +183,18 @@ class ResultLog:
             self._damage = str(error)
 
     def _load_file(self, content: bytes) -> None:
-        if len(content) >= _FILE_HEAD.size and content.startswith(_MAGIC):
-            if (version := _FILE_HEAD.unpack_from(content)[1]) not in (0, FORMAT):  # 0: never written
-                raise StorageRefused(
-                    f"results/{self._number:08} has format version {version}, this program reads {FORMAT}: use the "
-                    "release that wrote it"
-                )
+        at, mentioned = len(self._head), self._files[self._number]
         if not content.startswith(self._head):
-            return
-        at, mentioned = _FILE_HEAD.size, self._files[self._number]
-        while (start := at + _FRAME_HEAD.size) <= len(content):
-            length, checksum = _FRAME_HEAD.unpack_from(content, at)
-            body = content[start : start + length]
-            if not body or xxh3_64_intdigest(body) != checksum:
-                return
-            at, frame = start + length, _decode(body)
+            if len(content) >= at and _seal(head := content[: _FILE_HEAD.size]) == content[:at]:
+                if (version := _FILE_HEAD.unpack(head)[1]) != FORMAT:
+                    raise StorageRefused(
+                        f"results/{self._number:08} has format version {version}, this program reads {FORMAT}: use "
+                        "the release that wrote it"
+                    )
+                return  # another node has used this directory
+            at = 0
+        while at and (body := _body_at(content, at)):
+            at, frame, self._last_good = at + _FRAME_HEAD.size + len(body), _decode(body), self._number
             records = self._loaded.get(frame.group)
             if isinstance(frame, Header):
                 if records is None or records.header.epoch != frame.epoch:
@@ -202,8 +207,12 @@ class ResultLog:
             elif records is not None and isinstance(frame, _Entries):
                 records.add_entries(frame.records[-1], body)
                 mentioned[frame.group] = frame.records[-1].index
-        if at == len(content):
+        if at == len(content) and mentioned:  # records follow the headers, so none of those is missing
             self._size = at
+        elif any(_body_at(content, later) for later in range(at + 1, min(len(content), at + _MAX_SEARCH))):
+            self._damage = f"results/{self._number:08} is damaged at byte {at}"
+            self._loaded.clear()
+            self._headers.clear()
 
     def records_of(self, group: GroupId) -> GroupRecords:
         """Return a group's records from before this start, which are empty once the group has written a header."""
@@ -244,6 +253,7 @@ class ResultLog:
         self._has_unsynced.set()
         try:
             self._journal.append(self._number, content)
+            self._last_good = self._number
         except DiskError as error:
             self._fail(error)
         return not self._is_failing
@@ -269,8 +279,7 @@ class ResultLog:
                 del self._headers[group]
                 self._loaded.pop(group, None)
             with suppress(DiskError):
-                if not self._problem:  # or the last file may lack the headers
-                    await self._remove_unneeded(self._journal, needed_after)
+                await self._remove_unneeded(self._journal, needed_after)
 
     async def sync(self) -> None:
         """Make all records durable."""
@@ -288,11 +297,31 @@ class ResultLog:
     async def _remove_unneeded(
         self, journal: Journal, needed_after: Callable[[GroupId], Index | None]
     ) -> None:
-        for number, mentioned in list(self._files.items())[:-1]:
+        for number, mentioned in list(self._files.items()):
+            if number == self._last_good:
+                continue
             starts = {group: needed_after(group) for group in mentioned}
             if all(start is None or mentioned[group] <= start for group, start in starts.items()):
                 await journal.remove(number)
                 del self._files[number]
+
+
+def file_head(version: int, identity: DirectoryIdentity) -> bytes:
+    """Return the bytes with which each file begins."""
+    return _seal(_FILE_HEAD.pack(_MAGIC, version, identity.cluster or 0, identity.node))
+
+
+def _seal(head: bytes) -> bytes:
+    return head + xxh3_64_intdigest(head).to_bytes(8, "little")
+
+
+def _body_at(content: bytes, at: int) -> bytes:
+    """Return the body of the frame at a position, or nothing if no intact frame is there."""
+    if (start := at + _FRAME_HEAD.size) > len(content):
+        return b""
+    length, checksum = _FRAME_HEAD.unpack_from(content, at)
+    body = content[start : start + length] if start + length <= len(content) else b""
+    return body if xxh3_64_intdigest(body) == checksum else b""
 
 
 def _frame(value: msgspec.Struct) -> bytes:

@@ -6,21 +6,27 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from datetime import timedelta
+from decimal import Decimal
+from operator import itemgetter
 from typing import Any
 
 import msgspec
 import xxhash
 
 from raftlog.machine.protocols import ComparedInParts, Detail, FollowsVersion, KeepsFiles
-from raftlog.machine.saving.plain_data import Encoded, encode_whole
+from raftlog.machine.saving.plain_data import Encoded
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
 
 OWN_PACKAGES = ("raftlog", "statemachines")
+_EMPTY_FACTORIES = (int, float, bool, str, bytes, list, tuple, dict, Decimal, timedelta)
+_SORTING_BYTES = 40
+"""The bytes whose digest takes as long as sorting one item of a `defaultdict`."""
 
 
 class AttributeDigest(msgspec.Struct, frozen=True, array_like=True):
-    """The hash of a state machine's serialized attributes, and their size in bytes."""
+    """The hash of a state machine's serialized attributes, and their size in bytes as a measure of the work."""
 
     digest: int
     size: int
@@ -57,21 +63,25 @@ def has_stable_digest(machine: type[StateMachine]) -> bool:
     """Return whether equal states of a class have the same `AttributeDigest` in any process, on any Python."""
     writers = [vars(base)["write"] for base in machine.__mro__ if "write" in vars(base)]
     is_ours = all(getattr(write, "__module__", "").partition(".")[0] in OWN_PACKAGES for write in writers)
-    return is_ours and not hasattr(machine, KeepsFiles.use_scratch_folder.__name__)
+    if not is_ours or hasattr(machine, KeepsFiles.use_scratch_folder.__name__):
+        return False
+    return machine._predecessor is None or has_stable_digest(machine._predecessor)
 
 
 def capture_attributes(machine: StateMachine) -> Callable[[], AttributeDigest | None]:
     """Capture a state, and return a function for any thread that digests it. A state without an encoding gives None."""
     try:
         view: Any = machine.capture()
+        extra_size = 0
         for name in machine._state.names if machine._state else ():
             if isinstance(value := getattr(machine, name, None), defaultdict):
                 view[name] = Encoded(_without_defaults(value))
+                extra_size += _SORTING_BYTES * len(value)
     except USER_ERRORS:
         return lambda: None
 
     def compute() -> AttributeDigest | None:
-        digest, size = xxhash.xxh3_64(), 0
+        digest, size = xxhash.xxh3_64(), extra_size
         try:
             for piece in machine.write(view):
                 digest.update(piece)
@@ -88,15 +98,14 @@ def digest_attributes(machine: StateMachine) -> AttributeDigest | None:
     return capture_attributes(machine)()
 
 
-def _without_defaults(value: Any) -> bytes:
-    """Encode a value without the keys, and the order, that merely reading a `defaultdict` in a query can cause."""
-    if not isinstance(value, defaultdict):
-        return encode_whole(value)
-    factory = value.default_factory
-    is_constant = factory is not None and getattr(factory, "__closure__", None) is None
-    default = _without_defaults(factory()) if factory is not None and is_constant else None
-    items = ((encode_whole(key), _without_defaults(item)) for key, item in value.items())
-    return msgspec.msgpack.encode(sorted(pair for pair in items if pair[1] != default))
+def _without_defaults(value: defaultdict[Any, Any]) -> bytes:
+    """Encode a `defaultdict` without the keys, and the order, that merely reading it in a query can cause.
+
+    Calling the factory could change the state. If its value is unknown, the whole attribute is left out.
+    """
+    if value.default_factory not in _EMPTY_FACTORIES:
+        return b""
+    return b"".join(sorted(map(msgspec.msgpack.encode, filter(itemgetter(1), value.items()))))
 
 
 def snapshot_version(machine: StateMachine, version: int) -> int:

@@ -84,7 +84,7 @@ class ExpectedResults:
                 return Mismatch(Unreproduced(entry.index, record.digest), text)
             self._results_equal_at = entry.index
         if (expected := self.states.pop(entry.index, None)) is not None:
-            if state is None or state.digest != expected:
+            if state is not None and state.digest != expected:
                 subject = self._commands_since(self._state_equal_at, entry)
                 return Mismatch(
                     Unreproduced(entry.index, expected, is_state=True), f"{subject} now leaves another state"
@@ -140,7 +140,10 @@ class ExpectedResults:
 def expected_of(applier: Applier, records: GroupRecords, start: Index) -> ExpectedResults | None:
     """Return what a replay after the index `start` must reproduce, or None if the records do not bind that replay."""
     header = records.header
-    if not header.epoch or deliberate_part(header, applier) != header or start < header.since:
+    if not header.epoch or header.is_fetching or deliberate_part(header, applier) != header:
+        return None
+    # A snapshot after a fault that nobody has accepted is the earlier release's, from after a rollback.
+    if start < header.since or (header.fault and start >= header.fault_index):
         return None
     return ExpectedResults(applier, records, start, applier.class_versions.code)
 

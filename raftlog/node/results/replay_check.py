@@ -34,7 +34,6 @@ from raftlog.transport.peer.connection_log import ERROR, OnEvent
 REPLAY_DIFFERS: Final = "replay-differs"
 OLD_FAULT: Final = "old-fault"
 """The values of the field `kind` in the two log events that call for an operator."""
-_NEVER: Final[Index] = 1 << 62
 _MAX_UNWITNESSED: Final = 64
 """The max number of entries whose digests are kept for `dispute`. Followers lag a leader's results by a few entries."""
 _MANUAL = "`raftlog docs upgrading#if-replay-differs`"
@@ -103,7 +102,10 @@ class ReplayCheck:
             self._expected = expected
             self._recorded_to = last.index
             self._checks_until = max(recovered.last, last.index, *self._expected.states)
-            self.verify_to = last.index if is_in_log else 0
+            # A leader may have applied entries that its own disk has lost. Its log is then a prefix of those.
+            self.verify_to = (
+                min(last.index, recovered.last) if term == last.term and start < last.index else 0
+            )
             self._write_header()
         queue.max_applied = self.verify_to
         first = max(start, self._recorded_to) + 1
@@ -167,17 +169,25 @@ class ReplayCheck:
         self.last_state = None
         self._write_header(queries_write=True)
 
-    def before_fetch(self, index: Index) -> None:
-        """Void the records if the snapshot at `index`, which is about to be fetched, replaces a recorded state.
+    def may_fetch(self) -> bool:
+        """Return whether a peer's snapshot may replace the state. That must neither end a halt nor skip the check."""
+        return self.mismatch is None and (self._queue.applied >= self.verify_to or self._queue.stopped)
 
-        A start that finds this snapshot must not compare its replay with the records of the old state.
+    def before_fetch(self, index: Index) -> None:
+        """Note that the snapshot at `index` is about to be fetched.
+
+        A start that finds this snapshot must not compare its replay with the records of the state that it replaces.
         """
-        if index < self._recorded_to < _NEVER:
-            self._begin_epoch(_NEVER)
-            self._recorded_to = _NEVER
+        if index < self._recorded_to:
+            self._write_header(is_fetching=True)
+
+    def after_fetch(self) -> None:
+        """Note that no snapshot is being fetched."""
+        if self.is_enabled and self._header.is_fetching:
+            self._write_header(is_fetching=False)
 
     def on_install(self, index: Index) -> None:
-        """Begin new records, because a peer's snapshot at `index` replaces the state. That also ends a halt."""
+        """Begin new records, because a peer's snapshot at `index` replaces the state."""
         if self.is_enabled:
             self._begin_epoch(index, fault="")
             self._on_progress(index)
@@ -197,6 +207,7 @@ class ReplayCheck:
                 "surroundings": self._surroundings,
                 "trusted": self._unrecorded_after,
                 "queries_write": False,
+                "is_fetching": False,
                 **changes,
             }
         )
@@ -215,10 +226,18 @@ class ReplayCheck:
         """Return how many of the entries of a time slice are as recorded. Halt if that is not all of them."""
         if entries[0].entry.index > max(self._checks_until, self._recorded_to):
             return len(entries)
-        if entries[0].entry.index <= self._header.since < _NEVER:  # the newest snapshot was damaged
+        if entries[0].entry.index <= self._header.since:  # the newest snapshot was damaged
             self._begin_epoch(entries[0].entry.index - 1)
         for count, applied in enumerate(entries):
-            if (mismatch := self._compare(applied)) is not None:
+            mismatch = self._compare(applied)
+            if (
+                mismatch is not None
+                and self._header.fault
+                and applied.entry.index == self._header.fault_index
+            ):
+                # The operator has fixed the cause. It was the recorded replay that differed.
+                self._begin_epoch(self._header.since, fault="")
+            elif mismatch is not None:
                 self._halt(mismatch)
                 return count
             if applied.state is not None:
@@ -249,9 +268,8 @@ class ReplayCheck:
             kinds = [result.kind for result in applied.results]
             if Kind.FAULT in kinds:
                 faults = self._queue.reports.faults
-                self._write_header(
-                    fault=describe_fault(self._applier, entry, kinds.index(Kind.FAULT), faults)
-                )
+                fault = describe_fault(self._applier, entry, kinds.index(Kind.FAULT), faults)
+                self._write_header(fault=fault, fault_index=entry.index)
                 self._on_event(self.warning, {"kind": OLD_FAULT, **ERROR})
 
     def _on_progress(self, index: Index) -> None:

@@ -10,7 +10,8 @@ from typing import Final
 
 import msgspec
 
-from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.core.entry import NEW_HISTORY, EntryKind
+from raftlog.core.ids import GroupId, Micros
 from raftlog.machine.applying.state_parts import (
     AttributeDigest,
     capture_attributes,
@@ -19,7 +20,7 @@ from raftlog.machine.applying.state_parts import (
 )
 from raftlog.node.applying.apply_queue import Applied, ApplyQueue
 from raftlog.node.context import GroupContext
-from raftlog.node.digest_budget import digest_cost
+from raftlog.node.digest_budget import BYTES_PER_MICROSECOND, digest_cost
 from raftlog.node.fork import ForkFailed
 from raftlog.node.results.replay_check import ReplayCheck
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
@@ -58,24 +59,24 @@ class StateRecorder:
         newest = context.wal.snapshots.newest(group)
         self._size = 0 if newest is None else newest.size
         """An estimate of the state's bytes: those at the last digest, plus those of the later entries."""
-        self._is_dirty = False
+        self._last_took: Micros = 0
+        self._is_dirty = True
         self._is_waiting = False
-        self._last: tuple[object, Index, int, int] | None = None
-        """At the last digest: the session table, which identifies the state, the index, the queries and the digest."""
+        self._last: tuple[object, int, int] | None = None
+        """At the last digest: the session table, which identifies the state, the number of queries, and the digest."""
         self.is_enabled = check.records_states and has_stable_digest(self._applier.class_versions.newest)
         if self.is_enabled and self._size <= SMALL_STATE:
             check.digest_unwitnessed_states()
 
     def on_applied(self, entries: Sequence[Applied], now: Micros) -> None:
-        """Record the state after a time slice that had commands: at once if that is cheap, or else later."""
-        has_commands = False
+        """Record the state after a time slice that may have changed it: at once if that is cheap, or else later."""
         for applied in entries:
-            has_commands |= bool(applied.results)
-            self._size = self._size + applied.entry.size if applied.state is None else applied.state.size
-        if not has_commands:
-            return
-        self._is_dirty = True
-        self._record_if_cheap(now)
+            entry = applied.entry
+            self._is_dirty |= entry.kind is not EntryKind.NO_OP or entry.payload == NEW_HISTORY
+            self._size = self._size + entry.size if applied.state is None else applied.state.size
+        if self._is_dirty:
+            self._last = None
+            self._record_if_cheap(now)
         if self._is_dirty and not self._is_waiting:
             self._is_waiting = True
             self._context.start_background(self._record_later())
@@ -108,10 +109,16 @@ class StateRecorder:
 
     def _record_now(self) -> None:
         applier, self._is_dirty = self._applier, False
+        began = self._context.clock.monotonic()
         if (digest := applier.run_isolated(digest_attributes, applier.machine)) is not None:
-            self._size = digest.size
-            self._last = applier.sessions, applier.applied.index, applier.query_count, digest.digest
+            digest = self._weigh(digest, self._context.clock.monotonic() - began)
+            self._size, self._last = digest.size, (applier.sessions, applier.query_count, digest.digest)
             self._check.record_state(applier.applied.index, digest)
+
+    def _weigh(self, digest: AttributeDigest, took: Micros) -> AttributeDigest:
+        """Count a state as larger if it has blocked the event loop twice for longer than its size suggests."""
+        slowest, self._last_took = min(took, self._last_took), took
+        return AttributeDigest(digest.digest, max(digest.size, slowest * BYTES_PER_MICROSECOND))
 
     async def _record_later(self) -> None:
         try:
@@ -135,10 +142,11 @@ class StateRecorder:
             self._check.epoch,
             self._size,
         )
-        digest = None
+        digest, took = None, self._last_took
         with suppress(ForkFailed):
             if estimate <= _MAX_CAPTURED:
                 compute = applier.run_isolated(capture_attributes, machine)
+                took = self._context.clock.monotonic() - now
                 self._budget.spend_in_background(digest_cost(estimate), now)
                 self._is_dirty = False
                 digest = await self._context.offload.run(lambda: applier.run_isolated(compute))
@@ -150,6 +158,7 @@ class StateRecorder:
                 )
                 digest = msgspec.msgpack.decode(encoded, type=AttributeDigest | None)
         if digest is not None and applier.machine is machine and self._check.epoch == epoch:
+            digest = self._weigh(digest, took)
             self._size += digest.size - estimate
             self._check.record_state(index, digest)
 
@@ -157,17 +166,16 @@ class StateRecorder:
     def _may_be_changed_by_queries(self) -> bool:
         if self._last is None or not self._can_record:
             return False
-        sessions, index, queries, _ = self._last
-        applier = self._applier
-        return (
-            sessions is applier.sessions and index == applier.applied.index and queries != applier.query_count
-        )
+        sessions, queries, _ = self._last
+        return sessions is self._applier.sessions and queries != self._applier.query_count
 
     def _check_queries(self) -> None:
         """Stop recording if the state has changed without an entry. Each restart would be a false alarm."""
-        applier, last, self._last = self._applier, self._last, None
+        applier, last = self._applier, self._last
         digest = applier.run_isolated(digest_attributes, applier.machine)
-        if last is not None and (digest is None or digest.digest != last[-1]):
+        if last is not None and digest is not None and digest.digest == last[-1]:
+            self._last = applier.sessions, applier.query_count, digest.digest
+        else:
             self._check.stop_recording_states()
             self._on_event(
                 f"a query of {applier.machine.name} has changed the state, which only commands may do: a restart "

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from raftlog.core.ids import ClusterId, GroupId, NodeId
-from raftlog.storage import DirectoryIdentity, LocalDisk, StorageRefused, result_log
+from raftlog.storage import DirectoryIdentity, DiskError, LocalDisk, StorageRefused, result_log
 from raftlog.storage.result_log import EntryRecord, Header, ResultLog
 from raftlog.testing.journal import MemoryJournal
 from raftlog.testing.loop import run
@@ -87,16 +87,40 @@ async def test_records_on_a_real_disk_are_read_by_their_own_node_only(tmp_path):
     assert len(list((tmp_path / "results").iterdir())) == 2, "a restart continues an intact file"
 
 
-async def test_no_damaged_byte_yields_a_wrong_record():
+async def test_no_damaged_byte_revives_a_void_record_or_stops_the_start():
     journal = MemoryJournal()
-    write_some(await opened(journal))
+    write_some(log := await opened(journal))
+    log.write_header(Header(GROUPS[0], log.new_epoch()))
+    log.write_entries(GROUPS[0], [current := EntryRecord(1, 1, 5, b"")])
     [content] = journal.files.values()
-    for at in (*range(8), *range(12, len(content))):
+    for at in range(len(content)):
         damaged = bytes(content[:at]) + bytes([content[at] ^ 1]) + content[at + 1 :]
         log = await opened(MemoryJournal({1: damaged}))
-        assert list(log.records_of(GROUPS[0]).pop_entries()) in ([], [EntryRecord(1, 1, 2**64 - 1, b"abcd")])
+        assert current not in list(log.records_of(GROUPS[0]).pop_entries())
+        assert log.records_of(GROUPS[0]).header.epoch == 2 or (
+            log.warnings and not log.records_of(GROUPS[0]).header.epoch
+        )
+
+
+def test_a_full_disk_does_not_fill_the_folder_with_empty_files():
+    class Full(MemoryJournal):
+        def append(self, number, content):
+            super().append(number, b"")
+            raise DiskError("No space left on device")
+
+    async def main():
+        write_some(await opened(intact := MemoryJournal()))
+        log = await opened(journal := Full(intact.files))
+        write_some(log)
+        background = asyncio.create_task(log.run(lambda group: 5))
+        await asyncio.sleep(60.2)
+        background.cancel()
+        assert journal.files == intact.files
+        assert "No space left" in log.warnings[0]
+
+    run(main(), seed=1)
 
 
 async def test_a_later_format_is_rejected():
     with pytest.raises(StorageRefused, match="format version 2"):
-        await opened(MemoryJournal({1: b"RAFTLRES\x02" + bytes(40)}))
+        await opened(MemoryJournal({1: result_log.file_head(2, IDENTITY)}))

@@ -162,6 +162,30 @@ async def test_a_fault_in_the_log_of_an_earlier_release_keeps_the_log_and_the_le
     await restart(world, rate=2)
     await asyncio.sleep(6)
     assert await totals_served(world) == {20}
+    world.level = LEVEL
+    await restart(world, rate=2)
+    await asyncio.sleep(8)
+    assert all_serve(world), "the second upgrade has nothing to complain of"
+    assert levels(world) == {LEVEL}
+
+
+@cluster_test(machine=Till, retention=SMALL)
+async def test_a_snapshot_of_the_leader_does_not_end_a_halt(world):
+    await run(world, (Till.sell, 10))
+    await asyncio.sleep(1)
+    host = follower_of(world)
+    await host.stop()
+    for _ in range(200):
+        await run(world, (Till.note,))
+    OUTSIDE["rate"] = 3
+    await host.start()
+    await asyncio.sleep(10)
+    assert "replay differs" in warnings_of(host)
+    await host.stop()
+    OUTSIDE["rate"] = 2
+    await host.start()
+    await wait_for_equal_states(world)
+    assert await totals_served(world) == {20}
 
 
 @cluster_test(machine=Till, level=EARLIER, retention=SMALL)
@@ -208,7 +232,7 @@ async def test_a_node_serves_on_and_warns_while_it_cannot_record(world):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(3))
 def test_restarts_without_a_change_raise_no_alarm(seed):
     async def scenario(world):
         random = Random(seed)

@@ -1,11 +1,14 @@
 """Digests of the state reveal changes that no result shows, and what queries do to the state is no alarm."""
 
 import asyncio
+from collections import defaultdict
 
 import pytest
 
+from raftlog import Machine, command
 from raftlog.core.ids import META_GROUP
-from raftlog.machine.calls import encode_call
+from raftlog.machine.applying.state_parts import digest_attributes
+from raftlog.machine.calls import decode_result, encode_call
 from raftlog.node.results.state_recorder import SMALL_STATE
 from tests.raftlog.node.results.support import Till, all_serve, restart, run, totals_served, warnings_of
 from tests.support.cluster import cluster_test, node_of, run_cluster
@@ -55,3 +58,32 @@ def test_a_query_that_changes_the_state_gets_a_warning_and_no_alarm(how):
         assert len([line for line in world.log if "a query of Till has changed the state" in line]) == 1
 
     run_cluster(scenario, machine=Till, nodes=1)
+
+
+class Ids(Machine):
+    last: int = 0
+    ids: dict[str, int]
+
+    def __init__(self):
+        self.ids = defaultdict(self._allocate)
+
+    def _allocate(self):
+        self.last += 1
+        return self.last
+
+    @command
+    def id_of(self, name: str) -> int:
+        return self.ids[name]
+
+
+@cluster_test(machine=Ids, nodes=1)
+async def test_a_digest_runs_no_factory(world):
+    assert [decode_result(Ids.id_of, (await run(world, (Ids.id_of, name)))[0]) for name in "abc"] == [1, 2, 3]
+
+
+def test_the_size_of_a_defaultdict_counts_the_items_that_are_left_out():
+    till = Till()
+    empty = digest_attributes(till)
+    till.sold.update(dict.fromkeys(map(str, range(10_000)), 0))
+    assert digest_attributes(till).digest == empty.digest
+    assert digest_attributes(till).size > SMALL_STATE
