@@ -773,6 +773,8 @@ class Replica:
         """Warnings about old faults, failed migrations, failed session cleanup, stuck queries and held timers."""
         if self.replay.has_fault:
             yield self.replay.warning
+        if self.replay.queries_write:
+            yield self._state_recorder.warning
         if (failed := self.applier.failed_migration) is not None:
             serves = f"version {type(self.applier.machine).version} of the class serves the unmigrated state"
             remedy = f"correct it, and start all nodes with version {failed.version + 1}"

@@ -14,7 +14,11 @@ from functools import cache
 from importlib import import_module
 from pathlib import Path
 
+import msgspec
 import xxhash
+
+from raftlog import __version__
+from raftlog.machine.applying.dependencies import inputs, libraries
 
 _PACKAGE = Path(__file__).parents[1]
 _UNKNOWN = "unknown"
@@ -48,6 +52,12 @@ def runtime_versions() -> Mapping[str, str]:
         "SQLite options": _sqlite_options(),
         "time-zone data": _time_zone_version(),
     }
+
+
+def surroundings(machine: type) -> Mapping[str, str]:
+    """Return the version or hash of everything besides its class that a state machine's results may depend on."""
+    ours = {"raftlog": __version__, "msgspec": msgspec.__version__}
+    return {**ours, **runtime_versions(), **libraries(machine), **inputs(machine)}
 
 
 def _sqlite_version() -> str:

@@ -10,6 +10,7 @@ from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
 from raftlog.node.fork import ProcessForker
 from raftlog.node.offload import ThreadOffload
+from raftlog.server.build_info import surroundings
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.log_service import LOG
@@ -18,7 +19,6 @@ from raftlog.server.readdress import propose_new_addresses
 from raftlog.server.services import EventService, Service
 from raftlog.server.services.gateway import SILENCE_SECONDS, Gateway
 from raftlog.server.status import impairments
-from raftlog.server.surroundings import surroundings
 from raftlog.server.upgrade_check import MachineCheck, UpgradeChecks
 from raftlog.storage import Wal
 from raftlog.transport.client.consistency import Level

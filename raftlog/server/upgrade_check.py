@@ -17,15 +17,18 @@ from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.versions import Versions
+from raftlog.machine.sharding import shard_rules, why_wrong_shard
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.replay import spec_of
+from raftlog.node.replay.file_readers import UnusableFile
 from raftlog.node.results import REPLAY_DIFFERS_TEXT
 from raftlog.node.results.expected_results import describe_changes
+from raftlog.server.build_info import surroundings
 from raftlog.server.errors import CannotServe
 from raftlog.server.machine_loader import BadMachine
 from raftlog.server.options import ServeOptions
 from raftlog.server.startup_progress import StartupProgress
-from raftlog.server.surroundings import surroundings
 from raftlog.storage import Wal
 from raftlog.upgrade.source_store import SourceStore, remove_ended_code
 from raftlog.util.resource_errors import one_thread_executor
@@ -91,6 +94,7 @@ class UpgradeChecks:
                     self._machine_check(listed, *self._class_of(listed))
         for check in self._machines.values():
             await check.compare(wal)
+            await check.check_recorded_routes(wal)
 
     def _class_of(self, listed: ListedGroup) -> tuple[type[StateMachine], SourceStore]:
         first = _first_group(listed)
@@ -194,9 +198,19 @@ class UpgradeCheck:
         return [code for item in self._options.accept_code.split(",") if (code := item.strip())]
 
     @property
+    def is_accepted(self) -> bool:
+        """Whether the operator starts this class whatever the checks find."""
+        return self._sources.name in self._accepted
+
+    @property
+    def codes(self) -> str:
+        """The value of `--accept-code` that accepts this class too."""
+        return ",".join([*self._accepted, self._sources.name])
+
+    @property
     def is_needed(self) -> bool:
         """Whether the class must be compared before it runs."""
-        return self.before is not None and self._sources.name not in self._accepted
+        return self.before is not None and not self.is_accepted
 
     def announce(self) -> None:
         """Log what will happen to a changed class."""
@@ -217,14 +231,13 @@ class UpgradeCheck:
         machine_label = f"the state machine {name}: " if name else ""
         changes = [] if remedy else self._sources.changes_since(self.before)
         changed = f"Changed since: {', '.join(changes)}. " if 0 < len(changes) <= _MAX_CHANGES else ""
-        codes = ",".join([*self._accepted, self._sources.name])
         remedy = (
             remedy
             or f"start it with the class as it was (its sources are in {self.before}), or correct the new one"
         )
         return CannotServe(
-            f"{machine_label}{difference}. {changed}{outcome}: {remedy}. In an emergency --accept-code {codes} starts "
-            "it all the same"
+            f"{machine_label}{difference}. {changed}{outcome}: {remedy}. In an emergency --accept-code "
+            f"{self.codes} starts it all the same"
         )
 
     def store_sources(self) -> None:
@@ -300,6 +313,40 @@ class MachineCheck:
             if len(_membership(wal, check.group).ids) > 1:
                 check.compared_to = wal.recovered(check.group).last
 
+    async def check_recorded_routes(self, wal: Wal) -> None:
+        """Check that an unchanged class keeps its recorded commands in their shards, if a library or file has changed.
+
+        Raises:
+            CannotServe: a `shard_by` function now returns other keys. Nothing was changed.
+        """
+        if self._routing is None or "a function" not in shard_rules(self._machine).values():
+            return
+        current = surroundings(self._machine)
+        for check in self.groups:
+            before = wal.results.records_of(check.group).header.surroundings
+            if check.before is not None or check.is_accepted or not before or before == current:
+                continue
+            history = self._history(wal, check.group, 0, _SHORT_CHECK_ENTRIES)
+            if moved := await asyncio.to_thread(self._find_misplaced, history):
+                raise CannotServe(
+                    f"the state machine {check.name}: {moved}, so calls would miss the existing data. "
+                    f"{describe_changes(before, current)}. The node was not started, and nothing was changed: undo "
+                    f"that change. In an emergency --accept-code {check.codes} starts it all the same"
+                )
+
+    def _find_misplaced(self, history: "GroupHistory") -> str:
+        from raftlog.upgrade.recorded_commands import recorded_commands
+
+        with suppress(UnusableFile, OSError):  # the replay reports damage
+            _, *commands = recorded_commands(
+                self._directory, history.group, history.stretches, history.in_force, self._machine.version
+            )
+            for command in commands:
+                if why_wrong_shard(self._machine, command.body, history.shard, self._shards):
+                    name = method_name_in(command.body)
+                    return f"command {command.index}.{command.ordinal} ({name}) now belongs to another shard"
+        return ""
+
     async def compare_received(self, wal: Wal, groups: Sequence[GroupId]) -> None:
         """Compare the classes on the entries that some `pending` groups have received since startup.
 
@@ -364,9 +411,7 @@ class MachineCheck:
             )
             step = session.comparison.find_unreproduced
             if text := await session.run(check, step, check.before, recorded, recovered.versions):
-                current = surroundings(self._machine)
-                before = {name: version for name, version in header.surroundings.items() if name in current}
-                changes = describe_changes(before, {name: current[name] for name in before})
+                changes = describe_changes(header.surroundings, surroundings(self._machine))
                 problem = f"{REPLAY_DIFFERS_TEXT}, even with the class as it was"
                 raise check.rejection(f"{problem}: {text}. {changes}", check.name, "undo that change")
 

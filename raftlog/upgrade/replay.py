@@ -23,7 +23,15 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_machine import MACHINE, AnswerBeside, ApplyStopped, StateMachine
 from raftlog.machine.timer_table import command_to_fire
 from raftlog.machine.typed_machine import Machine
-from raftlog.upgrade.flatten import QUERY, Leaves, changed_timers, leaves, pending_timers, state_leaves
+from raftlog.upgrade.flatten import (
+    LENGTH,
+    QUERY,
+    Leaves,
+    changed_timers,
+    leaves,
+    pending_timers,
+    state_leaves,
+)
 from raftlog.upgrade.key_routes import Route, keys_in_state, route_of
 from raftlog.upgrade.schema import Schema, schema_of
 from raftlog.util.text import describe_error
@@ -235,6 +243,7 @@ def answer_of(
         place = f"event[{event.n}] {event.kind}"
         answer_leaves[f"{place} with key"] = repr(event.key)
         answer_leaves.update(leaves(_untyped(event.body), place, typed_dicts))
+        answer_leaves.pop(place + LENGTH, None)  # an event may gain fields at its end
     return Answer(result.kind, answer_leaves)
 
 

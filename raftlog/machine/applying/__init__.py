@@ -7,4 +7,5 @@
 - `class_versions`, `fingerprint`: which version of the user's class runs, and a hash of its source.
 - `group_state`, `snapshot_check`: restore a snapshot, and verify a new one.
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.
+- `dependencies`: the libraries, variables and files that a class uses.
 """

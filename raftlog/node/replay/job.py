@@ -5,7 +5,7 @@ the node is gone. The worker responds with one `JobOutcome`. After an upgrade wi
 a later release than the node, so new fields need defaults.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import msgspec
 
@@ -30,6 +30,8 @@ class MachineSpec(Importable, frozen=True):
     """The commands that operators have excluded from the log."""
     arithmetic: DecimalSettings | None = None
     """The node's `decimal` context; None to use the context that the state machine's module sets."""
+    libraries: Mapping[str, str] = {}
+    """The versions of the libraries that the node has imported. Those on disk may be newer."""
 
 
 def spec_of(make: Callable[[], StateMachine]) -> MachineSpec:

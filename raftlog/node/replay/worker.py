@@ -11,6 +11,7 @@ from decimal import setcontext
 from pathlib import Path
 
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.dependencies import libraries
 from raftlog.machine.applying.snapshot_check import SnapshotNotRestorable, verify_snapshot
 from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.saving.stream_format import SnapshotRefused
@@ -90,6 +91,9 @@ def build_snapshot(job: SnapshotJob, stretches: Iterator[Stretch]) -> Manifest:
         raise UnusableFile(
             f"the code of {machine.module}:{machine.path} has changed since the node was started"
         )
+    for name, version in libraries(applier.class_versions.newest).items():
+        if machine.libraries.get(name, version) != version:
+            raise UnusableFile(f"the library {name} has changed since the node was started")
     if job.begins_with is not None:
         applier.restore(read_snapshot(directory, job.begins_with))
         gc.freeze()

@@ -141,6 +141,11 @@ class ReplayCheck:
         return self.is_enabled and bool(self._header.sources) and not self._header.queries_write
 
     @property
+    def queries_write(self) -> bool:
+        """Whether a query of this class has changed the state."""
+        return self.is_enabled and self._header.queries_write
+
+    @property
     def epoch(self) -> int:
         """A number that changes when the records become void."""
         return self._header.epoch

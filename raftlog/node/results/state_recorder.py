@@ -96,6 +96,14 @@ class StateRecorder:
             self._record_now()
 
     @property
+    def warning(self) -> str:
+        """The warning for operators once a query has changed the state."""
+        return (
+            f"a query of {self._applier.class_versions.name} has changed the state, which only commands may do: "
+            "replicas differ, and a restart checks only the results. Fix the query"
+        )
+
+    @property
     def _can_record(self) -> bool:
         return self._check.records_states and self._queue.can_capture and self._is_trusted()
 
@@ -177,8 +185,4 @@ class StateRecorder:
             self._last = applier.sessions, applier.query_count, digest.digest
         else:
             self._check.stop_recording_states()
-            self._on_event(
-                f"a query of {applier.machine.name} has changed the state, which only commands may do: a restart "
-                "loses such changes, and replicas differ",
-                WARNING,
-            )
+            self._on_event(self.warning, WARNING)

@@ -17,6 +17,7 @@ from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.dependencies import libraries
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.saving.shared_file import SharedFile
@@ -173,6 +174,7 @@ class SnapshotSchedule:
                 code=applier.class_versions.code,
                 versions=applier.first_versions,
                 skipped=applier.skipped,
+                libraries=libraries(applier.class_versions.newest),
             )
         except NotImportable as reason:
             text = f"snapshots are taken in this process, which blocks the node meanwhile: {reason}"

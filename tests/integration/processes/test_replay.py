@@ -13,7 +13,7 @@ from raftlog import Client
 from raftlog.admin.backup.offline_node import read_offline_node
 from raftlog.admin.backup.salvage import salvage
 from raftlog.admin.local_cluster import ClusterFailed, LocalCluster
-from raftlog.server.surroundings import surroundings
+from raftlog.server.build_info import surroundings
 from raftlog.storage import LocalDisk
 from raftlog.util.clock import SystemClock
 
@@ -40,6 +40,14 @@ class Till(Machine):
     @query
     def read(self) -> int:
         return self.total
+
+
+class Notes(Machine):
+    count: int = 0
+
+    @command(shard_by=lambda call: [call.key + os.environ["TILL_RATE"]])
+    def note(self, key: str) -> None:
+        self.count += 1
 """
 SECONDS = 120
 
@@ -140,3 +148,19 @@ async def test_a_salvage_in_other_surroundings_warns(tmp_path, till, monkeypatch
             source, offline, tmp_path / rate, machine=till, clock=SystemClock(), on_warning=warnings.append
         )
         assert ["(Till.sell) now leaves another state" in text for text in warnings] == [True] * count
+
+
+async def test_a_change_that_moves_keys_is_noticed(tmp_path, till, monkeypatch):
+    async with LocalCluster(tmp_path / "c", nodes=1, machine="changing_till:Till") as cluster:
+        await cluster.until_serving(seconds=SECONDS)
+        added = await raftlog(
+            cluster, "machine", "add", "changing_till:Notes", "--shards", "4", "--replicas", "1"
+        )
+        assert added.returncode == 0, added.stderr
+        for key in "abcdef":
+            await call(cluster, sys.modules["changing_till"].Notes.note, key)
+        (tmp_path / "fee.txt").write_text("5")
+        await restart(cluster)
+        monkeypatch.setenv("TILL_RATE", "3")
+        with pytest.raises(ClusterFailed, match=r"\(note\) now belongs to another shard.*TILL_RATE"):
+            await restart(cluster)

@@ -194,6 +194,7 @@ ALLOWED = {
             "    @query\n    def total": "    @command\n    def close(self) -> None: ...\n\n    @query\n    def total",
         },
     ),
+    "a new field of an event": Change({"    of: int\n": "    of: int\n    late: bool = False\n"}),
     "a removed attribute": Change({"    limit: int = 100\n": ""}),
     "one attribute for another": Change(
         {"sold: int": "largest: int", "self.sold += 1": "self.largest = item.price"}

@@ -5,6 +5,8 @@ from collections.abc import Iterable, Iterator
 from decimal import Decimal
 from typing import Any
 
+from sortedcontainers import SortedList
+
 from raftlog import Machine, command, query
 
 
@@ -142,3 +144,12 @@ class Toll(Machine, predecessor=OldToll):
     def add(self) -> int:
         self.total += 10
         return self.total
+
+
+class UsesLibrary(Names):
+    """Depends on an installed package."""
+
+    @query
+    def first(self) -> str:
+        """The first name in the alphabet."""
+        return SortedList(self.names)[0]

@@ -20,6 +20,7 @@ from raftlog.core.ids import META_GROUP, ClusterId, EntryId, Index, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.persistent_state import HardState, SnapshotMeta
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.dependencies import libraries
 from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.calls import encode_call
 from raftlog.machine.state_machine import StateMachine
@@ -43,6 +44,7 @@ from tests.raftlog.node.replay.machines import (
     OutgrowsEncoding,
     Unrestorable,
     Unsorted,
+    UsesLibrary,
     WaitsAtPipe,
 )
 from tests.raftlog.node.results.support import OUTSIDE, Till
@@ -433,3 +435,14 @@ async def test_no_snapshot_has_a_state_that_the_node_never_had(tmp_path, monkeyp
         else:
             with pytest.raises(SnapshotNotTaken, match="after entry 1 differs from the node's"):
                 await log.build_snapshot()
+
+
+async def test_no_snapshot_is_made_with_another_version_of_a_library(tmp_path):
+    async with MachineLog(UsesLibrary, tmp_path) as log:
+        await log.write([encode_call(Names.add, "a")])
+        log.machine = msgspec.structs.replace(log.machine, libraries=libraries(UsesLibrary))
+        await log.build_snapshot()
+        await log.write([encode_call(Names.add, "b")])
+        log.machine = msgspec.structs.replace(log.machine, libraries={"sortedcontainers": "0.1"})
+        with pytest.raises(SnapshotNotTaken, match="the library sortedcontainers has changed"):
+            await log.build_snapshot()

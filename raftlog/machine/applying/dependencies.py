@@ -1,7 +1,7 @@
-"""Lists what a state machine's results may depend on besides its class, to explain a replay that differs.
+"""Lists the libraries, environment variables and data files that a user's state machine may depend on.
 
-The list is a hint for operators, and decides nothing. It is found by reading the class's source, so it misses a
-variable or file whose name is computed.
+The list explains a replay that differs. It is found by reading the class's source, so it misses a variable or file
+whose name is computed.
 """
 
 import ast
@@ -16,9 +16,7 @@ from types import ModuleType
 
 import xxhash
 
-from raftlog import __version__
 from raftlog.machine.applying.fingerprint import modules_used_by, own_fingerprint, sources
-from raftlog.server.build_info import runtime_versions
 
 _MAX_NAME_LENGTH = 200
 _MAX_HASHED_BYTES = 16 << 20
@@ -26,16 +24,19 @@ _MAX_ITEMS = 200
 
 
 @cache
-def surroundings(machine: type) -> Mapping[str, str]:
-    """Return versions by name. The values of environment variables and the contents of files appear only as hashes."""
-    found = {"raftlog": __version__, **runtime_versions(), "msgspec": _version_of("msgspec")}
-    own = sources(machine) if own_fingerprint(machine) else []
-    packages = {"raftlog", "statemachines", *(_package_of(module) for module, _ in own)}
-    for module, source in own:
-        if _package_of(module) == "statemachines":
-            continue
-        for package in {*map(_package_of, modules_used_by(module))} - packages - sys.stdlib_module_names:
-            found[package] = _version_of(package)
+def libraries(machine: type) -> Mapping[str, str]:
+    """Return the versions of the packages that the user's modules import, as they were at the first call."""
+    own = [module for module, _ in _own_sources(machine)]
+    used = {_package_of(other) for module in own for other in modules_used_by(module)}
+    used -= {"raftlog", "statemachines", *map(_package_of, own), *sys.stdlib_module_names}
+    return {package: _version_of(package) for package in sorted(used)}
+
+
+@cache
+def inputs(machine: type) -> Mapping[str, str]:
+    """Return a hash of each environment variable and file that a string in the user's modules names."""
+    found = {}
+    for module, source in _own_sources(machine):
         for text in _strings_in(source):
             # Two bytes show a change, and are too few to confirm a guess of a secret.
             if (value := os.environ.get(text)) is not None:
@@ -44,6 +45,11 @@ def surroundings(machine: type) -> Mapping[str, str]:
                 if content_hash := _hash_of_file(folder / text):
                     found[f"the file {text}"] = content_hash
     return dict(list(found.items())[:_MAX_ITEMS])
+
+
+def _own_sources(machine: type) -> list[tuple[ModuleType, str]]:
+    pairs = sources(machine) if own_fingerprint(machine) else []
+    return [pair for pair in pairs if _package_of(pair[0]) != "statemachines"]
 
 
 def _package_of(module: ModuleType) -> str:
