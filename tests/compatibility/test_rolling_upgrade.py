@@ -79,7 +79,9 @@ async def test_an_upgrade_with_a_rollback_fails_no_call_and_keeps_every_write(
         # An old node installs snapshots from new nodes, as n2 did from old nodes.
         await cluster.restart("n1", previous, fall_behind=True)
         await cluster.run_load(level=previous.level)
-        await cluster.compare_replicas()
+        # Replicas are compared only if they have the same code, which the ready-made store has not across releases.
+        await cluster.compare_replicas(f"--machine={LEDGER}")
+        await cluster.compare_replicas(f"--machine={SHARDED_LEDGER}")
 
         await cluster.restart("n1", THIS_RELEASE)
         await cluster.until_level(THIS_RELEASE.level)
@@ -176,8 +178,10 @@ class MixedCluster:
     async def take_snapshots(self) -> None:
         await self._command("snapshot", f"--patience={TIMEOUT}", *map(self._addresses.get, self._releases))
 
-    async def compare_replicas(self) -> None:
-        await self._command("compare", f"--patience={TIMEOUT}", f"--timeout={TIMEOUT}", *self._node_flags())
+    async def compare_replicas(self, *flags: str) -> None:
+        await self._command(
+            "compare", *flags, f"--patience={TIMEOUT}", f"--timeout={TIMEOUT}", *self._node_flags()
+        )
 
     async def until_level(self, level: int) -> None:
         async def reached() -> bool:

@@ -157,7 +157,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
             " floor group hole impaired installing unsupported_reason leaving log_time may_lead "
             "node now origin removed restoring settings"
             " skipped_digest_index skipped_entries slot snapshot state_digest synced term versions "
-            "vote votes_refused_until wall wall_at disputed holds_level unreproduced",
+            "vote votes_refused_until wall wall_at disputed holds_level holds_version unreproduced",
             clocks=_PART,
             disk=_PART,
             digests=_PART,

@@ -1,6 +1,7 @@
 """Whole nodes run SQL and topics under faults, and the histories of both show what their machines do wrong."""
 
 from collections import Counter
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -56,8 +57,9 @@ def test_a_transaction_that_is_undone_and_stays_is_found(monkeypatch: pytest.Mon
 
 def test_a_batch_that_is_appended_twice_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Partition, "_find_duplicate", lambda self, batch: None)
-    seeds = seeds_with("topics", FIRST_LATER_SEED)
-    found = next(each for seed in seeds if (each := run(draw(seed, "node"))).outcome == "failed")
+    # In a run with transactions, their oracle may notice the duplicate first.
+    runs = (run(draw(seed, "node")) for seed in islice(seeds_with("topics", FIRST_LATER_SEED), 20))
+    found = next(each for each in runs if each.outcome == "failed" and each.oracle != "transactional-log")
     assert (found.oracle, found.problem.split(":")[0]) == ("offset-log", "duplicate")
 
 
