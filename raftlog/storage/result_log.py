@@ -29,7 +29,9 @@ FORMAT: Final = 1
 FILE_SIZE: Final = 4 << 20
 """The size from which the next file is begun."""
 SYNC_SECONDS: Final = 0.5
-"""How long an append may wait for its sync. A power failure loses the records of at most this time."""
+"""How long a header, or the last append before a pause, may wait for its sync."""
+_BUSY_SYNC_INTERVALS = 10
+"""The same under load, as a multiple. The file has grown, so its sync commits the file system's journal."""
 
 _MAX_SEARCH = 16 << 10
 """How far after a bad frame to look for an intact frame, which tells damage from a torn end."""
@@ -73,7 +75,7 @@ class EntryRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     digest: int
     """The running digest after the entry."""
     checksums: bytes
-    """The CRC-32 of each command's result, if the entry has several commands."""
+    """The CRC-32 of each command's result, which names the first command that differs. May be left out."""
 
 
 class StateRecord(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
@@ -142,6 +144,7 @@ class ResultLog:
         self._size = FILE_SIZE
         """The size of the current file; `FILE_SIZE` if the next append must begin a file."""
         self._has_unsynced = asyncio.Event()
+        self._has_new_header = False
         self._is_failing = False
         """Whether appends are dropped until `run` tries again."""
         self._problem = ""
@@ -227,7 +230,7 @@ class ResultLog:
         """Record the conditions of a group's further records. A group writes its header before anything else."""
         self._loaded.pop(header.group, None)
         if header != self._headers.get(header.group):
-            self._headers[header.group] = header
+            self._headers[header.group], self._has_new_header = header, True
             self._append(_frame(header))
 
     def write_entries(self, group: GroupId, records: Sequence[EntryRecord]) -> None:
@@ -270,7 +273,12 @@ class ResultLog:
         """
         while self._journal is not None:
             await self._has_unsynced.wait()
-            await asyncio.sleep(SYNC_SECONDS)
+            for _ in range(_BUSY_SYNC_INTERVALS):
+                size = self._size
+                await asyncio.sleep(SYNC_SECONDS)
+                if self._size == size or self._has_new_header:
+                    break
+            self._has_new_header = False
             if self._is_failing:
                 self._is_failing = False
                 self._append(b"")

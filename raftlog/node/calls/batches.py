@@ -37,11 +37,15 @@ class CommandBatch(msgspec.Struct, frozen=True):
         self.done([result] * len(self.commands))
 
 
+def batch_size(commands: Sequence[Command]) -> int:
+    """Return the bytes that commands take in an entry."""
+    return sum(map(len, map(_body, commands))) + COMMAND_OVERHEAD * len(commands)
+
+
 def split_into_batches(
-    commands: Sequence[Command], done: Done, origin: NodeId | None, max_bytes: int
+    commands: Sequence[Command], size: int, done: Done, origin: NodeId | None, max_bytes: int
 ) -> list[CommandBatch]:
-    """Split commands into batches that each fit in one entry. `done` is still called once, with all results."""
-    size = sum(map(len, map(_body, commands))) + COMMAND_OVERHEAD * len(commands)
+    """Split commands of `size` bytes into batches that each fit in one entry. `done` is still called only once."""
     if size <= max_bytes and len(commands) <= MAX_COMMANDS:
         return [CommandBatch(commands, size, done, origin)]
     parts = list(_split(commands, max_bytes))

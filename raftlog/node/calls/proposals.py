@@ -6,7 +6,6 @@ Each replica has one queue. `submit` adds commands, `propose` drains the queue i
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from operator import attrgetter
 
 from raftlog.core.entry import Command, Entry, encode_commands
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId
@@ -18,7 +17,14 @@ from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import GROUPS
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.applying.quarantine import Quarantine
-from raftlog.node.calls.batches import CommandBatch, CommandQueue, Done, Proposals, split_into_batches
+from raftlog.node.calls.batches import (
+    CommandBatch,
+    CommandQueue,
+    Done,
+    Proposals,
+    batch_size,
+    split_into_batches,
+)
 from raftlog.node.calls.command_versions import CommandVersions
 from raftlog.node.calls.error_replies import ErrorReplies, reject_all
 from raftlog.node.calls.forwarding import ForwardDeduplicator, Forwards, reply_to
@@ -39,7 +45,6 @@ LOST = "this node lost its leadership before the command was committed"
 FORWARD_TIMEOUT = 5
 """Election timeouts after which an unanswered forward times out."""
 
-_body = attrgetter("body")
 _UNCONFIRMED_REPLY = refusal(
     Kind.UNKNOWN, "a command failed on this node, and no quorum has confirmed the result: ask again"
 )
@@ -128,12 +133,13 @@ class ProposalQueue:
 
     def submit(self, commands: Sequence[Command], done: Done, origin: NodeId | None = None) -> None:
         """Queue commands for the log; `done` is called once, now or later."""
-        if max(map(len, map(_body, commands)), default=0) > self._limits.command:
-            self._submit_accepted(self._oversized(commands), commands, done, origin)
+        size = batch_size(commands)
+        if size > self._limits.command and (oversized := self._oversized(commands)):
+            self._submit_accepted(oversized, commands, done, origin)
             return
         if self.feed.view.on_change is not None:
             done = self.feed.track(commands, done)
-        parts = split_into_batches(commands, done, origin, self._limits.entry_target)
+        parts = split_into_batches(commands, size, done, origin, self._limits.entry_target)
         if not self._queue.put(parts):
             done([self._errors.busy("too many commands wait here already")] * len(commands))
 

@@ -23,6 +23,7 @@ from raftlog.storage.result_log import EntryRecord, GroupRecords, Header
 _MAX_EXTRA_COST: Micros = 1_000_000
 """How long a replay may spend on digests of states other than the last. Those only narrow down the first command."""
 _MAX_CHANGES = 8
+_MAX_NAMED_COMMANDS = 16
 _body = attrgetter("body")
 
 
@@ -112,7 +113,8 @@ class ExpectedResults:
         record: EntryRecord,
         faults: Mapping[tuple[Index, int], str],
     ) -> str:
-        if self._results_equal_at < entry.index - 1 or not results:
+        is_exact = len(results) == 1 or bool(record.checksums)
+        if self._results_equal_at < entry.index - 1 or not is_exact:
             return f"{self._commands_since(self._results_equal_at, entry)} now has another outcome"
         before, now = record.checksums, result_checksums(results)
         ordinals = (at // 4 for at, (old, new) in enumerate(zip(before, now, strict=False)) if old != new)
@@ -148,11 +150,10 @@ def expected_of(applier: Applier, records: GroupRecords, start: Index) -> Expect
     return ExpectedResults(applier, records, start, applier.class_versions.code)
 
 
-def record_of(entry: Entry, results: Sequence[Result], digest: int) -> EntryRecord:
-    """Return the record of an applied entry."""
-    return EntryRecord(
-        entry.index, entry.term, digest, result_checksums(results) if len(results) > 1 else b""
-    )
+def record_of(entry: Entry, results: Sequence[Result], digest: int, *, is_ready_made: bool) -> EntryRecord:
+    """Return the record of an applied entry. The fast commands of ready-made classes are not named in large entries."""
+    has_checksums = len(results) > 1 and not (is_ready_made and len(results) > _MAX_NAMED_COMMANDS)
+    return EntryRecord(entry.index, entry.term, digest, result_checksums(results) if has_checksums else b"")
 
 
 def result_checksums(results: Sequence[Result]) -> bytes:

@@ -156,7 +156,9 @@ class ReplayCheck:
         """Record applied entries. Call this before their results are sent, but only once the state is confirmed."""
         if self.is_enabled and entries[-1].entry.index > self._recorded_to:
             records = [
-                record_of(applied.entry, applied.results, applied.digest)
+                record_of(
+                    applied.entry, applied.results, applied.digest, is_ready_made=not self._header.sources
+                )
                 for applied in entries
                 if applied.entry.index > self._recorded_to
             ]

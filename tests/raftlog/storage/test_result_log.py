@@ -60,7 +60,7 @@ def test_synced_records_survive_and_void_ones_never_return(seed, monkeypatch):
                     log.write_header(Header(group, epochs[group]))
                 if step > 0.85:
                     needed[group] = random.randint(needed[group], last[group])
-                    await asyncio.sleep(1)
+                    await asyncio.sleep(1.01)
                     durable = {each: (epochs[each], list(written[epochs[each]])) for each in GROUPS}
             background.cancel()
             journal = random.choice((journal.after_crash, journal.after_kill))()

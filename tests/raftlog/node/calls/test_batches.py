@@ -14,6 +14,7 @@ from raftlog.node.calls.batches import (
     CommandQueue,
     Proposals,
     UnansweredCommands,
+    batch_size,
     split_into_batches,
 )
 
@@ -31,7 +32,7 @@ class Answers(list[list[Result]]):
 @given(st.lists(st.integers(0, 400), min_size=1, max_size=60), st.integers(100, 900))
 def test_split_batch_is_answered_once_in_order(sizes: list[int], max_bytes: int) -> None:
     got = Answers()
-    parts = split_into_batches(commands(*sizes), got, None, max_bytes)
+    parts = split_into_batches(commands(*sizes), batch_size(commands(*sizes)), got, None, max_bytes)
     for part in parts:
         assert part.size <= max_bytes or len(part.commands) == 1
     for part in reversed(parts):

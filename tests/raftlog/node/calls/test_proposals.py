@@ -2,7 +2,7 @@
 
 from raftlog.core.ids import META_GROUP, EntryId
 from raftlog.machine.result import Kind
-from raftlog.node.calls.batches import split_into_batches
+from raftlog.node.calls.batches import batch_size, split_into_batches
 from tests.support.cluster import (
     Answers,
     SimulatedCluster,
@@ -28,7 +28,7 @@ async def test_c2_overwritten_proposal_is_refused(world: SimulatedCluster) -> No
     node_of(led_before)._replicas[META_GROUP].proposals._proposals.add(
         EntryId(status.term - 1, status.last + 1),
         proposed,
-        split_into_batches(proposed, given, None, 1 << 20),
+        split_into_batches(proposed, batch_size(proposed), given, None, 1 << 20),
     )
     assert kinds(await submit(node_of(leader), additions()).wait()) == {Kind.OK}
     (result,) = {result.body for result in await given.wait()}
