@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import msgspec
 
-from raftlog.admin import Joining, NewLeader, StatusReply, Unreachable
+from raftlog.admin import Joining, NewLeader, Refused, StatusReply, Unreachable
 from raftlog.admin.members.changes import ChangeNotDone, ChangeUnknown, Members, is_done
 from raftlog.admin.members.placement import OnPlacement, drain
 from raftlog.admin.members.view import MembersView, NoSuchMember
@@ -187,9 +187,13 @@ async def add(
             "its data directory first; nothing was changed"
         )
     if not new.cluster_id:  # even if known: the node may have crashed before it could store that it was added
-        await members.operator.join(
-            address, Joining(via=tuple(members.known), learner=learner, replaces=replaces)
-        )
+        joining = Joining(via=tuple(members.known), learner=learner, replaces=replaces)
+        try:
+            await members.operator.join(address, joining)
+        except Refused:
+            # An earlier attempt may have ended just now.
+            if not known or (await members.operator.status(address)).cluster_id != view.cluster:
+                raise
         if not known:
             await _until_member(members, address, node, timeout)
     elif not known:

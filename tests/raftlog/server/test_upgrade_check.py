@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from raftlog import CheckFailed, check_upgrade
+from raftlog import CallFailed, CheckFailed, check_upgrade
 from raftlog.admin import Operator
 from raftlog.admin.backup.online import BackupOptions, back_up
 from raftlog.admin.bootstrap import initialise
@@ -235,6 +235,19 @@ async def test_a_node_is_not_ready_and_holds_the_version_until_its_second_check_
             assert SourceStore(server.folder, new.Shop).previous_class() is None
 
 
+async def with_leader(change, *arguments, **options) -> None:
+    """Change the list of state machines. A busy host may have an election, during which a change has no effect."""
+
+    async def is_done() -> bool:
+        try:
+            await change(*arguments, **options)
+        except CallFailed:
+            return False
+        return True
+
+    await until(is_done, 60)
+
+
 @pytest.mark.slow
 async def test_a_shard_without_a_quorum_keeps_only_its_own_check_waiting(shop: Edit, tmp_path: Path) -> None:
     sharded = {"@command\n    def bill": '@command(shard_by="number")\n    def bill'}
@@ -242,7 +255,9 @@ async def test_a_shard_without_a_quorum_keeps_only_its_own_check_waiting(shop: E
     async with AsyncExitStack() as stack:
         servers = await start_all(stack, tmp_path, ports)
         await until(partial(has_level, servers[0]), 60)
-        await servers[0].node.placer.add("shop", "changed_shop:Shop", old.Shop, shards=3, replicas=2)
+        await with_leader(
+            servers[0].node.placer.add, "shop", "changed_shop:Shop", old.Shop, shards=3, replicas=2
+        )
         await until(lambda: sum(len(server.node.groups()) for server in servers) == 3 + 6, 60)
 
     new = shop(Change(sharded | ALLOWED["a removed attribute"].edits))
@@ -256,7 +271,7 @@ async def test_a_shard_without_a_quorum_keeps_only_its_own_check_waiting(shop: E
         code = SourceStore(tmp_path, new.Shop).name
         assert not all((folder / code).exists() for folder in folders)
 
-        await waiting.node.machines.remove("shop")
+        await with_leader(waiting.node.machines.remove, "shop")
         await until(lambda: not any(server._runner._pending_checks for server in servers), 60)
         await until(lambda: all(server.node.serving for server in servers), 60)
 
@@ -273,7 +288,9 @@ async def test_a_class_that_moves_keys_starts_neither_with_nor_without_replicas(
     async with AsyncExitStack() as stack:
         servers = await start_all(stack, tmp_path, ports)
         await until(partial(has_level, servers[0]), 60)
-        await servers[0].node.placer.add("shop", "changed_shop:Shop", old.Shop, shards=2, replicas=1)
+        await with_leader(
+            servers[0].node.placer.add, "shop", "changed_shop:Shop", old.Shop, shards=2, replicas=1
+        )
         async with servers[0].client() as client:
             for number in range(10, 20):
                 await client.call(old.Shop.bill, number, old.State.OPEN)
