@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from raftlog.storage.disk import DiskError
-from raftlog.util.fsync import sync_contents, sync_file
+from raftlog.util.fsync import sync_contents, sync_path
 
 
 class Journal(Protocol):
@@ -84,11 +84,7 @@ class LocalJournal:
                 for descriptor in finished:
                     os.close(descriptor)
             for folder in (self._folder, self._folder.parent) if has_new_name else ():
-                descriptor = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
-                try:
-                    sync_file(descriptor)
-                finally:
-                    os.close(descriptor)
+                sync_path(folder)
 
         if current >= 0:
             await self._call(sync)

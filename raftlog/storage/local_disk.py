@@ -22,7 +22,7 @@ from typing import BinaryIO, Final, TypeVar
 from raftlog.storage.disk import DiskError, DiskFull, NoMoreFiles
 from raftlog.storage.errors import StorageRefused
 from raftlog.storage.journal import LocalJournal
-from raftlog.util.fsync import sync_contents, sync_file
+from raftlog.util.fsync import sync_contents, sync_file, sync_path
 
 LOCK: Final = "lock"
 RESULTS: Final = "results"
@@ -193,7 +193,7 @@ class LocalDisk:
         if file in self._failed_syncs:
             return False
         try:
-            _with_disk_errors(str(file), lambda: _sync_path(file))
+            _with_disk_errors(str(file), lambda: sync_path(file))
         except DiskError:
             self._failed_syncs.add(file)
             raise
@@ -446,16 +446,7 @@ def _write_all(descriptor: int, pieces: Sequence[bytes], offset: int) -> int:
     return offset
 
 
-def _sync_path(path: Path) -> None:
-    """Fsync a file or a directory."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        sync_file(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-sync_directory = _sync_path
+sync_directory = sync_path
 
 
 def _with_disk_errors(name: str, call: Callable[[], T]) -> T:

@@ -31,7 +31,7 @@ FILE_SIZE: Final = 4 << 20
 SYNC_SECONDS: Final = 0.5
 """How long a header, or the last append before a pause, may wait for its sync."""
 _BUSY_SYNC_INTERVALS = 10
-"""The same under load, as a multiple. The file has grown, so its sync commits the file system's journal."""
+"""How many sync intervals pass between syncs under load. Syncing a grown file commits the file system's journal."""
 
 _MAX_SEARCH = 16 << 10
 """How far after a bad frame to look for an intact frame, which tells damage from a torn end."""
@@ -67,8 +67,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """Whether a peer's snapshot may have replaced the recorded state, in which case the records are void."""
 
 
-class EntryRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What applying one entry has produced."""
+class ResultRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The digest and the result checksums that a node recorded when it applied one entry."""
 
     index: Index
     term: Term
@@ -91,7 +91,7 @@ class StateRecord(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
 
 class _Entries(msgspec.Struct, array_like=True, tag=2):
     group: GroupId
-    records: Sequence[EntryRecord]
+    records: Sequence[ResultRecord]
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -109,13 +109,13 @@ class GroupRecords(msgspec.Struct):
     states: list[StateRecord] = []
     frames: list[bytes] = []
 
-    def add_entries(self, last: EntryRecord, frame: bytes) -> None:
+    def add_entries(self, last: ResultRecord, frame: bytes) -> None:
         """Add an encoded frame of entry records, of which `last` is the newest."""
         if last.index > self.last.index:
             self.last = EntryId(last.term, last.index)
             self.frames.append(frame)
 
-    def pop_entries(self) -> Iterator[EntryRecord]:
+    def pop_entries(self) -> Iterator[ResultRecord]:
         """Yield the entry records in order, and free them."""
         frames, self.frames = self.frames[::-1], []
         while frames:
@@ -233,7 +233,7 @@ class ResultLog:
             self._headers[header.group], self._has_new_header = header, True
             self._append(_frame(header))
 
-    def write_entries(self, group: GroupId, records: Sequence[EntryRecord]) -> None:
+    def write_entries(self, group: GroupId, records: Sequence[ResultRecord]) -> None:
         """Record applied entries, which must follow all entries recorded in this epoch."""
         if self._append(_frame(_Entries(group, records))):
             self._files[self._number][group] = records[-1].index

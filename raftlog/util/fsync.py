@@ -6,6 +6,7 @@ On macOS, `fsync` leaves data in the drive's cache, where a power failure loses 
 import errno
 import fcntl
 import os
+from pathlib import Path
 
 _UNSUPPORTED = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY)
 """The errors of file systems that do not support `F_FULLFSYNC`, such as network file systems."""
@@ -29,3 +30,12 @@ def sync_contents(descriptor: int) -> None:
         os.fdatasync(descriptor)
     else:
         sync_file(descriptor)
+
+
+def sync_path(path: Path) -> None:
+    """Open a file or a directory and make it durable."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        sync_file(descriptor)
+    finally:
+        os.close(descriptor)

@@ -37,7 +37,7 @@ class OfflineGroup(msgspec.Struct, frozen=True, kw_only=True):
     skipped: tuple[CommandId, ...] = ()
     """The commands that operators have told the node to skip."""
     records: GroupRecords | None = None
-    """What applying the entries produced on the node."""
+    """The results that the node recorded for this group, against which a replay is checked."""
 
     @property
     def group(self) -> GroupId:

@@ -18,7 +18,7 @@ from raftlog.machine.applying.fingerprint import own_fingerprint
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
 from raftlog.machine.result import Kind, Result
 from raftlog.node.digest_budget import digest_cost
-from raftlog.storage.result_log import EntryRecord, GroupRecords, Header
+from raftlog.storage.result_log import GroupRecords, Header, ResultRecord
 
 _MAX_EXTRA_COST: Micros = 1_000_000
 """How long a replay may spend on digests of states other than the last. Those only narrow down the first command."""
@@ -110,7 +110,7 @@ class ExpectedResults:
         self,
         entry: Entry,
         results: Sequence[Result],
-        record: EntryRecord,
+        record: ResultRecord,
         faults: Mapping[tuple[Index, int], str],
     ) -> str:
         is_exact = len(results) == 1 or bool(record.checksums)
@@ -150,10 +150,10 @@ def expected_of(applier: Applier, records: GroupRecords, start: Index) -> Expect
     return ExpectedResults(applier, records, start, applier.class_versions.code)
 
 
-def record_of(entry: Entry, results: Sequence[Result], digest: int, *, is_ready_made: bool) -> EntryRecord:
+def record_of(entry: Entry, results: Sequence[Result], digest: int, *, is_ready_made: bool) -> ResultRecord:
     """Return the record of an applied entry. The fast commands of ready-made classes are not named in large entries."""
     has_checksums = len(results) > 1 and not (is_ready_made and len(results) > _MAX_NAMED_COMMANDS)
-    return EntryRecord(entry.index, entry.term, digest, result_checksums(results) if has_checksums else b"")
+    return ResultRecord(entry.index, entry.term, digest, result_checksums(results) if has_checksums else b"")
 
 
 def result_checksums(results: Sequence[Result]) -> bytes:

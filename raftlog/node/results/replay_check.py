@@ -28,7 +28,7 @@ from raftlog.node.results.expected_results import (
     expected_of,
     record_of,
 )
-from raftlog.storage.result_log import EntryRecord, GroupRecords, StateRecord
+from raftlog.storage.result_log import GroupRecords, ResultRecord, StateRecord
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 
 REPLAY_DIFFERS: Final = "replay-differs"
@@ -78,7 +78,7 @@ class ReplayCheck:
         start = (recovered.snapshot or recovered.base.last).index
         self._header = header = records.header
         self._expected = ExpectedResults(applier, GroupRecords(header), start)
-        self._last: EntryRecord | None = None
+        self._last: ResultRecord | None = None
         """The newest record. A rebuild in this process is compared with it."""
         self.last_state: tuple[Index, int] | None = None
         """The index and digest of the newest state that was recorded or has proved right."""
@@ -308,7 +308,7 @@ class ReplayCheck:
         if recorded.is_state:
             self.record_state(index, AttributeDigest(recorded.digest, 0))
         digest = digest if recorded.is_state else recorded.digest
-        self._log.write_entries(self._group, [EntryRecord(index, term, digest, b"")])
+        self._log.write_entries(self._group, [ResultRecord(index, term, digest, b"")])
         self._halt(
             Mismatch(recorded, f"entry {index} has another outcome than on the node that applied it first")
         )

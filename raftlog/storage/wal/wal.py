@@ -92,7 +92,7 @@ class Wal:
         self.snapshots = snapshots
         """The durable snapshots of this directory, those taken here and those received."""
         self.results = ResultLog(getattr(disk, "journal", None), identity)
-        """What applying the entries has produced."""
+        """The recorded results of applied entries, against which a replay is checked."""
         self._marked = examined.marked
         self._next_segment = NextSegment(disk, examined.spare_segments, size=segment_size, entropy=entropy)
         self._writer = SegmentWriter(disk, examined, self._next_segment)

@@ -7,7 +7,7 @@ import pytest
 
 from raftlog.core.ids import ClusterId, GroupId, NodeId
 from raftlog.storage import DirectoryIdentity, DiskError, LocalDisk, StorageRefused, result_log
-from raftlog.storage.result_log import EntryRecord, Header, ResultLog
+from raftlog.storage.result_log import Header, ResultLog, ResultRecord
 from raftlog.testing.journal import MemoryJournal
 from raftlog.testing.loop import run
 
@@ -23,7 +23,7 @@ async def opened(journal, identity=IDENTITY):
 
 def write_some(log):
     log.write_header(Header(GROUPS[0], log.new_epoch()))
-    log.write_entries(GROUPS[0], [EntryRecord(1, 1, 2**64 - 1, b"abcd")])
+    log.write_entries(GROUPS[0], [ResultRecord(1, 1, 2**64 - 1, b"abcd")])
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -52,7 +52,7 @@ def test_synced_records_survive_and_void_ones_never_return(seed, monkeypatch):
                 group, step = random.choice(GROUPS), random.random()
                 if not 0.8 < step < 0.85:
                     last[group] += 1
-                    written[epochs[group]].append(record := EntryRecord(last[group], 1, epochs[group], b""))
+                    written[epochs[group]].append(record := ResultRecord(last[group], 1, epochs[group], b""))
                     log.write_entries(group, [record])
                 else:
                     epochs[group] = log.new_epoch()
@@ -91,7 +91,7 @@ async def test_no_damaged_byte_revives_a_void_record_or_stops_the_start():
     journal = MemoryJournal()
     write_some(log := await opened(journal))
     log.write_header(Header(GROUPS[0], log.new_epoch()))
-    log.write_entries(GROUPS[0], [current := EntryRecord(1, 1, 5, b"")])
+    log.write_entries(GROUPS[0], [current := ResultRecord(1, 1, 5, b"")])
     [content] = journal.files.values()
     for at in range(len(content)):
         damaged = bytes(content[:at]) + bytes([content[at] ^ 1]) + content[at + 1 :]
