@@ -1,6 +1,7 @@
 """Administration of a cluster from outside: the admin client, and the operations that are built on it.
 
-- `client`: `Operator`, the gRPC client of the admin service (`raftlog.server.admin_service`).
+- `client`: `Operator`, the client of the admin service (`raftlog.server.admin_service`).
+- `methods`: the table of admin methods. `port`: how requests reach a node, and the gRPC adapter.
 - `values`, `codec`: the requests and responses as plain values, and their protobuf encoding.
 - `json_calls`: call a state machine without importing its class.
 - `status`, `group_view`, `outages`: the status of a whole cluster, and its warnings.

@@ -1,4 +1,4 @@
-"""`Operator`: the gRPC client of the nodes' admin service.
+"""`Operator`: the client of the nodes' admin service.
 
 The `raftlog` commands, joining nodes, archivers and the console send all their admin requests through an `Operator`.
 """
@@ -8,26 +8,10 @@ from collections.abc import Iterable, Sequence
 from types import TracebackType
 from typing import Self
 
-import grpc
-import grpc.aio
-from google.protobuf.message import Message
-
-from raftlog.admin.codec import (
-    ARCHIVE_REPORT,
-    ARCHIVE_RESPONSE,
-    LOG_REQUEST,
-    LOG_RESPONSE,
-    PLACEMENT_CHANGE,
-    PLACEMENT_STATUS,
-    RUNNING_CLASS,
-    StatusReply,
-    change_message,
-    initialise_message,
-    read_comparison,
-    read_invitation,
-    read_membership_response,
-    read_progress,
-)
+from raftlog.admin import methods
+from raftlog.admin.codec import StatusReply
+from raftlog.admin.methods import AdminMethod, Request, Response
+from raftlog.admin.port import Absent, AdminPort, Forbidden, GrpcAdminPort, Refused, Unreachable
 from raftlog.admin.values import (
     AddedMachine,
     ArchiveReport,
@@ -35,6 +19,7 @@ from raftlog.admin.values import (
     ComparisonProgress,
     Invitation,
     Joining,
+    LeaderAt,
     LogRequest,
     LogResponse,
     MembershipResponse,
@@ -47,45 +32,18 @@ from raftlog.core.membership import Membership
 from raftlog.core.membership_change import Change
 from raftlog.core.placement import PlacementChange
 from raftlog.node.placement.status import PlacementStatus
-from raftlog.pb import admin_pb2 as pb
-from raftlog.transport.grpc_errors import DENIED, GRPC_FAILURES, connection_lost, end_reason
-from raftlog.transport.grpc_options import open_channel
-from raftlog.transport.limits import TransportLimits
-from raftlog.transport.tls import TlsFiles
-from raftlog.transport.tls_reload import DialerTls
+from raftlog.transport.peer.bulk import ManifestWanted, PieceWanted
+from raftlog.transport.tls import BadTlsFiles, TlsFiles
 from raftlog.util.event_loop import require_asyncio
-from raftlog.util.picklable_error import Portable
 
-_TIMEOUT = 3.0
-_TRANSFER_TIMEOUT = 30.0
-"""Seconds to wait for a leadership transfer. A transfer takes at most an election timeout, which is configurable."""
+__all__ = ["Absent", "Forbidden", "Operator", "Refused", "Unreachable"]
+
 _MAX_REDIRECTS = 4
 """The limit on redirects to the leader. During an election, two nodes may name each other."""
 
 
-class Unreachable(Portable, Exception):
-    """No node responds at an address. The message gives the address and, if known, the reason."""
-
-    def __init__(self, address: str, reason: str) -> None:
-        super().__init__(f"no node responds at {address}: {reason}")
-        self.address = address
-        self.reason = reason
-
-
-class Refused(Exception):
-    """A node rejected the request. The message gives the node's reason."""
-
-
-class Absent(Refused):
-    """A node does not have the requested data, or no longer has it."""
-
-
-class Forbidden(Refused):
-    """The caller lacks the role that the request needs. Retrying does not help."""
-
-
 class Operator:
-    """An admin client for any number of nodes, with one gRPC channel per address.
+    """An admin client for any number of nodes.
 
     Example:
         async with Operator() as operator:
@@ -93,9 +51,9 @@ class Operator:
             print(status.name, status.serving)
     """
 
-    def __init__(self, tls: TlsFiles | None = None) -> None:
-        self._tls = None if tls is None else DialerTls(tls)
-        self._channels: dict[str, grpc.aio.Channel] = {}
+    def __init__(self, tls: TlsFiles | None = None, *, port: AdminPort | None = None) -> None:
+        """Reach the nodes over gRPC with the credentials `tls`, or else through `port`, which the operator closes."""
+        self._port = GrpcAdminPort(tls) if port is None else port
 
     async def __aenter__(self) -> Self:
         require_asyncio("Operator", "run the `raftlog` command")
@@ -104,20 +62,19 @@ class Operator:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        for channel in self._channels.values():
-            await channel.close()
+        await self._port.close()
 
-    async def status(self, address: str, *, timeout: float = _TIMEOUT) -> StatusReply:
+    async def status(self, address: str, *, timeout: float = methods.STATUS.timeout) -> StatusReply:
         """Return a node's identity and the status of its groups.
 
         Raises:
             Unreachable: the node did not respond within `timeout` seconds.
             Refused: the server rejected the request, or does not speak this protocol.
         """
-        return pb.StatusReply.FromString(await self._call(address, "Status", pb.StatusRequest(), timeout))
+        return await self.call(address, methods.STATUS, methods.NoArguments(), timeout)
 
     async def statuses(
-        self, addresses: Iterable[str], *, timeout: float = _TIMEOUT
+        self, addresses: Iterable[str], *, timeout: float = methods.STATUS.timeout
     ) -> dict[str, StatusReply | Unreachable | Refused]:
         """Request the status of several nodes concurrently. Return each node's status or error, in the order given.
 
@@ -132,10 +89,11 @@ class Operator:
                 return error
 
         unique_addresses = list(dict.fromkeys(addresses))
-        for address in unique_addresses:
-            self._channel(address)
-        async with asyncio.TaskGroup() as tasks:
-            answers = [tasks.create_task(status_or_error(address)) for address in unique_addresses]
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                answers = [tasks.create_task(status_or_error(address)) for address in unique_addresses]
+        except* BadTlsFiles as errors:
+            raise errors.exceptions[0] from None
         return {address: answer.result() for address, answer in zip(unique_addresses, answers, strict=True)}
 
     async def initialise(self, address: str, cluster: ClusterId, membership: Membership) -> None:
@@ -147,7 +105,7 @@ class Operator:
             Unreachable: the node did not respond. It may have written the record.
             Refused: the node already belongs to a cluster, or is not among the voters. Nothing was changed.
         """
-        await self._call(address, "Initialise", initialise_message(cluster, membership), 10 * _TIMEOUT)
+        await self.call(address, methods.INITIALISE, methods.Initialise(cluster, membership))
 
     async def snapshot(
         self, address: str, group: GroupId, *, covers: Index = 0, linearizable: bool = False
@@ -164,8 +122,7 @@ class Operator:
             Unreachable: the node did not respond.
             Refused: the node has no such group or is not initialised, or no leader can confirm a linearizable index.
         """
-        request = pb.SnapshotRequest(group=group, covers=covers, linearizable=linearizable)
-        return read_progress(await self._call(address, "Snapshot", request, 2 * _TIMEOUT))
+        return await self.call(address, methods.SNAPSHOT, methods.Snapshot(group, covers, linearizable))
 
     async def transfer(self, address: str, group: GroupId, target: NodeId | None = None) -> NewLeader:
         """Transfer a group's leadership to `target`, or to the best voter. Return once another node leads.
@@ -176,14 +133,11 @@ class Operator:
             Unreachable: the node did not respond. The transfer may have happened, so check which node leads.
             Refused: there is no leader, or the leader did not step down. The message says why.
         """
-        request = pb.TransferRequest(group=group, target=target or 0)
         for _ in range(_MAX_REDIRECTS):
-            reply = pb.TransferReply.FromString(
-                await self._call(address, "Transfer", request, _TRANSFER_TIMEOUT)
-            )
-            if reply.leader:
-                return NewLeader(NodeId(reply.leader), reply.term)
-            address = reply.ask
+            result = await self.call(address, methods.TRANSFER, methods.Transfer(group, target))
+            if not isinstance(result, LeaderAt):
+                return result
+            address = result.address
         raise Refused(f"{address} rejected the request: leadership is being transferred; try again")
 
     async def compare_states(self, address: str, group: GroupId, *, begin: bool) -> ComparisonProgress:
@@ -195,16 +149,13 @@ class Operator:
             Unreachable: the node did not respond.
             Refused: there is no leader, or the node cannot compare states.
         """
-        request = pb.CompareStatesRequest(group=group, begin=begin)
         for _ in range(_MAX_REDIRECTS):
-            reply = pb.CompareStatesReply.FromString(
-                await self._call(address, "CompareStates", request, _TIMEOUT)
-            )
-            if reply.index:
-                return read_comparison(reply)
-            if not reply.ask:
+            result = await self.call(address, methods.COMPARE_STATES, methods.CompareStates(group, begin))
+            if not isinstance(result, LeaderAt):
+                return result
+            if not result.address:
                 break
-            address = reply.ask
+            address = result.address
         raise Refused(f"{address} rejected the request: no leader is known at the moment; try again")
 
     async def manifest(self, address: str, group: GroupId) -> bytes:
@@ -215,7 +166,9 @@ class Operator:
             Unreachable: the node did not respond.
             Refused: the node rejected the request.
         """
-        return await self._read(address, pb.ReadSnapshotRequest(group=group))
+        return await self.call(
+            address, methods.READ_SNAPSHOT, methods.ReadSnapshot(group, ManifestWanted(group))
+        )
 
     async def piece(
         self, address: str, group: GroupId, snapshot: int, part: int, offset: int, length: int
@@ -224,10 +177,8 @@ class Operator:
 
         Parts are numbered from 1. Raises the same errors as `manifest`.
         """
-        request = pb.ReadSnapshotRequest(
-            group=group, snapshot=snapshot, part=part, offset=offset, length=length
-        )
-        return await self._read(address, request)
+        wanted = PieceWanted(snapshot, part, offset, length)
+        return await self.call(address, methods.READ_SNAPSHOT, methods.ReadSnapshot(group, wanted))
 
     async def change_membership(
         self,
@@ -246,16 +197,12 @@ class Operator:
             Unreachable: the node did not respond. The change may have been proposed.
             Refused: the request is invalid, or the node is not initialised. Nothing was changed.
         """
-        request = pb.ChangeMembershipRequest(
-            group=group, changes=map(change_message, changes), expected=expected, force=force
-        )
-        answer = await self._call(address, "ChangeMembership", request, _TIMEOUT)
-        return read_membership_response(pb.ChangeMembershipReply.FromString(answer))
+        request = methods.ChangeMembership(group, tuple(changes), expected, force)
+        return await self.call(address, methods.CHANGE_MEMBERSHIP, request)
 
     async def invite(self, address: str) -> Invitation:
         """Return the cluster data that a new node needs in order to join. Raises Unreachable or Refused."""
-        answer = await self._call(address, "Invite", pb.InviteRequest(), _TIMEOUT)
-        return read_invitation(pb.InviteReply.FromString(answer))
+        return await self.call(address, methods.INVITE, methods.NoArguments())
 
     async def join(self, address: str, joining: Joining) -> NodeId:
         """Ask a waiting node to join a running cluster, and return the node's id.
@@ -266,8 +213,7 @@ class Operator:
             Unreachable: the node did not respond. It may have begun to join.
             Refused: the node already belongs to a cluster. Nothing was changed.
         """
-        request = pb.JoinRequest(via=joining.via, learner=joining.learner, replaces=joining.replaces)
-        return NodeId(pb.JoinReply.FromString(await self._call(address, "Join", request, _TIMEOUT)).node_id)
+        return await self.call(address, methods.JOIN, joining)
 
     async def add_machine(
         self,
@@ -288,83 +234,46 @@ class Operator:
                 safe.
             Refused: the state machine cannot be added. Nothing was changed.
         """
-        request = pb.AddMachineRequest(
-            name=name, spec=spec, only_check=only_check, shards=shards, replicas=replicas
-        )
-        reply = pb.AddMachineReply.FromString(await self._call(address, "AddMachine", request, 10 * _TIMEOUT))
-        listed = reply.machine
-        return AddedMachine(
-            group=GroupId(listed.group),
-            name=listed.name,
-            machine=listed.machine,
-            code=reply.code,
-            releases=dict(reply.releases),
-        )
+        request = methods.AddMachine(name, spec, only_check, shards, replicas)
+        return await self.call(address, methods.ADD_MACHINE, request)
 
     async def change_placement(self, address: str, change: PlacementChange) -> PlacementStatus:
         """Ask the leader to change how replicas are placed, and return the new plan. Raises like `add_machine`."""
-        request = PLACEMENT_CHANGE.message(change)
-        return PLACEMENT_STATUS.decode(await self._call(address, "ChangePlacement", request, 10 * _TIMEOUT))
+        return await self.call(address, methods.CHANGE_PLACEMENT, change)
 
     async def remove_machine(self, address: str, name: str) -> GroupId:
         """Remove a state machine with all its data, and return its former group. Raises like `add_machine`."""
-        answer = await self._call(address, "RemoveMachine", pb.RemoveMachineRequest(name=name), 3 * _TIMEOUT)
-        return GroupId(pb.RemoveMachineReply.FromString(answer).group)
+        return await self.call(address, methods.REMOVE_MACHINE, methods.RemoveMachine(name))
 
     async def accept_replay(self, address: str, machine: str = "") -> list[tuple[str, str]]:
         """Make a node accept the differences in its replay, and return the state machine and description of each.
 
         Raises Unreachable or Refused.
         """
-        answer = await self._call(address, "AcceptReplay", pb.AcceptReplayRequest(machine=machine), _TIMEOUT)
-        return [(row.machine, row.difference) for row in pb.AcceptReplayReply.FromString(answer).accepted]
+        return await self.call(address, methods.ACCEPT_REPLAY, methods.AcceptReplay(machine))
 
     async def read_log(self, address: str, wanted: LogRequest, timeout: float) -> LogResponse:
         """Read a batch of the entries that a node has applied. Raises Unreachable or Refused."""
-        return LOG_RESPONSE.decode(await self._call(address, "ReadLog", LOG_REQUEST.message(wanted), timeout))
+        return await self.call(address, methods.READ_LOG, wanted, timeout)
 
     async def read_class(self, address: str, group: GroupId) -> RunningClass:
         """Return the state machine class that a node runs for a group. Raises Unreachable or Refused."""
-        answer = await self._call(address, "ReadClass", pb.ReadClassRequest(group=group), 5 * _TIMEOUT)
-        return RUNNING_CLASS.decode(answer)
+        return await self.call(address, methods.READ_CLASS, methods.ReadClass(group))
 
     async def report_archive(self, address: str, report: ArchiveReport, timeout: float) -> ArchiveResponse:
         """Send an archiver's progress report to a node. Raises Unreachable or Refused."""
-        answer = await self._call(address, "ReportArchive", ARCHIVE_REPORT.message(report), timeout)
-        return ARCHIVE_RESPONSE.decode(answer)
+        return await self.call(address, methods.REPORT_ARCHIVE, report, timeout)
 
-    async def _read(self, address: str, request: pb.ReadSnapshotRequest) -> bytes:
-        # The node limits the bytes that it sends per second: a piece may have to wait.
-        answer = await self._call(address, "ReadSnapshot", request, 5 * _TIMEOUT)
-        return pb.ReadSnapshotReply.FromString(answer).content
-
-    async def _call(self, address: str, method: str, request: Message, timeout: float) -> bytes:
-        """Send one unary request and return the encoded response. gRPC errors become Unreachable or Refused."""
-        stub: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = self._channel(address).unary_unary(
-            f"/raftlog.pb.Admin/{method}"
+    async def call(
+        self,
+        address: str,
+        method: AdminMethod[Request, Response],
+        request: Request,
+        timeout: float | None = None,
+    ) -> Response:
+        """Send one request of any admin method, and return the response. Raises Unreachable or Refused."""
+        encoded = method.request.message(request).SerializeToString()
+        answer = await self._port.send(
+            address, method, encoded, method.timeout if timeout is None else timeout
         )
-        call = stub(request.SerializeToString(), timeout=timeout)
-        try:
-            return await call
-        except GRPC_FAILURES as error:
-            reason = await end_reason(error, call)
-            if connection_lost(error) and (channel := self._channels.pop(address, None)) is not None:
-                await channel.close()  # the next connection may need newer certificates
-            if isinstance(error, asyncio.CancelledError):  # a concurrent request has closed the channel
-                raise Unreachable(address, "the connection was lost") from None
-            if isinstance(error, grpc.aio.AioRpcError) and error.code() in _NO_ANSWER_CODES:
-                raise Unreachable(address, reason) from None
-            if isinstance(error, grpc.aio.AioRpcError) and error.code() is grpc.StatusCode.NOT_FOUND:
-                raise Absent(f"{address}: {reason}") from None
-            if isinstance(error, grpc.aio.AioRpcError) and error.code() in DENIED:
-                raise Forbidden(f"{address} rejected the request: {reason}") from None
-            raise Refused(f"{address} rejected the request: {reason}") from None
-
-    def _channel(self, address: str) -> grpc.aio.Channel:
-        channel = self._channels.get(address)
-        if channel is None:
-            channel = self._channels[address] = open_channel(address, self._tls, TransportLimits())
-        return channel
-
-
-_NO_ANSWER_CODES = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
+        return method.response.read(method.response.kind.FromString(answer))

@@ -1,10 +1,11 @@
 """Converts between the plain values in `raftlog.admin.values` and the protobuf messages of the admin service.
 
-The client (`Operator`) and the service (`raftlog.server.admin_service`) share these functions. Encoders have names like
-`change_message`, and decoders like `read_change`.
+The table in `raftlog.admin.methods` names the functions of each method. Encoders have names like `change_message`, and
+decoders like `read_change`.
 """
 
 from raftlog.admin.values import (
+    AddedMachine,
     ArchiveReport,
     ArchiveResponse,
     ComparisonProgress,
@@ -13,13 +14,14 @@ from raftlog.admin.values import (
     LogRequest,
     LogResponse,
     MembershipResponse,
+    NewLeader,
     RunningClass,
     SnapshotProgress,
     StartProgress,
     TakenSnapshot,
 )
 from raftlog.core.digests import WrongStateRecord
-from raftlog.core.ids import ClusterId, EntryId, Index, NodeId
+from raftlog.core.ids import ClusterId, EntryId, GroupId, Index, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt, decode_membership, encode_membership
 from raftlog.core.membership_change import AddLearner, Change, Demote, Describe, Promote, Remove, Replace
 from raftlog.core.placement import PlacementChange
@@ -28,6 +30,7 @@ from raftlog.core.versions import Versions
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.pb import admin_pb2 as pb
 from raftlog.transport.struct_codec import StructCodec
+from raftlog.util.text import printable
 
 StatusReply = pb.StatusReply
 GroupStatus = pb.GroupStatus
@@ -52,9 +55,8 @@ _snapshots = StructCodec(TakenSnapshot, pb.SnapshotOf)
 snapshot_message = _snapshots.message
 _starts = StructCodec(StartProgress, pb.StartProgress)
 _progress = StructCodec(SnapshotProgress, pb.SnapshotReply)
-read_progress = _progress.decode
+read_progress = _progress.read
 _comparisons = StructCodec(ComparisonProgress, pb.CompareStatesReply)
-read_comparison = _comparisons.read
 read_finding = StructCodec(WrongStateRecord, pb.StateFinding).read
 
 
@@ -76,6 +78,54 @@ def comparison_message(progress: ComparisonProgress | LeaderAt) -> pb.CompareSta
         return pb.CompareStatesReply(ask=progress.address)
     message: pb.CompareStatesReply = _comparisons.message(progress)
     return message
+
+
+def read_comparison(message: pb.CompareStatesReply) -> ComparisonProgress | LeaderAt:
+    """Decode the progress of a state comparison, or a redirect to the leader."""
+    return _comparisons.read(message) if message.index else LeaderAt(message.ask)
+
+
+def transfer_message(result: NewLeader | LeaderAt) -> pb.TransferReply:
+    """Encode the result of a leadership transfer, or a redirect to the leader."""
+    if isinstance(result, LeaderAt):
+        return pb.TransferReply(ask=result.address)
+    return pb.TransferReply(leader=result.leader, term=result.term)
+
+
+def read_transfer(message: pb.TransferReply) -> NewLeader | LeaderAt:
+    """Decode the result of a leadership transfer, or a redirect to the leader."""
+    return NewLeader(NodeId(message.leader), message.term) if message.leader else LeaderAt(message.ask)
+
+
+def added_machine_message(added: AddedMachine) -> pb.AddMachineReply:
+    """Encode a state machine that was added or checked."""
+    listed = pb.ListedMachine(group=added.group, name=added.name, machine=added.machine, spec=added.spec)
+    return pb.AddMachineReply(machine=listed, code=added.code, releases=added.releases)
+
+
+def read_added_machine(message: pb.AddMachineReply) -> AddedMachine:
+    """Decode a state machine that was added or checked."""
+    listed = message.machine
+    return AddedMachine(
+        group=GroupId(listed.group),
+        name=listed.name,
+        machine=listed.machine,
+        code=message.code,
+        releases=dict(message.releases),
+        spec=listed.spec,
+    )
+
+
+def accepted_message(accepted: list[tuple[str, str]]) -> pb.AcceptReplayReply:
+    """Encode the state machine's name and the description of each accepted difference in a replay."""
+    return pb.AcceptReplayReply(
+        accepted=[pb.AcceptedDifference(machine=name, difference=printable(text)) for name, text in accepted]
+    )
+
+
+def read_accepted(message: pb.AcceptReplayReply) -> list[tuple[str, str]]:
+    """Decode the accepted differences in a replay."""
+    return [(row.machine, row.difference) for row in message.accepted]
 
 
 def read_start(reply: StatusReply) -> StartProgress | None:

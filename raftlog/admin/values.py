@@ -47,6 +47,8 @@ class AddedMachine(msgspec.Struct, frozen=True, kw_only=True):
     """The fingerprint of the class on the node that was asked."""
     releases: dict[str, str]
     """The node's release of each dependency that must be the same on all nodes, by name."""
+    spec: str = ""
+    """The `module:Class` from which the node loaded the class."""
 
 
 class LeaderAt(msgspec.Struct, frozen=True):

@@ -1,9 +1,11 @@
 """The server side of pb.Admin, the API that operators and archivers use.
 
-`OperatorService` implements the calls on plain values. `answer_operator` and the handlers in `CALLS` convert from
-and to protobuf. `grpc.port` registers them with gRPC.
+`OperatorService` implements the methods of `raftlog.admin.methods` on plain values, and `answer_operator` converts
+from and to bytes. `grpc.port` registers the methods with gRPC.
 """
 
+import inspect
+import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -13,30 +15,21 @@ from typing import Any, Protocol
 import msgspec
 from google.protobuf.message import DecodeError, Message
 
-from raftlog.admin.codec import (
-    ARCHIVE_REPORT,
-    ARCHIVE_RESPONSE,
-    LOG_REQUEST,
-    LOG_RESPONSE,
-    PLACEMENT_CHANGE,
-    PLACEMENT_STATUS,
-    RUNNING_CLASS,
-    UnknownChange,
-    comparison_message,
-    invitation_message,
-    membership_response_message,
-    progress_message,
-    read_bootstrap_membership,
-    read_change,
-)
+from raftlog.admin.codec import StatusReply
+from raftlog.admin.methods import METHODS
 from raftlog.admin.values import (
     AddedMachine,
+    ArchiveReport,
+    ArchiveResponse,
     ComparisonProgress,
     Invitation,
     Joining,
     LeaderAt,
+    LogRequest,
+    LogResponse,
     MembershipResponse,
     NewLeader,
+    RunningClass,
     SnapshotProgress,
 )
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId
@@ -56,7 +49,6 @@ from raftlog.node import Node
 from raftlog.node.membership.leadership_transfer import AskLeader, TransferFailed
 from raftlog.node.membership.leadership_transfer import NewLeader as Leads
 from raftlog.node.placement.status import PlacementStatus
-from raftlog.pb import admin_pb2 as pb
 from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.server.archive_service import ArchiveService
 from raftlog.server.build_info import runtime_versions
@@ -64,9 +56,8 @@ from raftlog.server.machine_loader import BadMachine, load_further_machine
 from raftlog.server.services.unary import CallRefused, Code
 from raftlog.server.status import NodeStatus, status_reply, taken_snapshot
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.peer.bulk import MAX_PIECE, ManifestWanted, PieceWanted, SnapshotRequest
+from raftlog.transport.peer.bulk import MAX_PIECE, PieceWanted, SnapshotRequest
 from raftlog.util.event_loop import future_of_callback
-from raftlog.util.text import printable
 
 MAX_CHANGES = 64
 """Max membership changes in one request. All of them go into a single log entry."""
@@ -132,16 +123,11 @@ class OperatorService:
         self._server = server
         self._read_piece = read_piece
 
-    @property
-    def archiving(self) -> ArchiveService:
-        """The service that handles archivers' requests."""
-        return ArchiveService(self._node, self._server.archives, self._server.folder)
-
     # -- available before the node is initialised
 
-    def status(self) -> NodeStatus:
+    def status(self) -> StatusReply:
         """Return the status of the node and its groups."""
-        return self._server.status()
+        return status_reply(self._server.status())
 
     async def initialise(self, cluster: ClusterId, membership: Membership) -> NodeId:
         """Make the waiting node a voter of a new cluster. A rejected request changes nothing."""
@@ -283,7 +269,9 @@ class OperatorService:
             elif not only_check:
                 group = await node.machines.add(name, spec, machine)
         releases = {library: runtime_versions().get(library, "") for library in machine.same_releases}
-        return AddedMachine(group=group, name=name, machine=machine.name, code=code, releases=releases)
+        return AddedMachine(
+            group=group, name=name, machine=machine.name, code=code, releases=releases, spec=spec
+        )
 
     async def remove_machine(self, name: str) -> GroupId:
         """Remove a state machine with all its data, and return the id of its former group."""
@@ -349,6 +337,24 @@ class OperatorService:
         if content is None:
             raise CallRefused(Code.NOT_FOUND, "that snapshot is not here, or no longer")
         return content
+
+    # -- archivers
+
+    async def read_log(self, wanted: LogRequest) -> LogResponse:
+        """Return a batch of the entries that the node has applied."""
+        return await self._archiving.read_log(wanted)
+
+    async def read_class(self, group: GroupId) -> RunningClass:
+        """Return the class that the node runs for a group."""
+        return await self._archiving.read_class(group)
+
+    def report_archive(self, report: ArchiveReport) -> ArchiveResponse:
+        """Record an archiver's progress."""
+        return self._archiving.report(report)
+
+    @property
+    def _archiving(self) -> ArchiveService:
+        return ArchiveService(self._node, self._server.archives, self._server.folder)
 
     def _node(self, group: GroupId = META_GROUP) -> Node:
         """Return the running node, or raise `CallRefused` if there is none or it does not serve `group`."""
@@ -423,136 +429,24 @@ async def answer_operator(service: OperatorService, call: str, request: bytes) -
         CallRefused: the request is invalid, or the node rejects it.
         DiskError: a disk operation failed.
     """
-    kind, handler = CALLS[call]
+    method, (kind, handler) = METHODS[call], CALLS[call]
     try:
-        message = kind.FromString(request)
+        value = method.request.read(kind.FromString(request))
     except DecodeError:
         raise CallRefused(
             Code.INVALID_ARGUMENT, f"these {len(request)} bytes are not a valid {kind.DESCRIPTOR.name}"
         ) from None
-    return (await handler(service, message)).SerializeToString()
-
-
-async def _status(service: OperatorService, _: pb.StatusRequest) -> pb.StatusReply:
-    return status_reply(service.status())
-
-
-async def _initialise(service: OperatorService, request: pb.InitialiseRequest) -> pb.InitialiseReply:
-    try:
-        membership = read_bootstrap_membership(request)
     except ValueError as error:
         raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
-    return pb.InitialiseReply(node_id=await service.initialise(ClusterId(request.cluster_id), membership))
+    result = handler(service, **value._asdict()) if hasattr(value, "_asdict") else handler(service, value)
+    if inspect.isawaitable(result):
+        result = await result
+    response: Message = method.response.message(result)
+    return response.SerializeToString()
 
 
-async def _join(service: OperatorService, request: pb.JoinRequest) -> pb.JoinReply:
-    joining = Joining(via=tuple(request.via), learner=request.learner, replaces=request.replaces)
-    return pb.JoinReply(node_id=service.join(joining))
-
-
-async def _invite(service: OperatorService, _: pb.InviteRequest) -> pb.InviteReply:
-    return invitation_message(await service.invite())
-
-
-async def _change_membership(
-    service: OperatorService, request: pb.ChangeMembershipRequest
-) -> pb.ChangeMembershipReply:
-    try:
-        changes = [read_change(change) for change in request.changes]
-    except UnknownChange as error:
-        raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
-    group = GroupId(request.group)
-    expected = Index(request.expected) if request.HasField("expected") else None
-    response = await service.change_membership(group, changes, expected=expected, force=request.force)
-    return membership_response_message(response)
-
-
-async def _transfer(service: OperatorService, request: pb.TransferRequest) -> pb.TransferReply:
-    match await service.transfer(GroupId(request.group), NodeId(request.target) if request.target else None):
-        case NewLeader(leader=leader, term=term):
-            return pb.TransferReply(leader=leader, term=term)
-        case LeaderAt(address=address):
-            return pb.TransferReply(ask=address)
-
-
-async def _compare_states(
-    service: OperatorService, request: pb.CompareStatesRequest
-) -> pb.CompareStatesReply:
-    return comparison_message(await service.compare_states(GroupId(request.group), begin=request.begin))
-
-
-async def _accept_replay(service: OperatorService, request: pb.AcceptReplayRequest) -> pb.AcceptReplayReply:
-    accepted = service.accept_replay(request.machine)
-    return pb.AcceptReplayReply(
-        accepted=[pb.AcceptedDifference(machine=name, difference=printable(text)) for name, text in accepted]
-    )
-
-
-async def _snapshot(service: OperatorService, request: pb.SnapshotRequest) -> pb.SnapshotReply:
-    return progress_message(
-        await service.snapshot(
-            GroupId(request.group), covers=Index(request.covers), linearizable=request.linearizable
-        )
-    )
-
-
-async def _read_snapshot(service: OperatorService, request: pb.ReadSnapshotRequest) -> pb.ReadSnapshotReply:
-    group = GroupId(request.group)
-    piece = PieceWanted(request.snapshot, request.part, request.offset, request.length)
-    content = await service.read_snapshot(group, piece if request.snapshot else ManifestWanted(group))
-    return pb.ReadSnapshotReply(content=content)
-
-
-async def _add_machine(service: OperatorService, request: pb.AddMachineRequest) -> pb.AddMachineReply:
-    added = await service.add_machine(
-        request.name,
-        request.spec,
-        only_check=request.only_check,
-        shards=request.shards,
-        replicas=request.replicas,
-    )
-    listed = pb.ListedMachine(group=added.group, name=added.name, machine=added.machine, spec=request.spec)
-    return pb.AddMachineReply(machine=listed, code=added.code, releases=added.releases)
-
-
-async def _remove_machine(
-    service: OperatorService, request: pb.RemoveMachineRequest
-) -> pb.RemoveMachineReply:
-    return pb.RemoveMachineReply(group=await service.remove_machine(request.name))
-
-
-async def _change_placement(service: OperatorService, request: pb.PlacementChange) -> Any:
-    return PLACEMENT_STATUS.message(await service.change_placement(PLACEMENT_CHANGE.read(request)))
-
-
-async def _read_log(service: OperatorService, request: pb.ReadLogRequest) -> Any:
-    return LOG_RESPONSE.message(await service.archiving.read_log(LOG_REQUEST.read(request)))
-
-
-async def _read_class(service: OperatorService, request: pb.ReadClassRequest) -> Any:
-    return RUNNING_CLASS.message(await service.archiving.read_class(GroupId(request.group)))
-
-
-async def _report_archive(service: OperatorService, request: pb.ReportArchiveRequest) -> Any:
-    return ARCHIVE_RESPONSE.message(service.archiving.report(ARCHIVE_REPORT.read(request)))
-
-
-CALLS: Mapping[str, tuple[type[Message], Callable[[OperatorService, Any], Awaitable[Message]]]] = {
-    "Status": (pb.StatusRequest, _status),
-    "Initialise": (pb.InitialiseRequest, _initialise),
-    "Join": (pb.JoinRequest, _join),
-    "Invite": (pb.InviteRequest, _invite),
-    "ChangeMembership": (pb.ChangeMembershipRequest, _change_membership),
-    "AddMachine": (pb.AddMachineRequest, _add_machine),
-    "RemoveMachine": (pb.RemoveMachineRequest, _remove_machine),
-    "ChangePlacement": (pb.PlacementChange, _change_placement),
-    "Transfer": (pb.TransferRequest, _transfer),
-    "CompareStates": (pb.CompareStatesRequest, _compare_states),
-    "AcceptReplay": (pb.AcceptReplayRequest, _accept_replay),
-    "Snapshot": (pb.SnapshotRequest, _snapshot),
-    "ReadSnapshot": (pb.ReadSnapshotRequest, _read_snapshot),
-    "ReadLog": (pb.ReadLogRequest, _read_log),
-    "ReadClass": (pb.ReadClassRequest, _read_class),
-    "ReportArchive": (pb.ReportArchiveRequest, _report_archive),
+CALLS: Mapping[str, tuple[type[Message], Callable[..., Any]]] = {
+    name: (method.request.kind, getattr(OperatorService, re.sub(r"(?<=.)(?=[A-Z])", "_", name).lower()))
+    for name, method in METHODS.items()
 }
-"""The request type and handler of each pb.Admin method, by name."""
+"""The request type of each admin method, and the method of `OperatorService` that executes it, by name."""

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import socket
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import NamedTuple, Never
+from typing import NamedTuple, Never, TypeVar
 
+from raftlog.admin import Operator
 from raftlog.core.ids import Boot
 from raftlog.node.applying.machine_thread import Runner
 from raftlog.server.access import Access
@@ -32,6 +34,7 @@ from raftlog.util.file_watcher import WatchedFiles
 
 _MEASURE_TIMEOUT = 0.5
 CHECK_SECONDS = 0.5
+T = TypeVar("T")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -99,6 +102,30 @@ class ServerContext:
     def log(self, text: str, **fields: object) -> None:
         """Send an event, tagged with this node's id, to the program's log."""
         self.on_event(text, {"node": f"{self.directory.node:016x}", **fields})
+
+    def operator(self, *, server_name: str | None = None) -> Operator:
+        """Return a new admin client with this node's credentials. Close it with `async with`.
+
+        `server_name` is the name that other nodes' certificates must have, if it is not the host that is dialed.
+        """
+        tls = self.options.tls
+        if tls is not None and server_name is not None:
+            tls = replace(tls, name_override=server_name)
+        return Operator(tls)
+
+    async def resolve(self, host: str, port: int) -> list[str]:
+        """Return the sorted `ip:port` addresses of a DNS name.
+
+        Raises:
+            OSError: the name cannot be resolved.
+        """
+        resolved = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        ips = sorted({str(address[0]) for *_, address in resolved})
+        return [f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip in ips]
+
+    async def run_blocking(self, work: Callable[[], T]) -> T:
+        """Run a function that blocks, such as the import of a class, without blocking the event loop."""
+        return await asyncio.to_thread(work)
 
     def fail(self, error: BaseException) -> None:
         """Stop the server by raising `error` in its task group."""

@@ -7,7 +7,7 @@ import asyncio
 
 import msgspec
 
-from raftlog.admin import Invitation, Joining, Operator
+from raftlog.admin import Invitation, Joining
 from raftlog.admin.bootstrap import InitialCluster, form_cluster
 from raftlog.admin.members import CannotJoin, Members, join
 from raftlog.core.ids import META_GROUP, ClusterId
@@ -161,7 +161,7 @@ class Enrollment:
             CannotJoin: the cluster rejects this node.
         """
         options, directory = self._context.options, self._context.directory
-        async with Operator(options.tls) as operator:
+        async with self._context.operator() as operator:
             return await join(
                 Members(operator, joining.via),
                 Member(directory.node, options.display_name, self._advertised, self._advertised),
@@ -171,7 +171,7 @@ class Enrollment:
                 learner=joining.learner,
                 replaces=joining.replaces,
                 on_wait=lambda reason: self._report_problem(f"has not joined yet: {reason}"),
-                load_class=lambda listed: asyncio.to_thread(options.class_of, listed),
+                load_class=lambda listed: self._context.run_blocking(lambda: options.class_of(listed)),
             )
 
     def _report_problem(self, problem: str) -> None:

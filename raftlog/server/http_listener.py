@@ -25,7 +25,7 @@ class HttpListener:
         self._context = context
         self._grpc = grpc
         self._server = server
-        self._poller = StatusPoller(grpc.advertised, context.options.tls)
+        self._poller = StatusPoller(grpc.advertised, context.operator)
         self._tasks: list[asyncio.Task[None]] = []
         self._stack = AsyncExitStack()
 

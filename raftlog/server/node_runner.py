@@ -15,7 +15,7 @@ from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.log_service import LOG
 from raftlog.server.grpc.port import PEER, GrpcPort
-from raftlog.server.readdress import propose_new_addresses
+from raftlog.server.readdress import agree_on_new_addresses
 from raftlog.server.services import EventService, Service
 from raftlog.server.services.gateway import SILENCE_SECONDS, Gateway
 from raftlog.server.status import impairments
@@ -170,8 +170,7 @@ class NodeRunner:
         context.start.checked_groups = 0, sum(len(check.pending) for check in self._pending_checks)
         background = [context.tasks.create_task(context.start.report_replay(node), name="start")]
         if node.new_addresses.moves:
-            work = propose_new_addresses(node, context.directory.disk, context.options.tls, context.log)
-            background.append(context.tasks.create_task(work, name="new addresses"))
+            background.append(context.tasks.create_task(self._readdress(node), name="new addresses"))
         background += [
             context.tasks.create_task(self._check_received(node, wal, check), name="changed class")
             for check in self._pending_checks
@@ -181,6 +180,10 @@ class NodeRunner:
         for task in background:
             task.cancel()
         await asyncio.wait(background)
+
+    async def _readdress(self, node: Node) -> None:
+        async with self._context.operator() as operator:
+            await agree_on_new_addresses(node, self._context.directory.disk, operator, self._context.log)
 
     async def _check_received(self, node: Node, wal: Wal, check: MachineCheck) -> None:
         """Check a changed class again on each of its groups, once the group has the entries that the node missed."""

@@ -1,61 +1,33 @@
 """Gets the member addresses that `raftlog readdress` stored on disk committed to the membership.
 
-Every node whose data directory has such addresses runs `propose_new_addresses` from its start.
+Every node whose data directory has such addresses runs `agree_on_new_addresses` from its start.
 """
 
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import count
-from typing import Protocol
 
 import msgspec
 
 from raftlog.admin import Operator, Refused, StatusReply, Unreachable
-from raftlog.admin.status import StatusSource
-from raftlog.admin.values import MembershipResponse
-from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
+from raftlog.core.ids import META_GROUP, Micros
 from raftlog.core.membership import Membership
-from raftlog.core.membership_change import Change, Describe
+from raftlog.core.membership_change import Describe
 from raftlog.core.raft import Raft
 from raftlog.core.ready import ChangeProposal, ChangeRefused
 from raftlog.core.status import Status
 from raftlog.node import Node
 from raftlog.storage import Disk, DiskError
 from raftlog.storage.directory.new_addresses import AddressChange, NewAddresses, save_new_addresses
-from raftlog.transport.tls import TlsFiles
 
 _CHECK_SECONDS = 0.5
 _FOLLOWER_EVERY = 6
 """A follower asks the leader only on every nth check, since the leader usually finishes the job alone."""
 
 
-class MembershipClient(StatusSource, Protocol):
-    """The calls that readdressing needs from an `Operator`, or from its stand-in in simulations."""
-
-    async def change_membership(
-        self,
-        address: str,
-        group: GroupId,
-        changes: Sequence[Change],
-        *,
-        expected: Index | None = None,
-        force: bool = False,
-    ) -> MembershipResponse:
-        """Ask the node at `address` to propose membership changes."""
-        ...
-
-
-async def propose_new_addresses(
-    node: Node, disk: Disk, tls: TlsFiles | None, log: Callable[[str], None]
-) -> None:
-    """Run `agree_on_new_addresses` over real gRPC connections to the members."""
-    async with Operator(tls) as operator:
-        await agree_on_new_addresses(node, disk, operator, log)
-
-
 async def agree_on_new_addresses(
-    node: Node, disk: Disk, operator: MembershipClient, log: Callable[[str], None]
+    node: Node, disk: Disk, operator: Operator, log: Callable[[str], None]
 ) -> None:
     """Propose each member's new address until all are committed, then clear the stored addresses.
 
@@ -86,7 +58,7 @@ async def agree_on_new_addresses(
 
 
 async def _verified_changes(
-    operator: StatusSource, membership: Membership, pending: Sequence[AddressChange]
+    operator: Operator, membership: Membership, pending: Sequence[AddressChange]
 ) -> list[Describe]:
     """Return a membership change for each member that responds at its new address."""
     statuses = await operator.statuses(move.new for move in pending)
@@ -113,9 +85,7 @@ async def _propose(node: Node, changes: Sequence[Describe]) -> str:
     return proposal.explanation if isinstance(proposal, ChangeRefused) else ""
 
 
-async def _ask_leader(
-    node: Node, operator: MembershipClient, status: Status, changes: Sequence[Describe]
-) -> str:
+async def _ask_leader(node: Node, operator: Operator, status: Status, changes: Sequence[Describe]) -> str:
     """Ask the leader to propose address changes, and return the reason for a rejection, or "".
 
     The leader rejects the changes if its membership is newer than the one in `status`.

@@ -45,7 +45,7 @@ class StructCodec(Generic[T]):
     ) -> None:
         """Build the field mapping. `names` maps struct field names to differing protobuf names, at any depth."""
         self._struct = struct
-        self._message = message
+        self.message_type = message
         # Sort the fields by how they are converted. Each tuple starts with the struct's name and the protobuf name.
         self._plain: list[tuple[str, str]] = []
         self._optional: list[tuple[str, str, _Nested, object]] = []
@@ -94,13 +94,13 @@ class StructCodec(Generic[T]):
 
     def encode(self, value: T) -> bytes:
         """Serialize a struct as a protobuf message."""
-        message = self._message()
+        message = self.message_type()
         self.fill(message, value)
         return message.SerializeToString()
 
     def message(self, value: T) -> Any:
         """Convert a struct to a protobuf message object."""
-        message = self._message()
+        message = self.message_type()
         self.fill(message, value)
         return message
 
@@ -110,7 +110,7 @@ class StructCodec(Generic[T]):
         Raises:
             BadFrame: the bytes are not a valid message of this type.
         """
-        return self.read(parse(self._message, encoded))
+        return self.read(parse(self.message_type, encoded))
 
     def fill(self, message: Message, value: T) -> None:
         """Copy a struct's fields into an empty message.

@@ -963,7 +963,7 @@ FORMER_NAMES = {
     "raftlog.server.logging_setup": "start_log=configure_logging",
     "raftlog.server.machine_loader": "prefer_ours_unless_here=prefer_bundled_machines",
     "raftlog.server.process": "EXPECTED=EXPECTED_ERRORS sentence=describe_failure",
-    "raftlog.server.readdress": "MemberCalls=MembershipClient",
+    "raftlog.server.readdress": "MemberCalls=raftlog.admin:Operator",
     "raftlog.server.services": """
         Administration=raftlog.server.admin_service:Administration
         AlreadyInitialised=raftlog.server.admin_service:AlreadyInitialised Joining=raftlog.admin:Joining

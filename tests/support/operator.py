@@ -16,17 +16,16 @@ class SimOperator(Operator):
         super().__init__()
         self._hosts = {f"{host.name}:2": host for host in world.hosts}
 
-    def _channel(self, address: str) -> None:
-        return None
-
-    async def _call(self, address, method, request, timeout) -> bytes:
+    async def call(self, address, method, request, timeout=None):
         host = self._hosts[address]
         if host.node is None:
             raise Unreachable(address, "connection refused")
-        if method == "Status":
-            return _status(host).SerializeToString()
+        if method.name == "Status":
+            return _status(host)
         try:
-            return await answer_operator(operator_service(host.node), method, request.SerializeToString())
+            encoded = method.request.message(request).SerializeToString()
+            answer = await answer_operator(operator_service(host.node), method.name, encoded)
+            return method.response.read(method.response.kind.FromString(answer))
         except CallRefused as refused:
             raise Refused(str(refused)) from None
 

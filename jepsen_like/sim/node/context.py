@@ -31,7 +31,6 @@ from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.versions import FIRST_RELEASE, LEVEL, Versions
 from raftlog.machine.state_machine import StateMachine
-from raftlog.server.readdress import MembershipClient
 from raftlog.testing.clock import EPOCH
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.network import SimNetwork
@@ -39,7 +38,7 @@ from raftlog.testing.network import SimNetwork
 CLUSTER = ClusterId(77)
 
 
-class _OperatorCalls(BackupSource, MembershipClient, Protocol):
+class _OperatorCalls(BackupSource, Protocol):
     """The interface of `OperatorCalls`, declared here to avoid an import cycle."""
 
 

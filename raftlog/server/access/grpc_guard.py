@@ -9,6 +9,7 @@ from typing import Any, TypeAlias
 import grpc
 import grpc.aio
 
+from raftlog.admin.methods import METHODS
 from raftlog.server.access import Access, AccessRole, Caller, Permit, identify_caller
 from raftlog.transport.grpc_errors import set_status
 
@@ -17,15 +18,15 @@ ROLES: Mapping[str, AccessRole] = {
     "/raftlog.pb.Log/Stream": AccessRole.READ,
     "/raftlog.pb.Log/Subscribe": AccessRole.READ,
     "/raftlog.pb.Log/Call": AccessRole.READ,
-    "/raftlog.pb.Admin/Status": AccessRole.READ,
     "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": AccessRole.READ,
     # Probes have neither certificate nor token.
     "/grpc.health.v1.Health/Check": AccessRole.NONE,
     "/grpc.health.v1.Health/Watch": AccessRole.NONE,
+    **{method.path: AccessRole[method.role.upper()] for method in METHODS.values()},
 }
 """The role that each gRPC method requires for at least one part of the cluster.
 
-Methods that are not listed require `admin`: those for operators, those for peers, and any that are added later.
+Methods that are not listed require `admin`: those for peers, and any that are added later.
 """
 
 _RECANCEL_SECONDS = 0.5

@@ -7,7 +7,7 @@ from importlib.resources import files
 import msgspec
 from aiohttp import web
 
-from raftlog.admin import Operator, Refused, Unreachable
+from raftlog.admin import Refused, Unreachable
 from raftlog.admin.group_view import GroupView, group_views, select_groups
 from raftlog.admin.outages import describe_tolerance, name_at, spare_voters
 from raftlog.admin.snapshots import NoSnapshot, take_snapshot
@@ -120,7 +120,7 @@ class ClusterPage:
         for view in await self._target_groups(target):
             leader_address = self._poller.address if view.leader is None else view.leader.node.client_address
             try:
-                async with Operator(self._poller.tls) as operator:
+                async with self._poller.new_operator() as operator:
                     reply = await operator.transfer(leader_address, view.group, NodeId(int(target.node, 16)))
             except (BadTlsFiles, Unreachable, Refused) as error:
                 raise HttpRefused(503, " ".join([*messages, _failure(error, view)])) from None
@@ -140,7 +140,7 @@ class ClusterPage:
             raise HttpRefused(400, f"{target.address} is not the address of a member")
         for view in views:
             try:
-                async with Operator(self._poller.tls) as operator:
+                async with self._poller.new_operator() as operator:
                     reply = await take_snapshot(
                         operator, target.address, view.group, stall_timeout=_SNAPSHOT_SECONDS
                     )

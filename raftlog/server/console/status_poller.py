@@ -2,12 +2,13 @@
 
 import asyncio
 import time
+from collections.abc import Callable
 
 from raftlog.admin import Operator, Refused, StatusReply
 from raftlog.admin.group_view import GroupView, group_views
 from raftlog.admin.status import NodeStatuses, cluster_statuses
 from raftlog.server.console.time_series import SPACING, LoadHistory, NodeLoad, Sample
-from raftlog.transport.tls import BadTlsFiles, TlsFiles
+from raftlog.transport.tls import BadTlsFiles
 
 _FRESH_SECONDS = 0.9
 """How long polled statuses are reused."""
@@ -18,10 +19,10 @@ _FIRST_POLL_SECONDS = 2.0
 class StatusPoller:
     """Caches the status of all members, and records the history of their load."""
 
-    def __init__(self, address: str, tls: TlsFiles | None) -> None:
-        """Create the poller, which finds the members through this node's own `address` and `tls` files."""
-        self.tls = tls
-        self._operator = Operator(tls)
+    def __init__(self, address: str, new_operator: Callable[[], Operator]) -> None:
+        """Create the poller, which finds the members through this node's own `address`."""
+        self.new_operator = new_operator
+        self._operator = new_operator()
         self.address = address
         self.history = LoadHistory()
         self._statuses: NodeStatuses = {}
@@ -47,7 +48,7 @@ class StatusPoller:
 
     async def aclose(self) -> None:
         """Close the connections to the members. The next poll opens new ones."""
-        old_operator, self._operator = self._operator, Operator(self.tls)
+        old_operator, self._operator = self._operator, self.new_operator()
         await old_operator.__aexit__(None, None, None)
 
     async def _poll(self) -> NodeStatuses:

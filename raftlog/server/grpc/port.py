@@ -16,6 +16,7 @@ from grpc_health.v1 import health_pb2 as pb
 from grpc_reflection.v1alpha import reflection
 from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest
 
+from raftlog.admin.methods import SERVICE as ADMIN
 from raftlog.pb import admin_pb2, client_pb2, raft_pb2  # noqa: F401 - server reflection finds them by their names
 from raftlog.server.access.grpc_guard import GrpcGuard
 from raftlog.server.address import Address, why_not_bound
@@ -32,7 +33,6 @@ from raftlog.transport.peer.grpc_bulk import GrpcBulk
 from raftlog.transport.peer.grpc_transport import GrpcTransport
 from raftlog.transport.peer.handshake import NO_CLUSTER, WireIdentity
 
-ADMIN = "raftlog.pb.Admin"
 HEALTH = "grpc.health.v1.Health"
 _STATUS = {
     None: pb.HealthCheckResponse.SERVICE_UNKNOWN,

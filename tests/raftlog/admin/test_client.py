@@ -13,7 +13,7 @@ def test_a_request_whose_channel_closes_was_not_rejected():
         async with Operator(None) as operator:
 
             async def close_channel(reader, writer):
-                await operator._channel(address).close()
+                await operator._port._channel(address).close()
                 writer.close()
 
             async with await asyncio.start_server(close_channel, "127.0.0.1", 0) as server:

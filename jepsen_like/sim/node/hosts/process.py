@@ -25,6 +25,7 @@ from jepsen_like.sim.node.hosts.observed_node import ObservedNode
 from jepsen_like.sim.node.hosts.slow_work import ObservedBulk, SlowOffload
 from jepsen_like.sim.plan import Snapshotting
 from jepsen_like.sim.verdict import Violation
+from raftlog.admin import Operator
 from raftlog.core.group_list import ListedGroup
 from raftlog.core.ids import META_GROUP, Boot, GroupId, Micros, NodeId
 from raftlog.core.versions import LEVEL
@@ -170,7 +171,10 @@ class Process:
                 self._context.call_later(ACCEPT_DELAY, self._accept_replay)
             if node.new_addresses.moves:
                 agreeing = agree_on_new_addresses(
-                    node, host.drive.disk, self._context.operator_calls, lambda text: self._events(text, {})
+                    node,
+                    host.drive.disk,
+                    cast(Operator, self._context.operator_calls),
+                    lambda text: self._events(text, {}),
                 )
                 node.start_background(agreeing)
             if self._context.plan.links is not None:
