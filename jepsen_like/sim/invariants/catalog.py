@@ -55,7 +55,7 @@ RULES = {
     "G7": "a replica that returns to a node is never taken for the replica that the node has deleted",
     "G8": "a move never lowers the number of voters",
     "G9": "a replica moves only for an operator, after the repair delay, or to improve the balance",
-    "G10": "a node receives one replica at a time",
+    "G10": "a node receives one replica at a time, except for repairs",
     "G11": "no replica moves to a disk without room",
     "G12": "after the faults the placed groups become whole and balanced, and then stay where they are",
     "G13": "each key is stored in the shard that the documented hash selects",

@@ -224,8 +224,9 @@ class Placer:
 
     async def _run(self) -> None:
         try:
-            await self._collect_reports()
             while self._raft.leads:
+                # Without a new member's report, the replicas of the member that it replaces would just be dropped.
+                await self._collect_reports()
                 # Only another leader can repair this node's replicas, and an idle group 0 has no write that hangs.
                 if self._node.disk.hangs:
                     meta_replica = self._replicas[META_GROUP]

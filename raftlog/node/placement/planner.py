@@ -17,6 +17,9 @@ from raftlog.core.placement import Placement
 
 MIN_FREE_BYTES = 256 << 20
 """The disk space that must remain on a node after it has received a replica and taken a snapshot of it."""
+MAX_REPAIRS = 16
+MAX_REPAIR_BYTES = 64 << 20
+"""The max number and size of the repairs that a node receives at once. A single repair may have any size."""
 
 
 class NodeHealth(StrEnum):
@@ -69,6 +72,10 @@ class ClusterState(msgspec.Struct, frozen=True):
         """Return whether a group has a leader, or a majority of its nodes responds."""
         return group in self.led or 2 * sum(map(self.is_up, placement.nodes)) > len(placement.nodes)
 
+    def available(self, placement: Placement) -> int:
+        """Return how many of a group's replicas are on responsive members."""
+        return sum(map(self.is_up, placement.nodes))
+
     def holders_with(self, *healths: NodeHealth) -> list[NodeState]:
         """Return the members with such a health that should store a replica."""
         wanted = {node for placement in self.listed.placements.values() for node in placement.wanted}
@@ -108,16 +115,19 @@ def plan_moves(cluster: ClusterState) -> list[Move]:
 def start_moves(cluster: ClusterState, plan: Sequence[Move]) -> dict[GroupId, set[NodeId]]:
     """Choose the planned moves that can start now, and return the new wanted nodes of their groups.
 
-    A node receives one replica at a time.
+    A node receives one replica at a time, except for repairs. Small repairs run concurrently, because their time goes
+    into round trips rather than into copying, and no repair waits for a move that is not a repair.
     """
     layout = _Layout(cluster)
-    # A move without a quorum copies nothing, and must not block its target forever.
-    receiving = {
-        node
-        for group, placement in layout.placements.items()
-        if cluster.is_available(group, placement)
-        for node in placement.incoming
-    }
+    receiving: set[NodeId] = set()
+    repairs: defaultdict[NodeId, list[int]] = defaultdict(list)
+    for group, placement in layout.placements.items():
+        # A move without a quorum copies nothing, and must not block its target forever.
+        if cluster.is_available(group, placement):
+            for node in placement.incoming:
+                receiving.add(node)
+                if cluster.available(placement) < placement.replicas:
+                    repairs[node].append(cluster.sizes.get(group, 0))
     started: dict[GroupId, set[NodeId]] = {}
     seen: set[GroupId] = set()
     for move in plan:
@@ -129,7 +139,14 @@ def start_moves(cluster: ClusterState, plan: Sequence[Move]) -> dict[GroupId, se
             continue  # the move depends on an earlier move that has to wait
         if move.target is not None and move.target not in placement.nodes:
             # With an older list, the target may still run a replica that it is about to delete.
-            if move.target in receiving or cluster.nodes[move.target].list_changes < placement.epoch:
+            if cluster.nodes[move.target].list_changes < placement.epoch:
+                continue
+            if move.reason in (Reason.CANCEL, Reason.REPAIR):
+                sizes = [*repairs[move.target], cluster.sizes.get(move.group, 0)]
+                if len(sizes) > MAX_REPAIRS or (len(sizes) > 1 and sum(sizes) > MAX_REPAIR_BYTES):
+                    continue
+                repairs[move.target] = sizes
+            elif move.target in receiving:
                 continue
             receiving.add(move.target)
         layout.apply(move)

@@ -183,7 +183,7 @@ def placement_status(
         short=tuple(
             ShortGroup(listed.name_of(group), available, placement.replicas)
             for group, placement in placements.items()
-            if (available := sum(map(cluster.is_up, placement.nodes))) < placement.replicas
+            if (available := cluster.available(placement)) < placement.replicas
         ),
         warnings=tuple(warnings),
     )

@@ -67,9 +67,12 @@ class PlacerDecisions:
                 self._count(f"event/move-for-{reason}")
             if set(reasons) == {"balance"}:
                 self._check_improvement(before, after)
-            for group, (old, new) in started.items():
+            for reason, (group, (old, new)) in zip(reasons, started.items(), strict=True):
+                is_repair = reason not in ("balance", "drain") or any(
+                    self._may_be_dead(before, node) for node in old.wanted
+                )
                 for target in sorted({*new.incoming} - {*old.incoming}):
-                    self._check_target(after, group, target, removed)
+                    self._check_target(after, group, target, removed, is_repair=is_repair)
         self._had_room = {node for (_, node), report in self._reports.items() if report.free_bytes}
         self._silence.clear()
         for (_, node), (first, last) in self._unanswered.items():
@@ -103,11 +106,17 @@ class PlacerDecisions:
             )
 
     def _check_target(
-        self, listed: GroupList, group: GroupId, target: NodeId, removed: Collection[NodeId]
+        self,
+        listed: GroupList,
+        group: GroupId,
+        target: NodeId,
+        removed: Collection[NodeId],
+        *,
+        is_repair: bool,
     ) -> None:
         if target not in self._had_room:
             raise Violation("G11", f"group {group} moves to n{target}, which has reported no free space")
-        for other, placement in listed.placements.items():
+        for other, placement in () if is_repair else listed.placements.items():
             down = sum(node in removed or self._silence[node] >= self._timeout for node in placement.nodes)
             # A move without a quorum copies nothing.
             if other != group and target in placement.incoming and 2 * down < len(placement.nodes):

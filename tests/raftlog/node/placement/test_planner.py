@@ -11,6 +11,8 @@ from raftlog.core.ids import NOTHING
 from raftlog.core.membership import Membership
 from raftlog.core.placement import Placement, PlacementPolicy
 from raftlog.node.placement.planner import (
+    MAX_REPAIR_BYTES,
+    MAX_REPAIRS,
     MIN_FREE_BYTES,
     ClusterState,
     Move,
@@ -29,12 +31,13 @@ class Model:
 
     def __init__(self, nodes, shards=12, replicas=3, zones=1, seed=0):
         self.random, self.zones, self.nodes, self.listed = Random(seed), zones, {}, NO_GROUPS
+        self.sizes = {}
         self.grow(nodes)
         self.add("m", shards, replicas)
 
     @property
     def state(self):
-        return ClusterState(self.listed, self.nodes)
+        return ClusterState(self.listed, self.nodes, self.sizes)
 
     def grow(self, count):
         for id in range(len(self.nodes) + 1, count + 1):
@@ -80,7 +83,8 @@ class Model:
             if not (moving := self.start()):
                 assert not plan_moves(self.state)
                 return copies
-            incoming = [node for placement in moving.values() for node in placement.incoming]
+            optional = [moved for moved in moving.values() if self.state.available(moved) >= moved.replicas]
+            incoming = [node for placement in optional for node in placement.incoming]
             assert len(incoming) == len(set(incoming))
             assert all(len(placement.wanted) >= placement.replicas for placement in moving.values())
             done = [group for group in moving if self.random.random() < 0.7]
@@ -176,3 +180,23 @@ def test_a_move_to_a_node_that_dies_is_undone():
     model.update(4, health=NodeHealth.DEAD)
     assert plan_moves(model.state) == [Move(group, 4, *placement.outgoing, Reason.CANCEL)]
     assert model.converge() == 0
+
+
+@pytest.mark.parametrize(
+    "size, at_once", [(0, MAX_REPAIRS), (MAX_REPAIR_BYTES // 3, 3), (5 * MAX_REPAIR_BYTES, 1)]
+)
+def test_small_repairs_run_concurrently(size, at_once):
+    model = Model(3, shards=48)
+    model.sizes = dict.fromkeys(model.listed.placements, size)
+    model.grow(4)
+    del model.nodes[1]
+    assert len(model.start()) == len(model.start()) == at_once
+
+
+def test_a_repair_does_not_wait_for_a_balancing_move_to_its_target():
+    model = Model(4)
+    model.grow(5)
+    [(group, placement)] = model.start().items()
+    model.sizes = {group: 5 * MAX_REPAIR_BYTES}
+    model.update(*(model.nodes.keys() - {5, *placement.nodes}), health=NodeHealth.DEAD)
+    assert sum(5 in moved.incoming for moved in model.start().values()) > 1
