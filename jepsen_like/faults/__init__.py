@@ -303,6 +303,8 @@ class Readdress(Fault, frozen=True, kw_only=True):
     down: Micros
 
 
+LAST_RELEASE_LEVEL = 7
+"""The feature level of a node that runs the previous release."""
 NEXT_RELEASE = Versions(LEVEL + 1, 2)
 """The versions that an upgraded node supports."""
 

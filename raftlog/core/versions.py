@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-LEVEL = 8
+LEVEL = 9
 """The highest feature level that this release supports.
 
 - Level 2: any ordinary exception in a command is returned as a fault; at level 1 some stopped the state machine.
@@ -23,6 +23,7 @@ LEVEL = 8
   `FILLS_DEFAULTS`, `BEGINS_HISTORY`, `REPORTS_CLOCK`, `SETS_SQL_HEADER`, `TYPES_OF_RETURNING`,
   `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS`, `KNOWS_CALLERS` and `PLACES_GROUPS`.
 - Level 8: `SHARES_KEYS`, `RECORDS_RESULTS` and `MARKS_BACKUPS`.
+- Level 9: `ANNOUNCES_MEMBERS` and `STEERS_MOVES`.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -74,6 +75,10 @@ MARKS_BACKUPS = 8
 """The first level at which backups have format 2."""
 RECORDS_RESULTS = 8
 """The first level at which every node records the results of the entries that it applies, to check its replay."""
+ANNOUNCES_MEMBERS = 9
+"""The first level at which members send the cluster's membership to removed nodes."""
+STEERS_MOVES = 9
+"""The first level at which operators may pin a placed group to its nodes, and limit the rate of moves."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

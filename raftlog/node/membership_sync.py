@@ -97,11 +97,15 @@ class MembershipFollower:
 
     @property
     def _wanted(self) -> Membership:
-        """The committed membership of group 0. A removed node may never learn of the commit, so it uses the latest."""
+        """The committed membership of group 0, or for a removed node the latest membership that it has heard of."""
         state = self._meta_replica.raft.state
-        if not state.is_member:
-            return leave_joint(state.membership) if state.membership.joint else state.membership
-        return state.membership_at(state.committed).membership
+        committed = state.membership_at(state.committed)
+        if state.is_member:
+            return committed.membership
+        # The log of a removed node ends near its removal, and the node may never learn of that commit.
+        announced = state.announced or committed
+        latest = announced.membership if announced.index > committed.index else state.membership
+        return leave_joint(latest) if latest.joint else latest
 
     @property
     def _may_skip_read(self) -> bool:

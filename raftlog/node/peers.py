@@ -10,10 +10,11 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from raftlog.core.entry import Command, decode_commands
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
-from raftlog.core.membership import Member
+from raftlog.core.membership import Member, MembershipAt
 from raftlog.core.message import AppendRequest, Envelope, Heartbeat
 from raftlog.core.placement import NodeReport, ReportRequest
 from raftlog.core.settings import Settings
+from raftlog.core.versions import ANNOUNCES_MEMBERS
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
 from raftlog.node.context import NodeContext
 from raftlog.node.replica import Replica
@@ -137,6 +138,9 @@ class Peers:
             self._heartbeats.receive(peer, frame)
         elif isinstance(frame, GroupList):
             self._on_group_list(frame)
+        elif isinstance(frame, MembershipAt):
+            if self._replicas[META_GROUP].raft.state.learn_membership(frame):
+                self._context.schedule_full_run()
         elif isinstance(frame, (ReportRequest, NodeReport)):
             self._on_report(peer, frame)
         # Ignore frames for unknown groups: nodes learn of new and removed groups at different times.
@@ -196,17 +200,21 @@ class Peers:
             self._context.schedule_full_run()
         if (former or joining) and now >= self._list_due:
             self._list_due = now + self._list_interval
-            self._send_group_list([*former, *joining])
+            self._inform_non_members([*former, *joining])
 
-    def _send_group_list(self, non_members: Sequence[NodeId]) -> None:
-        """Send the group list to non-members, which no longer apply group 0 and cannot otherwise learn of changes.
+    def _inform_non_members(self, non_members: Sequence[NodeId]) -> None:
+        """Send the groups and the members to non-members, which no longer apply group 0.
 
         A group that was created with such a node as a voter may need its vote to elect the leader that removes the
-        node.
+        node. If all voters of a group were removed, one of them must make the current members voters.
         """
+        state = self._replicas[META_GROUP].raft.state
+        members = state.membership_at(state.committed)
         if (listed := self._context.wal.listed).changes:
             for node in non_members:
                 self._context.send(listed, node)
+                if members.membership.versions.level >= ANNOUNCES_MEMBERS:
+                    self._context.send(members, node)
 
     def _addresses_of_former_members(self, former: Sequence[NodeId]) -> dict[NodeId, str]:
         """Return the announced addresses of nodes that have left group 0, since no command can update those."""

@@ -297,9 +297,14 @@ class Frame(_message.Message):
     GROUP_LIST_FIELD_NUMBER: _builtins.int
     REPORT_REQUEST_FIELD_NUMBER: _builtins.int
     NODE_REPORT_FIELD_NUMBER: _builtins.int
+    CLUSTER_MEMBERS_FIELD_NUMBER: _builtins.int
     group_list: _builtins.bytes
     """MessagePack: the list of additional groups. Sent once per election timeout to each connected node that is not a
     member of group 0, because a removed voter may have missed the creation of a group that needs its vote.
+    """
+    cluster_members: _builtins.bytes
+    """MessagePack: the committed membership of group 0, and its index. Sent with `group_list`, because a removed node
+    may lead a group that must follow the cluster's later changes. Requires feature level 9.
     """
     @_builtins.property
     def message(self) -> Global___Message: ...
@@ -327,12 +332,13 @@ class Frame(_message.Message):
         group_list: _builtins.bytes = ...,
         report_request: Global___ReportRequest | None = ...,
         node_report: Global___NodeReport | None = ...,
+        cluster_members: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "node_report", b"node_report", "pulses", b"pulses", "report_request", b"report_request"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_members", b"cluster_members", "forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "node_report", b"node_report", "pulses", b"pulses", "report_request", b"report_request"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "node_report", b"node_report", "pulses", b"pulses", "report_request", b"report_request"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_members", b"cluster_members", "forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "node_report", b"node_report", "pulses", b"pulses", "report_request", b"report_request"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["message", "forward", "forward_reply", "pulses", "group_list", "report_request", "node_report"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["message", "forward", "forward_reply", "pulses", "group_list", "report_request", "node_report", "cluster_members"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 

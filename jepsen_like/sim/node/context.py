@@ -13,7 +13,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from jepsen_like.faults import Failpoint, quorums
+from jepsen_like.faults import LAST_RELEASE_LEVEL, Failpoint, quorums
 from jepsen_like.faults.disk_fault_budget import DiskFaultBudget
 from jepsen_like.sim.machines.registry import CLASSES
 from jepsen_like.sim.node.fault_effects import FaultEffects
@@ -192,7 +192,7 @@ class NodeTierContext:
         """The cluster's initial membership."""
         ids = tuple(map(NodeId, range(1, self.founders + 1)))
         first, early = self.machines.first, self.plan.founded_early
-        level = LEVEL - 1 if self.plan.last_release else LEVEL
+        level = LAST_RELEASE_LEVEL if self.plan.last_release else LEVEL
         return Membership(
             voters=ids[: self.plan.voters],
             learners=ids[self.plan.voters :],
@@ -231,7 +231,7 @@ class NodeTierContext:
     @property
     def needed_release(self) -> int:
         """The oldest release that supports every feature level the groups may use: 0 is current, 1 is next."""
-        return max(membership.versions.level for membership in self.possible_memberships()) - LEVEL
+        return max(-1, *(membership.versions.level - LEVEL for membership in self.possible_memberships()))
 
     @property
     def uses_next_release(self) -> bool:

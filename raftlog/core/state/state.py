@@ -178,6 +178,8 @@ class State:
         """Whether this node still votes in this group but no longer in the cluster, and so should not lead."""
         self.removed = False
         """Whether a peer reported this node's removal. The node does not campaign until a leader contacts it."""
+        self.announced: MembershipAt | None = None
+        """The newest committed membership without this node that a member has sent. A removed node gets no entries."""
         self.outbox = Outbox()
         self._written = recovered.hard_state
         """The last hard state that was passed to storage, durable or not."""
@@ -507,6 +509,14 @@ class State:
         if self._was_member:
             self._was_member = False
             self.outbox.events.append(LeftGroup(committed.index))
+        return True
+
+    def learn_membership(self, committed: MembershipAt) -> bool:
+        """Record a committed membership that a member has announced, and return whether it is news to this node."""
+        is_new = self.announced is None or committed.index > self.announced.index
+        if not is_new or committed.membership.member(self.node) is not None:
+            return False
+        self.announced = committed
         return True
 
     def _newer_than(self, committed: EntryId) -> bool:

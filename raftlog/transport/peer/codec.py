@@ -5,7 +5,7 @@ A frame holds one message. A packet is one write to a stream, and holds either a
 
 import re
 from collections.abc import Sequence
-from typing import Any, get_args
+from typing import Any, TypeVar, get_args
 
 import msgspec
 from google.protobuf.message import Message as Protobuf
@@ -14,6 +14,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import EntryId, GroupId, NodeId
+from raftlog.core.membership import MembershipAt
 from raftlog.core.message import AppendRequest, Envelope, Message
 from raftlog.core.placement import NodeReport, ReportRequest
 from raftlog.pb import raft_pb2 as pb
@@ -22,6 +23,8 @@ from raftlog.transport.peer.bulk import MAX_PIECE, EventsWanted, ManifestWanted,
 from raftlog.transport.peer.handshake import Hello, Welcome
 from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses
 from raftlog.transport.struct_codec import BadFrame, StructCodec, parse
+
+T = TypeVar("T")
 
 _LANES = {pb.LANE_URGENT: Lane.URGENT, pb.LANE_BULK: Lane.BULK}
 _LANE_NUMBERS = {lane: number for number, lane in _LANES.items()}
@@ -93,6 +96,8 @@ def encode_frame(frame: Frame) -> bytes:
             _PULSES.fill(encoded.pulses, frame)
         case GroupList():
             encoded.group_list = msgspec.msgpack.encode(frame)
+        case MembershipAt():
+            encoded.cluster_members = msgspec.msgpack.encode(frame)
         case ReportRequest():
             encoded.report_request.has_archive = frame.has_archive
         case NodeReport():
@@ -138,7 +143,9 @@ def decode_frame(frame: bytes) -> Frame:
                 raise BadFrame("coalesced heartbeats must be (group, term, round) triples")
             return pulses
         case "group_list":
-            return _read_group_list(parsed.group_list)
+            return _unpack(parsed.group_list, GroupList, "a list of groups")
+        case "cluster_members":
+            return _unpack(parsed.cluster_members, MembershipAt, "a membership")
         case "report_request":
             return ReportRequest(parsed.report_request.has_archive)
         case "node_report":
@@ -147,11 +154,11 @@ def decode_frame(frame: bytes) -> Frame:
             raise BadFrame(f"a frame of an unknown kind{_describe_unknown_fields(parsed)}")
 
 
-def _read_group_list(encoded: bytes) -> GroupList:
+def _unpack(encoded: bytes, kind: type[T], what: str) -> T:
     try:
-        return msgspec.msgpack.decode(encoded, type=GroupList)
+        return msgspec.msgpack.decode(encoded, type=kind)
     except (ValueError, RecursionError) as error:
-        raise BadFrame(f"a list of groups that cannot be read: {error}") from None
+        raise BadFrame(f"{what} that cannot be read: {error}") from None
 
 
 def _read_message(outer: pb.Message) -> Message:

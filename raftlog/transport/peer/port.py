@@ -11,6 +11,7 @@ import msgspec
 
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import GroupId, Index, Micros, NodeId, RequestId
+from raftlog.core.membership import MembershipAt
 from raftlog.core.message import Message
 from raftlog.core.placement import NodeReport, ReportRequest
 from raftlog.transport.limits import Lane
@@ -112,4 +113,6 @@ class Pulses(msgspec.Struct, frozen=True):
     """The acknowledgements, as flattened (group, term, round) triples. Round 0 requests a full `Heartbeat`."""
 
 
-Frame: TypeAlias = Message | Forward | ForwardReply | Pulses | GroupList | ReportRequest | NodeReport
+Frame: TypeAlias = (
+    Message | Forward | ForwardReply | Pulses | GroupList | MembershipAt | ReportRequest | NodeReport
+)

@@ -231,3 +231,18 @@ async def test_leader_that_lags_in_group_0_undoes_no_change(world: SimulatedClus
     assert stale.node.status(0).membership.member(new.id) is None
     assert new.id in stale.node.status(1).membership.learners
     assert stale.node.status(1).membership_index == changed_at
+
+
+@cluster_test(nodes=1, non_members=2)
+async def test_a_removed_leader_follows_the_changes_after_its_removal(world: SimulatedCluster) -> None:
+    await with_two_machines(world)
+    old, between, new = world.hosts
+    load, world.load_machine = world.load_machine, lambda listed: int("it runs no further group")
+    await join(world, between, replaces=old.id)
+    await until(lambda: leader_in(world, 0) is between and node_of(between).member_ids(0) == (between.id,))
+    await asyncio.sleep(3)
+    world.load_machine = load
+    await join(world, new, replaces=between.id)
+    await until_all_have(world, [new])
+    await until_all_stop([old, between])
+    await assert_kept(world, [new])

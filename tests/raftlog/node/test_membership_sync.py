@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace as Stub
 
-from raftlog.core.membership import Member, Membership
+from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.node.membership_sync import MembershipFollower
 
 
@@ -25,7 +25,10 @@ def test_a_removed_leader_asks_another_voter_after_a_refusal() -> None:
         transfer=Stub(request=lambda target, done, now: (asked.append(target), done(None))),
         context=Stub(schedule_full_run=lambda: None),
     )
-    first = Stub(raft=Stub(state=Stub(node=2, is_member=False, membership=membership(1, 4))))
+    removal = MembershipAt(5, membership(1, 4))
+    state = Stub(node=2, is_member=False, membership=removal.membership, announced=None, committed=5)
+    state.membership_at = lambda index: removal
+    first = Stub(raft=Stub(state=state))
     follower = MembershipFollower(replica, first)
     for second in range(3):
         follower.follow(second * 1_000_000)

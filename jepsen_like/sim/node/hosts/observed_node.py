@@ -19,6 +19,7 @@ from jepsen_like.sim.verdict import Violation
 from raftlog.core.digests import UNKNOWN_ORIGIN
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId, Term
+from raftlog.core.membership import MembershipAt
 from raftlog.core.membership_change import Change
 from raftlog.core.message import AppendRequest, Message, VoteRequest
 from raftlog.core.placement import NodeReport, ReportRequest
@@ -137,7 +138,9 @@ class ObservedNode(Node):
         observer.observe()  # a write that ends meanwhile may commit entries, which an archiver then copies
 
     def send(self, frame: Frame, to: NodeId) -> bool:
-        if not self._silent and not isinstance(frame, Pulses | GroupList | ReportRequest | NodeReport):
+        if not self._silent and not isinstance(
+            frame, Pulses | GroupList | MembershipAt | ReportRequest | NodeReport
+        ):
             if isinstance(frame, Forward | ForwardReply):
                 self._context.trace.sending(_FORWARDS[type(frame)], frame)
             else:

@@ -15,7 +15,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
 
-from jepsen_like.faults import NEXT_RELEASE
+from jepsen_like.faults import LAST_RELEASE_LEVEL, NEXT_RELEASE
 from jepsen_like.sim.machines.kv_v1 import LOCAL_ERROR_TEXT
 from jepsen_like.sim.node.context import NodeTierContext, client_address
 from jepsen_like.sim.node.disks.images import content_of
@@ -78,7 +78,7 @@ MEMBERSHIP_POLL = 0.2
 """Seconds between a non-member's checks of whether the cluster has added it."""
 _PROTOCOLS = {-1: ProtocolRange(), 0: ProtocolRange(), 1: ProtocolRange(latest=PROTOCOL_VERSION + 1)}
 """The protocol versions of the previous (-1), current (0) and next (1) release."""
-_LEVELS = {-1: LEVEL - 1, 0: LEVEL, 1: NEXT_RELEASE.level}
+_LEVELS = {-1: LAST_RELEASE_LEVEL, 0: LEVEL, 1: NEXT_RELEASE.level}
 """The feature levels of the previous (-1), current (0) and next (1) release."""
 PIECE_TIMEOUT = 3.0
 """Seconds after which a piece of a snapshot that has not arrived is requested again."""
