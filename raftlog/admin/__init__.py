@@ -5,6 +5,7 @@
 - `values`, `codec`: the requests and responses as plain values, and their protobuf encoding.
 - `json_calls`: call a state machine without importing its class.
 - `status`, `group_view`, `outages`: the status of a whole cluster, and its warnings.
+- `redundancy`: how many replicas of each group run and have caught up, and which nodes may stop.
 - `bootstrap`, `members`, `machines`: create a cluster, and change its members and state machines.
 - `snapshots`, `backup`: take and fetch snapshots; write, verify and restore backups.
 - `state_comparison`: compare the states of all replicas.

@@ -6,15 +6,14 @@ name the cluster and all its voters, and the remaining voters get the same recor
 record, it was wiped or named by mistake, and nothing is changed.
 
 With `--initial-cluster`, every waiting node runs `form_cluster`, which finds the others by their addresses or by
-one DNS name. The nodes need not agree on who begins: the cluster id is a hash of the node ids, so all of them
-distribute the same record, and writing that record is idempotent.
+one DNS name. (`--cluster` uses `raftlog.admin.members.discovery` instead.) The nodes need not agree on who begins: the
+cluster id is a hash of the node ids, so all of them distribute the same record, and writing that record is idempotent.
 """
 
 import asyncio
-import socket
 import struct
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
 
 import xxhash
 
@@ -24,14 +23,16 @@ from raftlog.core.ids import ClusterId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.versions import Versions
 from raftlog.storage.directory.restored import Share, why_shares_incomplete
-from raftlog.transport.address import host_of
-from raftlog.transport.tls import TlsFiles
+from raftlog.transport.address import host_of, resolve_name
 from raftlog.util.clock import SystemClock
 
 _READING_SECONDS = 10.0
 """The minimum time to wait for a node that is still reading its log."""
 _RETRY_SECONDS = 0.5
 _POLL_SECONDS = 0.1
+
+Resolve = Callable[[str, int], Awaitable[list[str]]]
+"""Returns the `ip:port` addresses of a DNS name and a port. Raises OSError."""
 
 
 class CannotInitialise(Exception):
@@ -205,7 +206,7 @@ def reject_repeated_addresses(addresses: Sequence[str]) -> None:
 
 @dataclass(frozen=True, slots=True)
 class InitialCluster:
-    """The addresses and the size of a new cluster, as given by `--initial-cluster`.
+    """The addresses of a cluster and its initial size, as given by `--initial-cluster` or `--cluster`.
 
     Invariant: `addresses` has one address per node, or a single address whose DNS name resolves to all nodes.
     """
@@ -213,7 +214,10 @@ class InitialCluster:
     addresses: tuple[str, ...]
     """The `host:port` of each node, or a single address with a DNS name that resolves to all nodes."""
     size: int
-    """The number of nodes to wait for. Without it, nodes that are not up yet would be left out."""
+    """The number of nodes to wait for. Without it, nodes that are not up yet would be left out.
+
+    With `--cluster`, 0 means that the node only joins, and more nodes than this may form the cluster.
+    """
 
     def __post_init__(self) -> None:
         """Raise ValueError if the number of addresses does not match the size."""
@@ -226,14 +230,14 @@ class InitialCluster:
     @property
     def shared_name(self) -> str | None:
         """The DNS name that resolves to all nodes, or None if the nodes are listed individually."""
-        return self.addresses[0].rpartition(":")[0] if len(self.addresses) < self.size else None
+        return host_of(self.addresses[0]) if len(self.addresses) != self.size else None
 
     @property
     def hosts(self) -> frozenset[str]:
         """The host names that the nodes' certificates are issued for."""
         return frozenset(map(host_of, self.addresses))
 
-    async def resolve(self) -> list[str]:
+    async def resolve(self, resolve: Resolve = resolve_name) -> list[str]:
         """Return the address of each node, resolving the shared DNS name if there is one.
 
         Raises:
@@ -245,17 +249,16 @@ class InitialCluster:
             return list(self.addresses)
         host, _, port = self.addresses[0].rpartition(":")
         try:
-            resolved = await asyncio.get_running_loop().getaddrinfo(host, int(port), type=socket.SOCK_STREAM)
+            return await resolve(host.strip("[]"), int(port))
         except OSError as error:
             raise NotReady(f"{host} has no address yet ({error.strerror})") from None
-        hosts = sorted({str(address[0]) for *_, address in resolved})
-        return [f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip in hosts]
 
 
 async def form_cluster(
     initial: InitialCluster,
-    tls: TlsFiles | None,
+    operator: Operator,
     *,
+    resolve: Resolve = resolve_name,
     waiting: Callable[[], bool],
     on_wait: Callable[[str], None],
 ) -> None:
@@ -264,19 +267,15 @@ async def form_cluster(
     Every failure is retried, because time or an operator may fix it. `on_wait` is called whenever the reason for
     waiting changes.
     """
-    if tls is not None and initial.shared_name is not None:
-        # Certificates name hosts, not the addresses that are found.
-        tls = replace(tls, name_override=initial.shared_name)
     last_reason = ""
-    async with Operator(tls) as operator:
-        while waiting():
-            try:
-                statuses = await require_statuses(operator, await initial.resolve())
-                await write_record(plan_initial_cluster(statuses, initial.size), operator)
-            except (CannotInitialise, HalfInitialised) as error:
-                if str(error) != last_reason:
-                    on_wait(last_reason := str(error))
-            await asyncio.sleep(_RETRY_SECONDS)
+    while waiting():
+        try:
+            statuses = await require_statuses(operator, await initial.resolve(resolve))
+            await write_record(plan_initial_cluster(statuses, initial.size), operator)
+        except (CannotInitialise, HalfInitialised) as error:
+            if str(error) != last_reason:
+                on_wait(last_reason := str(error))
+        await asyncio.sleep(_RETRY_SECONDS)
 
 
 def plan_initial_cluster(answers: Mapping[str, StatusReply], size: int) -> BootstrapPlan:
@@ -403,8 +402,8 @@ def _existing_membership(done: Mapping[str, StatusReply], waiting: Sequence[str]
     unplaced = (group for node in done.values() for group in node.groups if group.group not in placed)
     if waiting and any(group.membership_index for group in unplaced):
         raise CannotInitialise(
-            f"cluster {node.cluster_id:016x} has changed its members since it began: add nodes to it as members; "
-            "nothing was changed"
+            f"cluster {node.cluster_id:016x} has changed its members since it began: add a new node with "
+            "`raftlog member add`, and a wiped node with `raftlog member replace`; nothing was changed"
         )
     voters = [read_member(member) for member in group.members if member.id in group.voters]
     return _voter_membership(voters, read_versions(group.does), group.does.calls)
@@ -422,5 +421,6 @@ def _refuse_non_members(
     if outside:
         raise CannotInitialise(
             f"{', '.join(done)} belongs to cluster {cluster:016x} already, which does not name "
-            f"{', '.join(outside)}: a wiped or new node is not a member of that cluster; nothing was changed"
+            f"{', '.join(outside)}: a wiped or new node is not a member of that cluster. Add a new node with "
+            "`raftlog member add`, and a wiped node with `raftlog member replace`; nothing was changed"
         )

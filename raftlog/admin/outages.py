@@ -10,6 +10,7 @@ _WITHOUT_QUORUM = (
     "Start those nodes again: no member can be replaced while there is no leader. If a majority is gone for good, see "
     "`raftlog docs lost-quorum`."
 )
+_CATCHING_UP = "No more nodes may fail: fewer than a majority of the replicas run and have caught up."
 
 
 def unreachable_members(answers: NodeStatuses, views: Sequence[GroupView]) -> dict[str, Unreachable]:
@@ -28,29 +29,14 @@ def name_at(address: str, view: GroupView) -> str:
     return next(names, "") or address
 
 
-def spare_voters(views: Sequence[GroupView]) -> int | None:
-    """Return how many more voters may fail before a state machine stops serving; None if one has stopped already."""
-    if not views or not all(view.has_quorum for view in views):
-        return None
-    return max(min(map(_spare_voters_of, views)), 0)
-
-
 def describe_tolerance(spare: int | None, views: Sequence[GroupView] = ()) -> str:
-    """Put the result of `spare_voters` into words, for a cluster in which some member is down."""
+    """Put `Redundancy.spare` into words, for a cluster in which some member is down."""
     if any(view.listed.replicas for view in views) and views[0].has_quorum:
         if spare is None:
             return "Some state machines or shards have stopped. Start their nodes, or see `raftlog docs lost-quorum`."
         return f"{spare or 'No'} more node{'s' * (spare != 1)} may fail without stopping some state machine or shard."
     if spare is None:
-        return _WITHOUT_QUORUM
+        return _CATCHING_UP if views and views[0].has_quorum else _WITHOUT_QUORUM
     if spare == 0:
         return "No more nodes may fail: the cluster stops serving if one more voter does."
     return f"{spare} more node{'s' * (spare > 1)} may fail before the cluster stops serving."
-
-
-def _spare_voters_of(view: GroupView) -> int:
-    """Return how many more voters a group can lose. In joint consensus, both sets of voters need a majority."""
-    status = view.newest
-    alive = {node.node_id for node, _ in view.replicas} - {peer.id for peer in status.peers if peer.silent}
-    sets = [voters for voters in (status.voters, status.outgoing) if voters]
-    return min((len(alive.intersection(voters)) - len(voters) // 2 - 1 for voters in sets), default=0)

@@ -63,6 +63,11 @@ def cluster_problem(answers: NodeStatuses) -> str | None:
             return str(denied)
         return f"none of the nodes responds: {', '.join(answers)}"
     if all(not reply.cluster_id for reply in replies):
+        if wiped := next((reply for reply in replies if reply.sought_by), None):
+            return (
+                f"{wiped.name} has lost the data of a member of cluster {wiped.sought_by:016x}: ask another node, "
+                "and see `raftlog member replace`"
+            )
         return "the nodes wait to be initialised: run `raftlog init` with all their addresses"
     if len({reply.cluster_id for reply in replies if reply.cluster_id}) > 1:
         return "the nodes belong to different clusters"
@@ -135,6 +140,8 @@ def cluster_warnings(answers: NodeStatuses, *, if_unreachable: str = "") -> Iter
     if (placement := known_placement(answers)) is not None:
         yield from placement.problems()
     views = group_views(answers.values())
+    if views:
+        yield from _wiped_members(answers, views[0])
     yield from merge_messages({view.name: _group_warnings(view, views[0]) for view in views}, len(views))
     for answer in answers.values():
         if isinstance(answer, StatusReply):
@@ -198,9 +205,30 @@ def gap_warnings(archive: ArchiveStatus) -> Iterator[str]:
         )
 
 
+def why_not_ready(node: StatusReply) -> str:
+    """Return why a node does not carry its share, or "" if it is ready. An earlier release is ready if it serves."""
+    if node.HasField("why_not_ready"):
+        return node.why_not_ready
+    return "" if node.serving else "the node does not serve"
+
+
 def release_of(node: StatusReply) -> str:
     """Return the release that a node runs, such as `raftlog 0.2.0, build 3f2a9c1e`."""
     return f"raftlog {node.version}, {f'build {node.build}' if node.build else 'an earlier build'}"
+
+
+def _wiped_members(answers: NodeStatuses, first: GroupView) -> Iterator[str]:
+    """Yield advice for each member at whose address an empty node responds."""
+    ids = {member.id for member in first.newest.members}
+    for member in first.newest.members:
+        node = answers.get(member.client_address)
+        if isinstance(node, StatusReply) and not node.cluster_id and node.node_id not in ids:
+            advice = (
+                f"unless it has --cluster, run `raftlog member replace {member.name} {member.client_address}`"
+                if first.has_quorum
+                else "replacing it needs a leader; if a majority has lost its data, see `raftlog docs lost-quorum`"
+            )
+            yield f"{member.name} has lost its data directory: {advice}"
 
 
 def _different_releases(answers: NodeStatuses) -> Iterator[str]:
@@ -363,6 +391,8 @@ def node_values(answers: NodeStatuses) -> Iterator[dict[str, object]]:
             "http": answer.http_url or None,
             "direct": _direct_links(answer, names) if answer.HasField("direct") else None,
             "serving": answer.serving,
+            "ready": not why_not_ready(answer),
+            "why_not_ready": why_not_ready(answer) or None,
             "start": None if (start := read_start(answer)) is None else msgspec.structs.asdict(start),
             "version": answer.version,
             "build": answer.build or None,

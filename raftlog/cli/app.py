@@ -30,6 +30,7 @@ _BUILTIN_COMMANDS = {
     "restart": "Restart the nodes of a local cluster one at a time.",
     "demo": "Watch three nodes survive a leader crash under load.",
     "status": "Show every node: role, term, indexes, lag.",
+    "may-stop": "Check whether a node may be stopped now.",
     "member": "Show, add, remove and replace members of a running cluster.",
     "machine": "List, add and remove the state machines of a cluster.",
     "placement": "Show, pause and steer the moves of replicas between nodes.",
@@ -87,7 +88,7 @@ class LazyCommandGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return the command with this name, or None if there is no such command."""
         if cmd_name in _BUILTIN_COMMANDS:
-            module = importlib.import_module(f"raftlog.cli.commands.{cmd_name}")
+            module = importlib.import_module(f"raftlog.cli.commands.{cmd_name.replace('-', '_')}")
             command = getattr(module, "command")  # noqa: B009 - of any module
             assert isinstance(command, click.Command), f"{cmd_name} is not a click command"
             return command

@@ -120,6 +120,8 @@ class Heartbeat(Envelope, frozen=True, kw_only=True):
     """Whether the heartbeat only confirms reads and carries no digests. Earlier releases ignore this flag."""
     wall: Micros = 0
     """The sender's wall clock, or 0 if not reported."""
+    applied: Index | None = None
+    """The leader's applied index, by which the receiver knows whether it has caught up; None if not reported."""
 
 
 class HeartbeatAck(Envelope, frozen=True, kw_only=True):

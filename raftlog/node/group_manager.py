@@ -197,6 +197,15 @@ class GroupManager:
         )
 
     @property
+    def failed_names(self) -> list[str]:
+        """The names of the state machines and shards that belong on this node, and have failed to start here."""
+        return (
+            [group.name for group in self.own_groups if self._problems.get(group.id)]
+            if self._problems
+            else []
+        )
+
+    @property
     def problems(self) -> Iterator[str]:
         """One sentence for each state machine that does not run on this node."""
         yield from self._rejections

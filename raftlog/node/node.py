@@ -52,6 +52,7 @@ from raftlog.node.peers import Peers
 from raftlog.node.placement.archive_hold import ArchiveNeeds
 from raftlog.node.placement.follower import PlacementFollower
 from raftlog.node.placement.placer import Placer
+from raftlog.node.readiness import Readiness
 from raftlog.node.remote_view import REPLICA_VIEW, answer_view
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.node.replica import NoSuchGroup, Replica, Replicas
@@ -144,6 +145,7 @@ class Node:
         scratch: Path | None = None,
         on_event: OnEvent = lambda text, fields: None,
         on_health: Callable[[bool], None] = lambda serving: None,
+        on_ready: Callable[[bool], None] = lambda ready: None,
         on_joined: Callable[[], None] = lambda: None,
         failpoints: Failpoints = INERT,
         new_addresses: NewAddresses | None = None,
@@ -180,6 +182,7 @@ class Node:
             scratch: an empty directory for state machines that keep their state in files.
             on_event: called with the text and the fields of each log line.
             on_health: called when the node starts or stops serving.
+            on_ready: called when the node starts or stops carrying its share; see `why_not_ready`.
             on_joined: called once a joining node has become a member, so that the caller can record this.
             failpoints: injects faults in tests.
             new_addresses: the addresses of members that have moved from the addresses in the log.
@@ -240,6 +243,7 @@ class Node:
         self._transport = transport
         self._on_event = on_event
         self._on_health = on_health
+        self._on_ready = on_ready
         self.scheduler = Scheduler(clock.monotonic, FULL_RUN_HEARTBEATS * self.settings.heartbeat)
         self.snapshot_slots = asyncio.Semaphore(_MAX_CONCURRENT_SNAPSHOTS)
         self._retention = retention or Retention()
@@ -250,6 +254,8 @@ class Node:
         """The cluster's membership at the time when the other groups were last scheduled to follow it."""
         self._on_joined = on_joined
         self._serving = False
+        self._is_ready = False
+        self._readiness_due: Micros = 0
         self._draining = False
         self._is_exiting = False
         self._idle = asyncio.Event()
@@ -305,6 +311,9 @@ class Node:
             self._replicas[META_GROUP].raft,
             self.settings,
             joining=identity.joining,
+        )
+        self._readiness = Readiness(
+            self._replicas, self.machines, is_new=identity.is_new, is_unavailable=self._is_unavailable
         )
 
     # -- lifecycle
@@ -811,6 +820,42 @@ class Node:
         """
         return self._serving
 
+    def why_not_ready(self) -> str:
+        """Return why the node does not serve or does not carry its share of the replicas, or "" if it does both."""
+        if self._draining:
+            reason = "the node is stopping"
+        elif self.membership_watch.joining:
+            reason = "the node is not a member yet"
+        elif self._serving:
+            reason = self._readiness.why_not_ready()
+        elif names := self.machines.failed_names:
+            reason = f"the node cannot run {names[0]}: see `raftlog status`"
+        else:
+            reason = "the node knows no leader, or has not yet applied the entries that were committed when it started"
+        if self._is_ready == bool(reason):
+            self._is_ready = not reason
+            self._on_ready(self._is_ready)
+        return reason
+
+    @property
+    def has_halted_replica(self) -> bool:
+        """Whether the replay of some group differs from what was acknowledged."""
+        return any(replica.replay.mismatch is not None for replica in self._replicas.values())
+
+    def uncounted_replicas(self) -> dict[GroupId, str]:
+        """Return why, for each replica that its group could not rely on if another node stopped now."""
+        if self._draining:
+            shared = "is stopping"
+        elif self._awaits_check():  # the node exits if the check fails
+            shared = "is checking a changed class"
+        else:
+            shared = "has a disk that hangs" if self.disk.hangs else ""
+        return {
+            group: reason
+            for group, replica in self._replicas.items()
+            if (reason := shared or replica.health.why_not_counted)
+        }
+
     def groups(self) -> tuple[GroupId, ...]:
         """Return the sorted ids of the groups that this node runs."""
         return tuple(sorted(self._replicas))
@@ -985,7 +1030,7 @@ class Node:
             self._on_joined()
         if self.membership_watch.deadline is not None:
             self.scheduler.schedule_full_at(META_GROUP, self.membership_watch.deadline, now)
-        self._report_health()
+        self._report_health(now)
 
     def _hold_level(self) -> None:
         """Keep every group at its feature level until the replay of all groups has proved right.
@@ -1003,12 +1048,19 @@ class Node:
         """Return whether this node still votes in a group other than group 0, which may need it to elect a leader."""
         return any(self._replicas[group].raft.state.is_voter for group in self._followers)
 
-    def _report_health(self) -> None:
+    def _report_health(self, now: Micros) -> None:
         up = not self._draining and not self.disk.hangs and self._has_started()
         serving = up and self._replicas[META_GROUP].serving and not self._awaits_check()
         if serving != self._serving:
-            self._serving = serving
+            self._serving, self._readiness_due = serving, now
             self._on_health(serving)
+        # Readiness visits every group, so it is not computed after each run.
+        if now >= self._readiness_due:
+            if self.why_not_ready() and serving:
+                self._readiness_due = now + self.settings.heartbeat
+                self.scheduler.schedule_full_at(META_GROUP, self._readiness_due, now)
+            else:
+                self._readiness_due = now + self.settings.election_timeout
         if self._draining and all(replica.idle for replica in self._replicas.values()):
             self._idle.set()
 
@@ -1017,7 +1069,9 @@ class Node:
         if self._caught_up is not None:
             for group in chain(self._replicas, (listed.id for listed in self.machines.own_groups)):
                 if group not in self._caught_up:
-                    if (replica := self._replicas.get(group)) is None or not self._is_ready(replica):
+                    if (replica := self._replicas.get(group)) is None or not self._has_replica_started(
+                        replica
+                    ):
                         return False
                     self._caught_up.add(group)
             if self.machines.awaited:
@@ -1025,7 +1079,7 @@ class Node:
             self._caught_up = None
         return True
 
-    def _is_ready(self, replica: Replica) -> bool:
+    def _has_replica_started(self, replica: Replica) -> bool:
         if replica.replay.mismatch is not None:
             return False
         return replica.serving or self._is_unavailable(replica)

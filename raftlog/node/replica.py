@@ -62,6 +62,7 @@ from raftlog.node.limits import NodeLimits
 from raftlog.node.log_feeder import LogFeeder
 from raftlog.node.membership.leadership_transfer import TransferTracker
 from raftlog.node.metrics import GroupCounts, GroupMeasures, SnapshotMeasures
+from raftlog.node.replica_health import ReplicaHealth
 from raftlog.node.results.replay_check import ReplayCheck
 from raftlog.node.results.state_recorder import StateRecorder
 from raftlog.node.snapshots.restorer import StateRestorer
@@ -172,6 +173,7 @@ class Replica:
             events=self.apply_queue.events,
             confirmed=self.quarantine.wait_for_quorum,
         )
+        self.health = ReplicaHealth(self.raft, self.apply_queue, context.clock.monotonic)
         self.state_digests = StateDigests(context, group, self.raft, on_event)
         self.restorer = StateRestorer(
             context, group, self.raft, self.apply_queue, self.snapshot_schedule, on_event
@@ -256,6 +258,8 @@ class Replica:
         except BaseException:
             self.has_ended = True  # the core may have handled half of the message
             raise
+        if type(message) is Heartbeat:
+            self.health.on_heartbeat(message, self.raft.state.now)
         if self.apply_queue.unreadable_index is not None and self.raft.state.hole is None:
             # A leader has replaced the unreadable entry.
             self.apply_queue.on_entry_readable(self.apply_queue.unreadable_index)
@@ -399,6 +403,7 @@ class Replica:
             self.restorer.begin()
         # Answer the callers that a leader change or a blocked state machine would leave waiting.
         self.transfer.note_leader(now)
+        self.health.note_leader(now)
         self.proposals.check_leadership(now)
         self._blocked_handler.handle_overrun(now)
         if not self.apply_queue.stopped and not self.apply_queue.running:

@@ -1122,6 +1122,9 @@ class StatusReply(_message.Message):
     ARCHIVES_FIELD_NUMBER: _builtins.int
     DIRECT_FIELD_NUMBER: _builtins.int
     PLACEMENT_FIELD_NUMBER: _builtins.int
+    WHY_NOT_READY_FIELD_NUMBER: _builtins.int
+    FORMING_FIELD_NUMBER: _builtins.int
+    SOUGHT_BY_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     boot: _builtins.int
     cluster_id: _builtins.int
@@ -1138,6 +1141,14 @@ class StatusReply(_message.Message):
     """empty: the node has no HTTP port, or its release does not report the URL"""
     build: _builtins.str
     """identifies the code that the node runs; empty: its release does not report this"""
+    why_not_ready: _builtins.str
+    """Why the node does not carry its share, as `/readyz` says. Empty: the node is ready; absent: its release reports only
+    `serving`.
+    """
+    forming: _builtins.int
+    """From a waiting node with `--cluster`: the id of the cluster that it would form with the nodes that it has found."""
+    sought_by: _builtins.int
+    """From a waiting node: a cluster that looks for one of its members at this node's address, so the node was wiped."""
     @_builtins.property
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupStatus]: ...
     @_builtins.property
@@ -1214,12 +1225,17 @@ class StatusReply(_message.Message):
         archives: _abc.Iterable[Global___ArchiveStatus] | None = ...,
         direct: Global___DirectLinks | None = ...,
         placement: Global___PlacementStatus | None = ...,
+        why_not_ready: _builtins.str | None = ...,
+        forming: _builtins.int = ...,
+        sought_by: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["can", b"can", "direct", b"direct", "load", b"load", "placement", b"placement", "restored", b"restored", "retention", b"retention", "start", b"start"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "can", b"can", "direct", b"direct", "load", b"load", "placement", b"placement", "restored", b"restored", "retention", b"retention", "start", b"start", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "groups", b"groups", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "start", b"start", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "forming", b"forming", "groups", b"groups", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "start", b"start", "version", b"version", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__why_not_ready: _TypeAlias = _typing.Literal["why_not_ready"]  # noqa: Y015
+    _WhichOneofArgType__why_not_ready: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__why_not_ready) -> _WhichOneofReturnType__why_not_ready | None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
 
@@ -1508,6 +1524,7 @@ class GroupStatus(_message.Message):
     PREFERRED_FIELD_NUMBER: _builtins.int
     CAN_FIELD_NUMBER: _builtins.int
     CLOCK_OFFSETS_FIELD_NUMBER: _builtins.int
+    WHY_NOT_COUNTED_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     role: _builtins.str
     term: _builtins.int
@@ -1538,6 +1555,10 @@ class GroupStatus(_message.Message):
     """
     preferred: _builtins.int
     """the preferred leader; 0: the cluster has a single state machine"""
+    why_not_counted: _builtins.str
+    """Why the group could not rely on this replica if another one stopped now. Empty: the replica runs and has caught up;
+    absent: its release does not report this.
+    """
     @_builtins.property
     def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -1596,12 +1617,15 @@ class GroupStatus(_message.Message):
         preferred: _builtins.int = ...,
         can: Global___Can | None = ...,
         clock_offsets: _abc.Iterable[Global___ClockOffset] | None = ...,
+        why_not_counted: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["can", b"can", "does", b"does"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_why_not_counted", b"_why_not_counted", "can", b"can", "does", b"does", "why_not_counted", b"why_not_counted"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "can", b"can", "clock_offsets", b"clock_offsets", "code", b"code", "committed", b"committed", "decided_index", b"decided_index", "digest", b"digest", "does", b"does", "durable", b"durable", "findings", b"findings", "first", b"first", "group", b"group", "last", b"last", "leader", b"leader", "learners", b"learners", "lineage", b"lineage", "machine", b"machine", "members", b"members", "membership_index", b"membership_index", "name", b"name", "outgoing", b"outgoing", "outsider", b"outsider", "peers", b"peers", "preferred", b"preferred", "role", b"role", "snapshot", b"snapshot", "term", b"term", "vote", b"vote", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_counted", b"_why_not_counted", "applied", b"applied", "can", b"can", "clock_offsets", b"clock_offsets", "code", b"code", "committed", b"committed", "decided_index", b"decided_index", "digest", b"digest", "does", b"does", "durable", b"durable", "findings", b"findings", "first", b"first", "group", b"group", "last", b"last", "leader", b"leader", "learners", b"learners", "lineage", b"lineage", "machine", b"machine", "members", b"members", "membership_index", b"membership_index", "name", b"name", "outgoing", b"outgoing", "outsider", b"outsider", "peers", b"peers", "preferred", b"preferred", "role", b"role", "snapshot", b"snapshot", "term", b"term", "vote", b"vote", "voters", b"voters", "why_not_counted", b"why_not_counted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__why_not_counted: _TypeAlias = _typing.Literal["why_not_counted"]  # noqa: Y015
+    _WhichOneofArgType__why_not_counted: _TypeAlias = _typing.Literal["_why_not_counted", b"_why_not_counted"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__why_not_counted) -> _WhichOneofReturnType__why_not_counted | None: ...
 
 Global___GroupStatus: _TypeAlias = GroupStatus  # noqa: Y015
 

@@ -946,6 +946,7 @@ class Heartbeat(_message.Message):
     MATCH_FIELD_NUMBER: _builtins.int
     FOR_READS_FIELD_NUMBER: _builtins.int
     WALL_FIELD_NUMBER: _builtins.int
+    APPLIED_FIELD_NUMBER: _builtins.int
     round: _builtins.int
     commit: _builtins.int
     vote_span: _builtins.int
@@ -956,6 +957,8 @@ class Heartbeat(_message.Message):
     """the heartbeat only confirms reads; an older receiver sends a full acknowledgement anyway"""
     wall: _builtins.int
     """the sender's wall clock, in microseconds since the Unix epoch; 0: not reported"""
+    applied: _builtins.int
+    """the leader's applied index; absent: not reported"""
     @_builtins.property
     def compare(self) -> Global___Checkpoint:
         """a checkpoint of the leader's state machine, for the follower to compare"""
@@ -990,12 +993,15 @@ class Heartbeat(_message.Message):
         match: Global___EntryId | None = ...,
         for_reads: _builtins.bool = ...,
         wall: _builtins.int = ...,
+        applied: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["compare", b"compare", "match", b"match", "origin", b"origin", "verdict", b"verdict"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_applied", b"_applied", "applied", b"applied", "compare", b"compare", "match", b"match", "origin", b"origin", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commit", b"commit", "compare", b"compare", "decided", b"decided", "for_reads", b"for_reads", "match", b"match", "origin", b"origin", "round", b"round", "verdict", b"verdict", "vote_span", b"vote_span", "wall", b"wall", "wants_state_digest", b"wants_state_digest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_applied", b"_applied", "applied", b"applied", "commit", b"commit", "compare", b"compare", "decided", b"decided", "for_reads", b"for_reads", "match", b"match", "origin", b"origin", "round", b"round", "verdict", b"verdict", "vote_span", b"vote_span", "wall", b"wall", "wants_state_digest", b"wants_state_digest"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__applied: _TypeAlias = _typing.Literal["applied"]  # noqa: Y015
+    _WhichOneofArgType__applied: _TypeAlias = _typing.Literal["_applied", b"_applied"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__applied) -> _WhichOneofReturnType__applied | None: ...
 
 Global___Heartbeat: _TypeAlias = Heartbeat  # noqa: Y015
 

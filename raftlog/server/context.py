@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import socket
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -27,6 +26,7 @@ from raftlog.server.options import ServeOptions
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import Gateway
 from raftlog.server.startup_progress import StartupProgress
+from raftlog.transport.address import resolve_name
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.transport.tls_reload import ServerTls
 from raftlog.util.clock import Clock
@@ -119,9 +119,7 @@ class ServerContext:
         Raises:
             OSError: the name cannot be resolved.
         """
-        resolved = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        ips = sorted({str(address[0]) for *_, address in resolved})
-        return [f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}" for ip in ips]
+        return await resolve_name(host, port)
 
     async def run_blocking(self, work: Callable[[], T]) -> T:
         """Run a function that blocks, such as the import of a class, without blocking the event loop."""

@@ -1,5 +1,6 @@
 """Opens a node's data directory: its identity, its write-ahead log, and the small files next to the log."""
 
+import asyncio
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -38,6 +39,7 @@ class DataDirectory:
         self.identity: DirectoryIdentity
         self.new_addresses = NewAddresses()
         self.skipped: Skipped = ()
+        self._identity_lock = asyncio.Lock()
         self.archives = ArchiveRegistry(self.disk, clock)
         self.restored: Restored | None = None
         """The state restored from a backup, with which the node will start its new cluster."""
@@ -124,7 +126,7 @@ class DataDirectory:
             StorageRefused, DiskError: a write failed; either the node is still waiting, or its next start finds a
                 log.
         """
-        identity = DirectoryIdentity(self.node, None, self._options.machine.name, joining=True)
+        identity = DirectoryIdentity(self.node, None, self._options.machine.name, joining=True, is_new=True)
         await save_identity(self.disk, identity)
         await self._bootstrap(identity, invitation.cluster, invitation.first.membership, None)
 
@@ -144,9 +146,11 @@ class DataDirectory:
             entropy=self._clock.entropy,
         )
 
-    async def record_joined(self) -> None:
-        """Clear the identity's `joining` flag, once a committed membership includes this node."""
-        self.identity = await record_joined(self.disk, self.identity)
+    async def record_joined(self, *, is_ready: bool = False) -> None:
+        """Record that a committed membership includes this node and, with `is_ready`, that the node has been ready."""
+        async with self._identity_lock:
+            if self.identity.joining or (is_ready and self.identity.is_new):
+                self.identity = await record_joined(self.disk, self.identity, is_ready=is_ready)
 
 
 @asynccontextmanager

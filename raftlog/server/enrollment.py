@@ -1,15 +1,18 @@
 """Turns a node with an empty data directory into a member of a new or a running cluster.
 
-`Server` uses this module for `raftlog init`, `--join` and `--initial-cluster`.
+`Server` uses this module for `raftlog init`, `--cluster`, `--join` and `--initial-cluster`.
 """
 
 import asyncio
+from collections.abc import Callable, Collection
+from contextlib import suppress
 
 import msgspec
 
-from raftlog.admin import Invitation, Joining
-from raftlog.admin.bootstrap import InitialCluster, form_cluster
-from raftlog.admin.members import CannotJoin, Members, join
+from raftlog.admin import Invitation, Joining, Unreachable
+from raftlog.admin.bootstrap import BootstrapPlan, InitialCluster, form_cluster
+from raftlog.admin.members import CannotJoin, Members, Unled, join
+from raftlog.admin.members.discovery import Discovery, Succession
 from raftlog.core.ids import META_GROUP, ClusterId
 from raftlog.core.membership import Member, Membership
 from raftlog.machine.command_catalog import is_catalog
@@ -20,11 +23,21 @@ from raftlog.server.internal_errors import INTERNAL_ERROR
 from raftlog.server.node_runner import NodeRunner
 from raftlog.storage import DiskError, StorageRefused
 from raftlog.storage.directory.identity import has_log
+from raftlog.transport.peer.handshake import Hello
 
 _RESTORED = (
     "cannot join: this node was restored from a backup, and begins a new cluster with that state. `--join` has no "
     "effect: run `raftlog init` with all restored nodes. To join a running cluster instead, empty the data directory"
 )
+_RESTORED_BESIDE_CLUSTER = (
+    "this node was restored from a backup, and a cluster runs at the addresses of --cluster: stop that cluster's "
+    "nodes and restore them too, or empty this data directory to join it"
+)
+_WITHDRAWN = (
+    "has left the cluster again, because the member with its name has returned: empty the data directory, and give "
+    "this node another --name"
+)
+_RETRY_SECONDS = 0.2
 
 
 class Enrollment:
@@ -33,15 +46,38 @@ class Enrollment:
     Invariant: only the task that holds `_bootstrap_lock` writes the record.
     """
 
-    def __init__(self, context: ServerContext, runner: NodeRunner, advertised: str) -> None:
-        """Prepare to enroll the node, which clients and peers reach at the address `advertised`."""
+    def __init__(
+        self,
+        context: ServerContext,
+        runner: NodeRunner,
+        advertised: str,
+        callers: Callable[[], Collection[Hello]],
+    ) -> None:
+        """Prepare to enroll the node, which clients and peers reach at the address `advertised`.
+
+        `callers` returns the hellos of the nodes that have dialed this node while it belonged to no cluster.
+        """
+        self._callers = callers
+        self._discovery: Discovery | None = None
+        self._member = Member(context.directory.node, context.options.display_name, advertised, advertised)
         self._context = context
         self._runner = runner
-        self._advertised = advertised
         self._bootstrap_lock = asyncio.Lock()
         self._join_task: asyncio.Task[None] | None = None
         self.problem = ""
         """Why the node has not joined a cluster yet; empty if no attempt has failed."""
+
+    @property
+    def forming(self) -> ClusterId:
+        """The id of the cluster that this node offers to form through `--cluster`, or 0."""
+        is_searching = self._discovery is not None and self._context.directory.waiting
+        return ClusterId(self._discovery.forming if self._discovery and is_searching else 0)
+
+    @property
+    def sought_by(self) -> ClusterId:
+        """The cluster that looks for one of its members at the address of this waiting node, or 0."""
+        callers = self._callers() if self._context.directory.waiting else ()
+        return next((hello.cluster for hello in callers if hello.to != self._member.id), ClusterId(0))
 
     async def initialise(self, cluster: ClusterId, membership: Membership) -> None:
         """Make the node a voter of a new cluster. The work completes even if the caller is cancelled.
@@ -103,13 +139,55 @@ class Enrollment:
 
     def form_cluster_with(self, initial: InitialCluster) -> None:
         """Start a background task that finds the other initial nodes and forms a cluster with them."""
-        work = form_cluster(
-            initial,
-            self._context.options.tls,
-            waiting=lambda: self._context.directory.waiting,
+
+        async def form() -> None:
+            # Certificates name hosts, not the addresses that a DNS name resolves to.
+            async with self._context.operator(server_name=initial.shared_name) as operator:
+                await form_cluster(
+                    initial,
+                    operator,
+                    resolve=self._context.resolve,
+                    waiting=lambda: self._context.directory.waiting,
+                    on_wait=self._report_problem,
+                )
+
+        self._join_task = self._context.tasks.create_task(form(), name="initial cluster")
+
+    def find_cluster(self, cluster: InitialCluster) -> None:
+        """Start a background task that forms, joins or rejoins a cluster. A permanent rejection stops the server."""
+        self._discovery = Discovery(
+            cluster,
+            self._member,
+            self._context,
+            callers=lambda: [hello.address for hello in self._callers()],
             on_wait=self._report_problem,
         )
-        self._join_task = self._context.tasks.create_task(work, name="initial cluster")
+        self._join_task = self._context.tasks.create_task(
+            self._find_place(self._discovery), name="find cluster"
+        )
+
+    async def _find_place(self, discovery: Discovery) -> None:
+        directory, options = self._context.directory, self._context.options
+        async with self._context.operator() as operator:
+            succession = Succession(operator, self._member, options.settings.election_timeout / 1e6)
+            while directory.waiting:  # `raftlog init` may be faster
+                found = await discovery.find(while_waiting=lambda: directory.waiting)
+                if isinstance(found, BootstrapPlan):
+                    try:
+                        await self.initialise(found.cluster, found.membership)
+                    except (AlreadyInitialised, ValueError, DiskError) as error:
+                        self._report_problem(f"cannot form the cluster: {error}")
+                elif found and directory.restored is not None:
+                    self._report_problem(_RESTORED_BESIDE_CLUSTER)
+                elif found:
+                    members = Members(operator, found)
+                    with suppress(Unreachable, Unled):  # search again, since a majority may be gone
+                        await self._accept(
+                            await self._request_invitation(members, Joining(via=()), succession)
+                        )
+                        if await succession.withdraw_if_back(members):
+                            self._context.log(_WITHDRAWN)
+                await asyncio.sleep(_RETRY_SECONDS)
 
     def join(self, joining: Joining, *, end_if_refused: bool) -> None:
         """Start a background task that asks a running cluster to add this node, replacing any earlier attempt.
@@ -135,7 +213,8 @@ class Enrollment:
         if self._context.directory.restored is not None:
             return self._report_problem(_RESTORED)
         try:
-            invitation = await self._request_invitation(joining)
+            async with self._context.operator() as operator:
+                invitation = await self._request_invitation(Members(operator, joining.via), joining)
         except CannotJoin as error:
             if end_if_refused:
                 raise
@@ -146,37 +225,43 @@ class Enrollment:
             # A request chose whom the node asks, and nothing has been written yet.
             self._context.internal_errors.report("admin", error)
             return self._report_problem(f"cannot join: {INTERNAL_ERROR}")
+        return await self._accept(invitation)
+
+    async def _accept(self, invitation: Invitation) -> None:
+        """Write the bootstrap record of a cluster that has added this node, and start the node."""
         directory = self._context.directory
         async with self._bootstrap_lock:
             if directory.waiting:  # `raftlog init` may have been faster
                 await directory.join_cluster(invitation)
                 self._context.log("joins a cluster", cluster=f"{invitation.cluster:016x}")
                 await self._runner.start(await directory.open_log())
-        return None
 
-    async def _request_invitation(self, joining: Joining) -> Invitation:
+    async def _request_invitation(
+        self, members: Members, joining: Joining, succession: Succession | None = None
+    ) -> Invitation:
         """Ask a running cluster to add this node, retrying until it does.
 
         Raises:
             CannotJoin: the cluster rejects this node.
         """
-        options, directory = self._context.options, self._context.directory
-        async with self._context.operator() as operator:
-            return await join(
-                Members(operator, joining.via),
-                Member(directory.node, options.display_name, self._advertised, self._advertised),
-                machine=options.machine.name,
-                can=options.can,
-                runtime=runtime_versions(),
-                learner=joining.learner,
-                replaces=joining.replaces,
-                on_wait=lambda reason: self._report_problem(f"has not joined yet: {reason}"),
-                load_class=lambda listed: self._context.run_blocking(lambda: options.class_of(listed)),
-            )
+        options = self._context.options
+        return await join(
+            members,
+            self._member,
+            machine=options.machine.name,
+            can=options.can,
+            runtime=runtime_versions(),
+            learner=joining.learner,
+            replaces=joining.replaces,
+            on_wait=lambda reason: self._report_problem(f"has not joined yet: {reason}"),
+            load_class=lambda listed: self._context.run_blocking(lambda: options.class_of(listed)),
+            choose_changes=None if succession is None else succession.changes,
+        )
 
     def _report_problem(self, problem: str) -> None:
+        if problem != self.problem:
+            self._context.log(problem)
         self.problem = problem
-        self._context.log(problem)
 
     async def close(self) -> None:
         """Cancel any attempt to join or form a cluster."""

@@ -12,9 +12,10 @@ from functools import partial
 from aiohttp import web
 
 from raftlog import __version__
+from raftlog.admin.redundancy import NoSuchNode, Redundancy
 from raftlog.admin.status import node_values
 from raftlog.client import Client
-from raftlog.core.ids import GroupId
+from raftlog.core.ids import GroupId, NodeId
 from raftlog.server.access import AccessRole
 from raftlog.server.address import Address
 from raftlog.server.admin_service import Administration
@@ -33,7 +34,7 @@ from raftlog.server.http.front_end import FrontEndRoutes
 from raftlog.server.http.metrics import ServerMetrics, metrics_route
 from raftlog.server.http.openapi import openapi_routes
 from raftlog.server.http.port import CannotListen, HttpPort
-from raftlog.server.http.routing import HttpMachines, Route, json_response
+from raftlog.server.http.routing import HttpMachines, HttpRefused, Route, json_response
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import OwnNodeDialer
 from raftlog.server.status import NodeStatus, status_reply
@@ -123,6 +124,7 @@ class HttpApp:
     def _routes(self) -> Iterator[Route]:
         yield from probe_routes(self._server.status)
         yield status_route(self._server.status)
+        yield may_stop_route(self._poller, self._context.directory.node)
         yield metrics_route(self._measure)
         yield from event_routes(self._streams)
         yield from call_routes(self._machines)
@@ -138,7 +140,8 @@ class HttpApp:
     async def _measure(self) -> ServerMetrics:
         context, grpc, node = self._context, self._grpc, self._server.node
         cluster, space = context.directory.identity.cluster, await context.space.measure()
-        start = self._server.status().start
+        status, redundancy = self._server.status(), Redundancy(self._poller.latest)
+        start = status.start
         return ServerMetrics(
             labels={
                 "name": context.options.display_name,
@@ -148,7 +151,9 @@ class HttpApp:
                 "version": __version__,
             },
             serving=node is not None and node.serving,
-            node=None if node is None else node.measures(),
+            ready=not status.why_not_ready,
+            redundancy=redundancy if node is not None and redundancy.groups else None,
+            node=status.measures,
             start_left=0.0 if start is None else start.seconds_left,
             archives=tuple(context.directory.archives.statuses()),
             placement=None if node is None else node.placer.status,
@@ -169,8 +174,9 @@ class HttpApp:
 def probe_routes(status: Callable[[], NodeStatus]) -> Sequence[Route]:
     """Return the health-check routes for orchestrators and load balancers.
 
-    `/livez` succeeds as long as the event loop runs. `/readyz` returns 503 while clients should use another node. A
-    node that is uninitialised or has no leader counts as alive, because restarting it would not help.
+    `/livez` succeeds as long as the event loop runs. `/readyz` returns 503 while clients should use another node, or
+    while the node does not carry its share. A node that is uninitialised or has no leader counts as alive, because
+    restarting it would not help.
     """
 
     async def live(_: web.Request) -> web.Response:
@@ -188,18 +194,8 @@ def probe_routes(status: Callable[[], NodeStatus]) -> Sequence[Route]:
 
 
 def why_not_ready(status: NodeStatus) -> str | None:
-    """Return why the node cannot serve clients now, or None if it can."""
-    if not status.cluster_id:
-        return "the node waits to be initialised, or to join a cluster"
-    if not status.serving and status.measures is not None and status.measures.problems["replay_differs"]:
-        return "the node's replay differs from what was acknowledged: see `raftlog status`"
-    if status.start is not None:
-        return f"the node is starting, and {status.start}"
-    if not status.serving:
-        return (
-            "the node knows no leader, or has not yet applied the entries that were committed when it started"
-        )
-    return None
+    """Return why the node does not serve or does not carry its share, or None if the node is ready."""
+    return status.why_not_ready or None
 
 
 def status_route(status: Callable[[], NodeStatus]) -> Route:
@@ -211,3 +207,18 @@ def status_route(status: Callable[[], NodeStatus]) -> Route:
         return json_response(row)
 
     return Route("GET", "/status", AccessRole.READ, show)
+
+
+def may_stop_route(poller: StatusPoller, own: NodeId) -> Route:
+    """Return the route `GET /may-stop`: 200 if this node, or those named with `node=`, may stop now, or else 503."""
+
+    async def answer(request: web.Request) -> web.Response:
+        redundancy = Redundancy(await poller.statuses(fresh=True))
+        try:
+            verdict = redundancy.may_stop(*request.query.getall("node", [f"{own:016x}"]))
+        except NoSuchNode as error:
+            raise HttpRefused(404, str(error)) from None
+        value = {**verdict.as_json(), "spare_voters": redundancy.spare}
+        return json_response(value, 200 if verdict.may_stop else 503)
+
+    return Route("GET", "/may-stop", AccessRole.READ, answer)

@@ -121,6 +121,7 @@ class NodeRunner:
             retention=options.retention,
             on_event=self._context.on_event,
             on_health=self._set_health,
+            on_ready=self._set_ready,
             on_joined=self._on_joined,
             failpoints=options.failpoints,
             new_addresses=directory.new_addresses,
@@ -201,9 +202,18 @@ class NodeRunner:
 
     def _set_health(self, serving: bool) -> None:
         if not self._port.health.closed:
-            self._port.health.set("", LOG, serving=serving)
+            self._port.health.set(LOG, serving=serving)
             reason = "its changed class is being checked" if self._pending_checks else "no leader is known"
             self._context.log("serving" if serving else f"not serving: {reason}")
+
+    def _set_ready(self, is_ready: bool) -> None:
+        if self._port.health.closed:
+            return
+        self._port.health.set("", serving=is_ready)
+        directory = self._context.directory
+        if is_ready and directory.identity.is_new:
+            self._context.log("carries its share of the replicas now")
+            self._context.tasks.create_task(directory.record_joined(is_ready=True), name="write ready")
 
     def _on_joined(self) -> None:
         self._context.log("is a member now")

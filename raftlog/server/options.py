@@ -104,6 +104,8 @@ class ServeOptions:
     """The running cluster that a new node joins instead of waiting for `raftlog init`."""
     initial: InitialCluster | None = None
     """The nodes with which a new node forms a cluster instead of waiting for `raftlog init`."""
+    cluster: InitialCluster | None = None
+    """The cluster that a new node forms, joins, or rejoins in place of the member with its name, as needed."""
     single_node: bool = False
     """Whether a new node forms a one-node cluster instead of waiting for `raftlog init`.
 
@@ -156,6 +158,12 @@ class ServeOptions:
             raise BadOptions(
                 "single_node makes a cluster of this node alone, and `join` and `initial` make it one of several: give "
                 "one of them"
+            )
+        if self.cluster is not None and (
+            self.single_node or self.join is not None or self.initial is not None
+        ):
+            raise BadOptions(
+                "--cluster forms or joins a cluster as needed: leave out --join, --initial-cluster and single_node"
             )
         if self.front_end is not None:
             self._check_front_end(self.front_end)

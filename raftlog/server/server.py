@@ -45,8 +45,8 @@ class Server:
 
     With an empty data directory, the server reports its status and rejects client requests until it is a member:
     `raftlog init` makes it part of a new cluster, or a running cluster adds it (`ServeOptions.join`, `raftlog
-    member add`). The node then starts in the same process. With `ServeOptions.single_node`, the node forms a
-    cluster by itself.
+    member add`); `ServeOptions.cluster` does either, as needed. The node then starts in the same process. With
+    `ServeOptions.single_node`, the node forms a cluster by itself.
 
     Entering the block locks the data directory, binds the ports and recovers the log. This can raise `CannotServe`,
     `StorageRefused`, `LogDamaged`, `DiskError`, `BadTlsFiles` or `BadAccessList`. Leaving the block rejects new
@@ -188,7 +188,9 @@ class Server:
             stack.push_async_callback(self._port.close)
             self._port.bind()
             runner = self._runner = NodeRunner(self._context, self._port)
-            self._enrollment = Enrollment(self._context, runner, self.advertised)
+            self._enrollment = Enrollment(
+                self._context, runner, self.advertised, self._port.transport.admission.early_callers.values
+            )
             if self.options.http is not None:
                 await self._open_http(self.options.http, stack)
             for name, address in (("", self.options.front_end), *self.options.machine_front_ends.items()):
@@ -245,11 +247,16 @@ class Server:
         elif join is not None:
             log("waiting to join")
             self._enrollment.join(join, end_if_refused=True)
+        elif self.options.cluster is not None:
+            log("looking for its cluster")
+            self._enrollment.find_cluster(self.options.cluster)
         elif self.options.initial is not None:
             log("waiting for the other nodes of the initial cluster")
             self._enrollment.form_cluster_with(self.options.initial)
         else:
-            log("waiting for `raftlog init` with the addresses of all nodes")
+            log(
+                "waiting for `raftlog init` with the addresses of all nodes, or for `raftlog member add` or `replace`"
+            )
 
     async def _stop(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -274,6 +281,14 @@ class Server:
         """The error message for requests that need a running node while there is none."""
         if not self.waiting:
             return f"{self._context.node_label} is starting, and {self._context.start.progress(None)}; ask another node"
+        if self._enrollment.sought_by or self.options.cluster is not None:
+            advice = (
+                self._enrollment.problem
+                or f"see `raftlog member replace {self.options.display_name} {self.advertised}`"
+            )
+            return (
+                f"{self._context.node_label} has an empty data directory and belongs to no cluster: {advice}"
+            )
         return (
             f"{self._context.node_label} waits to be initialised and belongs to no "
             "cluster: run `raftlog init` with the "
@@ -323,6 +338,8 @@ class Server:
             self._enrollment.problem,
             http_url,
             self._port.direct_links,
+            forming=self._enrollment.forming,
+            sought_by=self._enrollment.sought_by,
         )
 
 

@@ -10,7 +10,7 @@ from raftlog import __version__
 from raftlog.admin.codec import snapshot_message, versions_message
 from raftlog.admin.values import ArchiveStatus, StartProgress, TakenSnapshot
 from raftlog.core.group_list import NO_GROUPS, GroupList
-from raftlog.core.ids import META_GROUP, Boot, ClusterId, NodeId
+from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, NodeId
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
 from raftlog.machine.command_catalog import encode_catalog
@@ -68,6 +68,10 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Problems that keep the node from working fully, one sentence each."""
     serving: bool
     """Whether the node has replayed what was committed when it started, knows a leader, and has checked its class."""
+    why_not_ready: str = ""
+    """Why the node does not serve, or does not carry its share of the replicas; empty if the node is ready."""
+    uncounted: Mapping[GroupId, str] = {}
+    """The result of `Node.uncounted_replicas`."""
     start: StartProgress | None
     """The startup's progress; None once the node has started, or while it waits to be initialised."""
     retention: Retention
@@ -87,6 +91,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Free disk space; None until it has been measured."""
     archives: tuple[ArchiveStatus, ...] = ()
     direct: DirectLinks | None = None
+    forming: ClusterId = NO_CLUSTER
+    sought_by: ClusterId = NO_CLUSTER
     listed: GroupList = NO_GROUPS
     placement: PlacementStatus | None = None
 
@@ -98,6 +104,9 @@ def node_status(
     not_joined: str,
     http_url: str = "",
     direct: DirectLinks | None = None,
+    *,
+    forming: ClusterId = NO_CLUSTER,
+    sought_by: ClusterId = NO_CLUSTER,
 ) -> NodeStatus:
     """Collect the current status of a server's node.
 
@@ -108,6 +117,7 @@ def node_status(
         not_joined: why a waiting node has not joined a cluster yet; empty if no attempt has failed.
         http_url: the URL of the HTTP port, if any.
         direct: the node's direct connections, if any.
+        forming, sought_by: see `Enrollment`.
     """
     options, directory, space = context.options, context.directory, context.space.recent()
     start = None if directory.waiting else context.start.progress(node)
@@ -129,6 +139,8 @@ def node_status(
         groups=() if node is None else tuple(map(node.status, node.groups())),
         impairments=(*starting, *impairments(context, node, advertised, not_joined)),
         serving=node is not None and node.serving,
+        why_not_ready=_why_not_ready(node, start),
+        uncounted={} if node is None else node.uncounted_replicas(),
         start=start,
         retention=options.retention,
         restored=directory.restored if directory.waiting else None,
@@ -140,9 +152,21 @@ def node_status(
         free_bytes=None if space is None else space.free,
         archives=tuple(directory.archives.statuses()),
         direct=direct,
+        forming=forming,
+        sought_by=sought_by,
         listed=NO_GROUPS if node is None else node.machines.listed,
         placement=None if node is None else node.placer.status,
     )
+
+
+def _why_not_ready(node: Node | None, start: StartProgress | None) -> str:
+    if node is not None and not node.serving and node.has_halted_replica:
+        return "the node's replay differs from what was acknowledged: see `raftlog status`"
+    if start is not None:
+        return f"the node is starting, and {start}"
+    if node is None:
+        return "the node waits to be initialised, or to join a cluster"
+    return node.why_not_ready()
 
 
 def _same_releases(first: type[StateMachine], node: Node | None) -> tuple[str, ...]:
@@ -196,7 +220,9 @@ def taken_snapshot(manifest: Manifest) -> TakenSnapshot:
 
 
 _statuses = StructCodec(
-    NodeStatus, pb.StatusReply, skip=("groups", "machines", "restored", "can", "runtime", "listed")
+    NodeStatus,
+    pb.StatusReply,
+    skip=("groups", "machines", "restored", "can", "runtime", "listed", "why_not_ready"),
 )
 _groups = StructCodec(Status, pb.GroupStatus)
 
@@ -206,6 +232,9 @@ def status_reply(status: NodeStatus) -> pb.StatusReply:
     reply: pb.StatusReply = _statuses.message(status)
     machines = {machine.group: machine for machine in status.machines}
     reply.groups.extend(_group(group, machines.get(group.group), status.machine) for group in status.groups)
+    for group in reply.groups:
+        group.why_not_counted = status.uncounted.get(GroupId(group.group), "")
+    reply.why_not_ready = status.why_not_ready  # present even if empty
     reply.machines.extend(machine_message(machine, status.listed) for machine in status.machines)
     reply.can.MergeFrom(versions_message(status.can, status.calls))
     reply.runtime.update(status.runtime)

@@ -1,7 +1,9 @@
 """Parsing and validation of the `host:port` addresses that users pass to clients and servers."""
 
+import asyncio
 import ipaddress
 import re
+import socket
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Self
@@ -81,3 +83,9 @@ def check_ports(addresses: Iterable[str]) -> None:
             raise BadAddress(
                 f"{address!r} cannot be dialed: port 0 means any free port; give the node's actual port"
             )
+
+
+async def resolve_name(host: str, port: int) -> list[str]:
+    """Return the sorted `ip:port` addresses of a DNS name. Raises OSError."""
+    resolved = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return sorted({str(Address(str(address[0]), port)) for *_, address in resolved})

@@ -13,6 +13,7 @@ from raftlog.admin import Joining, NewLeader, Refused, StatusReply, Unreachable
 from raftlog.admin.members.changes import ChangeNotDone, ChangeUnknown, Members, is_done
 from raftlog.admin.members.placement import OnPlacement, drain
 from raftlog.admin.members.view import MembersView, NoSuchMember
+from raftlog.admin.status import why_not_ready
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import AddLearner, Change, Demote, Describe, Promote, Remove
@@ -157,7 +158,7 @@ async def add(
     catch_up: float,
     on_catch_up: OnCatchUp = lambda member, view: None,
 ) -> MembersView:
-    """Ask the waiting node at an address to join, and wait until it is a voter or, with `learner`, a learner.
+    """Ask the waiting node at an address to join, and wait until it is a ready voter or, with `learner`, a learner.
 
     Args:
         members: the cluster.
@@ -204,7 +205,27 @@ async def add(
         await members.change([AddLearner(returning)], patience=timeout, all_groups=False)
     if learner:
         return await members.until_followed(await members.wait_for_leader(), patience=timeout)
-    return await _until_voter(members, node, catch_up, on_catch_up)
+    deadline = asyncio.get_running_loop().time() + catch_up
+    view = await _until_voter(members, node, catch_up, on_catch_up)
+    if not (view.placement and view.placement.paused):
+        await _until_ready(members, address, deadline)
+    return view
+
+
+async def _until_ready(members: Members, address: str, deadline: float) -> None:
+    """Wait until a new voter carries its share, so that the operator may go on to the next node."""
+    while True:
+        try:
+            reason = why_not_ready(await members.operator.status(address))
+        except Unreachable as error:
+            reason = str(error)
+        if not reason:
+            return
+        if asyncio.get_running_loop().time() >= deadline:
+            raise ChangeUnknown(
+                f"{address} is a voter, and is not ready yet: {reason}. Repeat the command to wait"
+            )
+        await asyncio.sleep(_POLL_SECONDS)
 
 
 def _refuse_voter(view: MembersView, node: NodeId, replaces: str) -> None:

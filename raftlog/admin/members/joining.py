@@ -43,6 +43,10 @@ class CannotJoin(Exception):
     """The cluster rejects this node. The message says why and what to do."""
 
 
+class NotYet(Exception):
+    """The node cannot join now, and tries again. The message says what the node waits for."""
+
+
 async def join(
     members: Members,
     node: Member,
@@ -54,6 +58,7 @@ async def join(
     replaces: str = "",
     on_wait: Callable[[str], None] = lambda why: None,
     load_class: LoadClass | None = None,
+    choose_changes: Callable[[MembersView], Awaitable[list[Change]]] | None = None,
 ) -> Invitation:
     """Have the cluster add this node, retrying indefinitely while no member responds or there is no leader.
 
@@ -69,9 +74,11 @@ async def join(
         replaces: the name, id or address of the member to replace. Empty replaces none.
         on_wait: called whenever the reason for waiting changes.
         load_class: loads the cluster's additional state machines. None skips checking them.
+        choose_changes: returns the changes that add the node, in place of `learner` and `replaces`. May raise NotYet.
 
     Raises:
         CannotJoin: the cluster rejects the node permanently.
+        Unreachable, Unled: no leader responds, and `choose_changes` is given.
     """
     last_reason = ""
     while True:
@@ -80,9 +87,14 @@ async def join(
             _check_compatible(view, machine, can, runtime)
             if load_class is not None:
                 await _check_further_machines(view, load_class)
-            changes = _needed_changes(view, node, learner=learner, replaces=replaces)
+            if choose_changes is not None and view.membership.member(node.id) is None:
+                changes, expected = await choose_changes(view), view.index
+            else:
+                changes, expected = _needed_changes(view, node, learner=learner, replaces=replaces), None
             if changes:
-                view = await members.change(changes, patience=_CHANGE_SECONDS, all_groups=False)
+                view = await members.change(
+                    changes, expected=expected, patience=_CHANGE_SECONDS, all_groups=False
+                )
             return await _earliest_invitation(members.operator, view, node.id)
         except ChangeNotDone as refused:
             if refused.reason not in (None, *_TRANSIENT):
@@ -90,7 +102,11 @@ async def join(
             why = str(refused)
         except NoSuchMember as unknown:
             raise CannotJoin(f"it is unclear which member this node replaces: {unknown}") from None
-        except (Unreachable, Refused, Unled, ChangeUnknown) as problem:
+        except (Refused, ChangeUnknown, NotYet) as problem:
+            why = str(problem)
+        except (Unreachable, Unled) as problem:
+            if choose_changes is not None:  # the caller finds out whether a leader can ever return
+                raise
             why = str(problem)
         if why != last_reason:
             on_wait(last_reason := why)

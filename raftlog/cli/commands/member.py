@@ -9,10 +9,12 @@ from rich.progress import TextColumn, TimeElapsedColumn
 from rich.table import Table
 from rich.text import Text
 
+from raftlog.admin import Operator
 from raftlog.admin.group_view import merge_messages
 from raftlog.admin.members import Members, MembersView, commands
 from raftlog.admin.members.changes import OnFollowing
 from raftlog.admin.members.commands import OnCatchUp
+from raftlog.admin.redundancy import Redundancy
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.parameters import ADDRESS, TIMEOUT
 from raftlog.cli.placement_progress import MoveProgress
@@ -55,13 +57,17 @@ _force_option = click.option(
 @command.command("list")
 @click.pass_obj
 def list_(invocation: Invocation) -> None:
-    """List the members as the leader sees them, and the state machines that have not yet applied a change."""
+    """List the members as the leader sees them, any change that is not applied everywhere, and who may stop."""
 
-    async def listed(members: Members) -> tuple[MembersView, Mapping[str, str]]:
+    async def listed(operator: Operator, addresses: list[str]) -> None:
+        members = Members(operator, addresses)
         view = await members.view()
-        return view, await members.lagging(view) if view.further else {}
+        lagging = await members.lagging(view) if view.further else {}
+        # A member that is silent towards the leader does not count anyway, and may take long to time out.
+        heard = [member.client_address for member in view.membership.members if member.id not in view.silent]
+        _report(invocation, view, lagging, Redundancy(await operator.statuses([view.address, *heard])))
 
-    _report(invocation, *invocation.run(lambda operator, addresses: listed(Members(operator, addresses))))
+    invocation.run(listed)
 
 
 @command.command("add")
@@ -232,14 +238,21 @@ def _run(
     _report(invocation, view, {})
 
 
-def _report(invocation: Invocation, view: MembersView, lagging: Mapping[str, str]) -> None:
+def _report(
+    invocation: Invocation,
+    view: MembersView,
+    lagging: Mapping[str, str],
+    redundancy: Redundancy | None = None,
+) -> None:
     value = _members_json(view)
     if view.further:
         value |= {"settled": view.settled and not lagging, "lagging": lagging}
     reasons = merge_messages({name: [why] for name, why in lagging.items()}, 1 + len(view.further))
-    invocation.report(
-        value, _as_table(view), *(Text(printable(f"not applied everywhere yet: {why}")) for why in reasons)
-    )
+    lines = [f"not applied everywhere yet: {why}" for why in reasons]
+    if redundancy is not None:
+        value["may_stop"] = redundancy.verdicts_by_name()
+        lines.append(str(redundancy.may_stop()))
+    invocation.report(value, _as_table(view), *(Text(printable(line)) for line in lines))
 
 
 @contextmanager

@@ -184,6 +184,13 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
 @click.option("--name", default="", help="The node's display name.  [default: the data directory's name]")
 @click.option("--machine", multiple=True, default=[DEFAULT_MACHINE], show_default=True, help=MACHINES_HELP)
 @click.option(
+    "--cluster",
+    metavar="ADDR,...",
+    multiple=True,
+    help="The addresses of the cluster's nodes, or one DNS name for all. With a fresh data directory, the node forms "
+    "the cluster, joins it, or replaces the lost member with the same --name, as needed.",
+)
+@click.option(
     "--join",
     type=ADDRESS,
     multiple=True,
@@ -202,7 +209,7 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
 @click.option(
     "--initial-size",
     type=click.IntRange(1, 99),
-    help="The number of nodes, if --initial-cluster is one DNS name that resolves to all of them.",
+    help="The number of nodes that form a new cluster, if --cluster or --initial-cluster is one DNS name for all.",
 )
 @tls_options
 @tls_mutual_option
@@ -265,6 +272,7 @@ def command(
     join: tuple[Address, ...],
     learner: bool,
     replace: str,
+    cluster: tuple[str, ...],
     initial: tuple[str, ...],
     initial_size: int | None,
     election_timeout: int,
@@ -278,9 +286,9 @@ def command(
     """Run one node until SIGTERM or Ctrl-C. A second signal stops the node immediately.
 
     A node with a fresh data directory waits until `raftlog init` forms a cluster from the addresses of all nodes.
-    With --join the node joins a running cluster instead, and with --initial-cluster it forms a new cluster
-    automatically. Use the same command to restart the node later. A data directory belongs to one node for ever; a
-    directory that is in use, is incomplete or has another node's files is rejected.
+    With --cluster the node forms the cluster, joins it or replaces its former self, as needed. --join only joins, and
+    --initial-cluster only forms. Use the same command to restart the node later. A data directory belongs to one node
+    for ever; a directory that is in use, is incomplete or has another node's files is rejected.
 
     On SIGTERM the node transfers its leadership and finishes the requests in progress. Stopping the node immediately
     loses no acknowledged write either. SIGHUP stops only a node that was started in a terminal. Certificates and the
@@ -298,7 +306,8 @@ def command(
             machine_front_ends=_parse_named_addresses(machine_front_end),
             advertise_machine_front_ends=_parse_named_addresses(advertise_machine_front_end),
             join=_parse_join(join, replace, learner=learner),
-            initial=_parse_initial_cluster(initial, initial_size, joins=bool(join)),
+            initial=_parse_initial_cluster(initial, None if cluster else initial_size, joins=bool(join)),
+            cluster=_parse_cluster(cluster, initial_size),
             tls=invocation.tls(),
             settings=Settings(
                 election_timeout=election_timeout * 1000, heartbeat=heartbeat * 1000, thrifty=thrifty
@@ -340,17 +349,30 @@ def _parse_join(via: tuple[Address, ...], replaces: str, *, learner: bool) -> Jo
 def _parse_initial_cluster(
     listed: tuple[str, ...], size: int | None, *, joins: bool
 ) -> InitialCluster | None:
-    texts = [text.strip() for text in ",".join(listed).split(",")]
-    addresses = tuple(str(Address.parse(text)) for text in texts if text)
-    if not addresses:
+    if not (addresses := _parse_addresses(listed)):
         if size is not None:
-            raise click.UsageError("--initial-size goes with --initial-cluster")
+            raise click.UsageError("--initial-size goes with --initial-cluster or --cluster")
         return None
     if joins:
         raise click.UsageError(
             "a node joins a running cluster (--join) or begins a new one (--initial-cluster)"
         )
     return InitialCluster(addresses, size or len(addresses))
+
+
+def _parse_cluster(listed: tuple[str, ...], size: int | None) -> InitialCluster | None:
+    if not listed:
+        return None
+    if not (addresses := _parse_addresses(listed)):
+        raise click.UsageError("--cluster is empty: give the addresses of the nodes, or one DNS name for all")
+    if repeated := [address for address in addresses if addresses.count(address) > 1]:
+        raise click.UsageError(f"--cluster names {repeated[0]} twice: name each node once")
+    # Each node of a new cluster may at first see only itself behind a DNS name, so one address alone forms nothing.
+    return InitialCluster(addresses, size or (len(addresses) if len(addresses) > 1 else 0))
+
+
+def _parse_addresses(listed: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(str(Address.parse(text)) for text in ",".join(listed).replace(",", " ").split())
 
 
 def _exit_error(error: ServerFailed) -> CommandFailed:

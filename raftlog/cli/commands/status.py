@@ -16,7 +16,8 @@ from rich.text import Text
 from raftlog.admin import Forbidden, Operator, StatusReply, Unreachable
 from raftlog.admin.group_view import group_views
 from raftlog.admin.local_cluster import NodeProcess
-from raftlog.admin.outages import describe_tolerance, spare_voters, unreachable_members
+from raftlog.admin.outages import describe_tolerance, unreachable_members
+from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.status import (
     NodeStatuses,
     cluster_problem,
@@ -54,10 +55,7 @@ _COLUMNS = (
     "pid",
     "address",
 )
-_IF_UNREACHABLE = (
-    ". If it was started, its log says why it ended: a changed class may have been rejected (`raftlog docs "
-    "class-upgrades`)"
-)
+_IF_UNREACHABLE = ". Start it again. If it has ended by itself, its log says why"
 _GRPC_TIMEOUTS = ("timed out", "Deadline Exceeded", "handshaker shutdown")
 _NODE_COLUMNS = ("node", "id", "role", "leads", "lag", "level", "pid", "address")
 """The columns of the node table in a cluster with several state machines."""
@@ -96,7 +94,8 @@ def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
 
     With --json, each node has `impairments` (its problems), `start` (its progress while it starts) and `runtime`
     (its versions of Python, SQLite and time-zone data, which should be equal on all nodes). `spare_voters` is the
-    number of nodes that may still fail, or null without a leader. With several state machines there are also
+    number of nodes that may still fail, or null without a majority, and `may_stop` has the answer of `raftlog may-stop`
+    for each node. With several state machines there are also
     `machines`, and `groups` in each node; a node's own role, term and indexes are those of the first state machine.
     `placement` has the output of `raftlog placement`, if a state machine is placed.
     """
@@ -122,8 +121,14 @@ def _report(invocation: Invocation, answers: NodeStatuses) -> None:
     if problem is not None:
         silent = not any(isinstance(answer, StatusReply | Forbidden) for answer in answers.values())
         failed = CommandFailed(problem, Exit.UNREACHABLE if silent else Exit.FAILED)
-    spare = spare_voters(group_views(answers.values()))
-    value = {"healthy": problem is None, "verdict": problem, "spare_voters": spare, **as_document(answers)}
+    redundancy = Redundancy(answers)
+    value = {
+        "healthy": problem is None,
+        "verdict": problem,
+        "spare_voters": redundancy.spare,
+        "may_stop": redundancy.verdicts_by_name(),
+        **as_document(answers),
+    }
     invocation.report(value, as_table(answers), *_last_errors(invocation.directory, answers), failed=failed)
 
 
@@ -215,7 +220,7 @@ def _direct_links(nodes: Iterable[Mapping[str, Any]]) -> Iterator[str]:
 
 
 def _problems(answers: NodeStatuses) -> Iterator[str]:
-    """Yield the warnings, then the members that are down and how many more may fail."""
+    """Yield the warnings, the members that are down or not ready, and which nodes may be stopped."""
     views = group_views(answers.values())
     down = unreachable_members(answers, views)
     others = {address: answer for address, answer in answers.items() if answer not in down.values()}
@@ -226,8 +231,14 @@ def _problems(answers: NodeStatuses) -> Iterator[str]:
         else:
             reason = f"{error.reason}{_IF_UNREACHABLE}"
         yield f"{name} does not respond at {error.address}: {reason}"
+    for node in others.values():
+        if isinstance(node, StatusReply) and node.serving and node.why_not_ready:
+            yield f"{node.name} is not ready: {node.why_not_ready.removesuffix(': see `raftlog status`')}"
+    redundancy = Redundancy(answers, views)
     if down:
-        yield describe_tolerance(spare_voters(views), views)
+        yield describe_tolerance(redundancy.spare, views)
+    if redundancy.groups and redundancy.groups[0].has_leader:
+        yield str(redundancy.may_stop())
 
 
 def _node_row(node: Mapping[str, Any]) -> Mapping[str, object]:

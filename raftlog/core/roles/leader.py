@@ -253,6 +253,7 @@ class Leader(Role):
                 verdict=self.states.tally.verdict(peer),
                 match=self._last_acknowledged(progress),
                 wall=state.reported_wall,
+                applied=state.applied,
             )
             state.send(heartbeat)
         self._transfer.proceed()

@@ -9,7 +9,8 @@ from aiohttp import web
 
 from raftlog.admin import Refused, Unreachable
 from raftlog.admin.group_view import GroupView, group_views, select_groups
-from raftlog.admin.outages import describe_tolerance, name_at, spare_voters
+from raftlog.admin.outages import describe_tolerance, name_at
+from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.snapshots import NoSnapshot, take_snapshot
 from raftlog.admin.status import (
     NodeStatuses,
@@ -76,7 +77,7 @@ class ClusterPage:
         statuses = await self._poller.statuses()
         nodes, views = list(node_values(statuses)), group_views(statuses.values())
         problem, machines = cluster_problem(statuses), machine_values(statuses)
-        names = {view.name: view.group for view in views}
+        names, redundancy = {view.name: view.group for view in views}, Redundancy(statuses, views)
         shown_group = names.get(request.query.get("machine", ""), META_GROUP)  # it may have been removed
         return json_response(
             {
@@ -87,7 +88,8 @@ class ClusterPage:
                 "names": list(names),
                 "healthy": problem is None,
                 "verdict": problem and sentence(problem),
-                "problems": list(_problems(statuses, views)),
+                "problems": list(_problems(statuses, views, redundancy.spare)),
+                "may_stop": sentence(str(redundancy.may_stop())) if views else None,
                 "nodes": nodes,
                 **({"machines": machines} if machines else {}),
                 "archives": list(map(describe_archive, known_archives(statuses))),
@@ -162,9 +164,8 @@ async def _read_target(request: web.Request) -> ActionTarget:
     return target
 
 
-def _problems(statuses: NodeStatuses, views: Sequence[GroupView]) -> Iterator[str]:
+def _problems(statuses: NodeStatuses, views: Sequence[GroupView], spare: int | None) -> Iterator[str]:
     """Name the nodes that are down, say how many more may fail, and add the warnings of `raftlog status`."""
-    spare = spare_voters(views)
     down = [address for address, answer in statuses.items() if isinstance(answer, Unreachable)]
     for address in down:
         name = name_at(address, views[0]) if views else address

@@ -25,8 +25,9 @@ class StatusPoller:
         self._operator = new_operator()
         self.address = address
         self.history = LoadHistory()
-        self._statuses: NodeStatuses = {}
-        self._polled_at = -_FRESH_SECONDS
+        self.latest: NodeStatuses = {}
+        """The result of the last poll."""
+        self._began_at = self._polled_at = -_FRESH_SECONDS
         self._lock = asyncio.Lock()
 
     async def run(self) -> None:
@@ -36,15 +37,16 @@ class StatusPoller:
             await self.statuses()
             await asyncio.sleep(SPACING)
 
-    async def statuses(self) -> NodeStatuses:
-        """Return all members' statuses, polling again if the cached ones are about a second old."""
+    async def statuses(self, *, fresh: bool = False) -> NodeStatuses:
+        """Return all members' statuses: cached for about a second or, if `fresh`, from a poll that begins after now."""
         requested_at = time.monotonic()
         async with self._lock:
-            if self._polled_at < requested_at - _FRESH_SECONDS:
-                self._statuses = await self._poll()
+            if self._began_at < requested_at if fresh else self._polled_at < requested_at - _FRESH_SECONDS:
+                self._began_at = time.monotonic()
+                self.latest = await self._poll()
                 self._polled_at = time.monotonic()
-                self.history.add(_sample(self._statuses))
-        return self._statuses
+                self.history.add(_sample(self.latest))
+        return self.latest
 
     async def aclose(self) -> None:
         """Close the connections to the members. The next poll opens new ones."""

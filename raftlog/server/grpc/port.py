@@ -155,7 +155,7 @@ class GrpcPort:
 
     def _node_hosts(self) -> Collection[str]:
         """Return the hosts whose certificates identify peers: the members', or else the initial cluster's."""
-        initial = self._options.initial
+        initial = self._options.initial or self._options.cluster
         return self.transport.hosts or (initial.hosts if initial else ())
 
     def _reload_access(self) -> None:

@@ -21,6 +21,7 @@ from prometheus_client.metrics_core import (
 )
 from prometheus_client.registry import Collector
 
+from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.values import ArchiveStatus
 from raftlog.core.ids import NodeId
 from raftlog.core.membership import Membership
@@ -41,6 +42,10 @@ class ServerMetrics:
     """Whether the node has caught up and knows a leader."""
     node: NodeMeasures | None
     """The running node's own metrics; None until the node runs."""
+    ready: bool = False
+    """Whether the node serves and carries its share of the replicas."""
+    redundancy: Redundancy | None = None
+    """The cluster's redundancy at the node's last poll of all members."""
     start_left: float | None = 0.0
     """Estimated seconds until the node has read and replayed its log; None if not known yet."""
     connected: frozenset[NodeId] = frozenset()
@@ -74,6 +79,17 @@ _SERVER_GAUGES: Sequence[tuple[str, str, Callable[[ServerMetrics], float | None]
         "serving",
         "1 while clients may use the node: it has caught up and knows a leader.",
         lambda server: server.serving,
+    ),
+    ("ready", "1 while the node serves and carries its share, as /readyz says.", lambda server: server.ready),
+    (
+        "spare_voters",
+        "Voters that may still fail before some group has no majority; -1 if a group has none already.",
+        lambda server: None if server.redundancy is None else _spare_voters(server.redundancy),
+    ),
+    (
+        "missing_replicas",
+        "Voting replicas in the whole cluster that do not run or have not caught up.",
+        lambda server: None if server.redundancy is None else server.redundancy.missing_replicas,
     ),
     (
         "start_left_seconds",
@@ -237,6 +253,10 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
         ("problem",),
         {(name,): holds for name, holds in server.node.problems.items()} if server.node else {},
     )
+
+
+def _spare_voters(redundancy: Redundancy) -> int:
+    return -1 if redundancy.spare is None else redundancy.spare
 
 
 def _machine_metric(node: NodeMeasures | None) -> Metric:

@@ -30,6 +30,7 @@ INTERRUPTED_RESTORE = (
     "a restore into this directory was cut short: empty the directory and run `raftlog restore` again"
 )
 
+_JOINING, _NEW = 1, 2
 _MAGIC = b"RAFTLOID"
 _LAYOUT = struct.Struct("<8sIIQQ")
 _LENGTH = struct.Struct("<H")
@@ -42,8 +43,8 @@ MAX_NAME_BYTES = SECTOR - _LAYOUT.size - _LENGTH.size - _CHECKSUM.size
 class DirectoryIdentity(msgspec.Struct, frozen=True):
     """The node and the cluster of a data directory, and the state machine that applies its log.
 
-    The file is one sector (sizes in bytes): magic "RAFTLOID" 8, format version 4, joining 4 (0 or 1), node id 8,
-    cluster id 8 (0 if uninitialised), length of the state machine's name 2, the name, zeros, xxh3-64 of the
+    The file is one sector (sizes in bytes): magic "RAFTLOID" 8, format version 4, flags 4 (1: joining, 2: new), node id
+    8, cluster id 8 (0 if uninitialised), length of the state machine's name 2, the name, zeros, xxh3-64 of the
     preceding 504 bytes 8.
 
     The state machine's name is stored here and not in the log because it concerns only this node: the class that
@@ -51,6 +52,7 @@ class DirectoryIdentity(msgspec.Struct, frozen=True):
 
     `machine` and `joining` are optional within format 1. Releases that do not know them ignore them and write
     zeros, which read as "unknown" and False. The next start that knows its state machine records the name again.
+    Releases that know only `joining` take any flag for it, and clear the flags once they see that the node is a member.
     """
 
     node: NodeId
@@ -63,10 +65,14 @@ class DirectoryIdentity(msgspec.Struct, frozen=True):
 
     Without this flag, a joining node and a removed node would look alike once the log begins after a snapshot.
     """
+    is_new: bool = False
+    """Whether the node has joined a running cluster, or is joining, and has never been ready."""
 
     def encode(self) -> bytes:
         """Encode the identity as one sector."""
-        body = _LAYOUT.pack(_MAGIC, FORMAT, self.joining, self.node, self.cluster or 0)
+        body = _LAYOUT.pack(
+            _MAGIC, FORMAT, _JOINING * self.joining | _NEW * self.is_new, self.node, self.cluster or 0
+        )
         name = self.machine.encode()
         assert len(name) <= MAX_NAME_BYTES, f"a state machine's name of {len(name)} bytes"
         body += _LENGTH.pack(len(name)) + name
@@ -129,7 +135,7 @@ async def load_identity(disk: Disk) -> DirectoryIdentity | None:
     (checksum,) = _CHECKSUM.unpack_from(sector, SECTOR - _CHECKSUM.size)
     if sector[:8] != _MAGIC or checksum != xxhash.xxh3_64_intdigest(sector[: SECTOR - _CHECKSUM.size]):
         raise LogDamaged(Damage(FILE, 0, "the identity is unreadable"))
-    _, version, joining, node, cluster = _LAYOUT.unpack_from(sector)
+    _, version, flags, node, cluster = _LAYOUT.unpack_from(sector)
     if version != FORMAT:
         raise StorageRefused(
             f"{FILE} has format version {version}, this program reads {FORMAT}: use the release that wrote it"
@@ -139,7 +145,13 @@ async def load_identity(disk: Disk) -> DirectoryIdentity | None:
     if length > MAX_NAME_BYTES:
         raise LogDamaged(Damage(FILE, _LAYOUT.size, f"a state machine's name cannot have {length} bytes"))
     machine = sector[start : start + length].decode(errors="replace")
-    return DirectoryIdentity(NodeId(node), ClusterId(cluster) if cluster else None, machine, bool(joining))
+    return DirectoryIdentity(
+        NodeId(node),
+        ClusterId(cluster) if cluster else None,
+        machine,
+        bool(flags & _JOINING),
+        bool(flags & _NEW),
+    )
 
 
 async def check_machine_name(disk: Disk, identity: DirectoryIdentity, machine: str) -> DirectoryIdentity:
@@ -166,15 +178,17 @@ async def check_machine_name(disk: Disk, identity: DirectoryIdentity, machine: s
     return identity
 
 
-async def record_joined(disk: Disk, identity: DirectoryIdentity) -> DirectoryIdentity:
-    """Clear the `joining` flag on disk and return the new identity.
+async def record_joined(
+    disk: Disk, identity: DirectoryIdentity, *, is_ready: bool = False
+) -> DirectoryIdentity:
+    """Clear the `joining` flag on disk, and `is_new` too if the node `is_ready`. Return the new identity.
 
     A full disk is ignored, because a later start finds out again that the node is a member.
 
     Raises:
         DiskError: the identity could not be saved. The directory is unchanged.
     """
-    identity = msgspec.structs.replace(identity, joining=False)
+    identity = msgspec.structs.replace(identity, joining=False, is_new=identity.is_new and not is_ready)
     await _save_if_there_is_space(disk, identity)
     return identity
 

@@ -28,6 +28,7 @@ NO_CLUSTER = ClusterId(0)
 """The cluster id of a node that has not been initialised. Such a node connects to no peers."""
 
 _MAX_STALE_BOOTS = 64
+_MAX_EARLY_CALLERS = 16
 
 
 class ProtocolRange(msgspec.Struct, frozen=True):
@@ -142,6 +143,8 @@ class Admission:
         self._stale: dict[NodeId, deque[Boot]] = {}
         self._outgoing_boots: dict[NodeId, list[Boot]] = {}
         """For each peer, the boot id in the welcome of every open outgoing stream."""
+        self.early_callers: dict[NodeId, Hello] = {}
+        """The last hello of the latest nodes that dialed while this node belonged to no cluster."""
 
     @property
     def identity(self) -> WireIdentity:
@@ -175,6 +178,10 @@ class Admission:
     def admit(self, hello: Hello) -> Verdict:
         """Return a `Welcome` if the sender of `hello` may open a stream, or else a `StreamRefused`."""
         cause = self._reject_reason(hello)
+        if cause is RejectReason.WAITING:
+            self.early_callers[hello.sender] = hello
+            if len(self.early_callers) > _MAX_EARLY_CALLERS:
+                del self.early_callers[next(iter(self.early_callers))]
         if cause is not None:
             return StreamRefused(cause, self._describe_rejection(cause, hello))
         version = self._identity.speaks.latest_common(hello.speaks)
@@ -262,10 +269,13 @@ class Admission:
                     f"{summary}: it speaks protocol version {hello.speaks}, here is {identity.speaks}; "
                     "run compatible releases"
                 )
-            case RejectReason.WAITING:
+            case RejectReason.WAITING if hello.to != identity.node:
                 return (
-                    f"{summary}, which waits to be initialised and belongs to no cluster; run `raftlog init`"
+                    f"{summary}, which has an empty data directory in place of node {hello.to:016x}: unless it has "
+                    "--cluster or --replace, see `raftlog member replace`"
                 )
+            case RejectReason.WAITING:
+                return f"{summary}, which waits to be initialised and belongs to no cluster yet"
             case RejectReason.CLUSTER:
                 return (
                     f"{summary}, which belongs to cluster {identity.cluster:016x}; "

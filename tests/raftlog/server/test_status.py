@@ -93,6 +93,8 @@ NODE = NodeStatus(
     groups=(GROUP,),
     impairments=("its disk is full",),
     serving=True,
+    forming=5,
+    sought_by=6,
     start=StartProgress("reading", 1, 2, 0.5),
     retention=Retention(keep_entries=1, keep_bytes=1, keep_age=1),
     restored=None,

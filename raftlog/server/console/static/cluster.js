@@ -129,6 +129,7 @@ export function showCluster(state) {
   nodes = state.nodes.sort((one, other) => name(one).localeCompare(name(other), "en", { numeric: true }));
   showMembers(state);
   showMachines(state);
+  showAll($("#may-stop"), state.may_stop ? [state.may_stop] : [], (sentence) => make("li", {}, ...withCode(sentence)));
   showAll($("#moves"), state.moves ?? [], (sentence) => make("li", {}, ...withCode(sentence)));
   showAll($("#archives"), state.archives, (sentence) => make("li", {}, sentence));
 }

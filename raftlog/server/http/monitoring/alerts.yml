@@ -29,6 +29,22 @@ groups:
           summary: "The state machine {{ $labels.name }} of {{ $labels.job }} has no leader and accepts no commands."
           description: "`raftlog status` shows which nodes do not run this state machine, or which members it needs."
 
+      - alert: RaftlogReplicasMissing
+        # The most hopeful node counts, since a node that is cut off misses all others. Other alerts name most causes.
+        expr: >-
+          min by (job) (raftlog_missing_replicas) > 0
+          unless on (job) up == 0
+          unless on (job) raftlog_problem == 1
+          unless on (job) raftlog_quorum_connected == 0
+          unless on (job) raftlog_follower_lag_entries > 1000
+          unless on (job) raftlog_placement_short_groups > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} replicas of {{ $labels.job }} do not run or have not caught up, although all nodes respond."
+          description: "`raftlog status` names them. Do not stop a node before `raftlog may-stop` allows it."
+
       - alert: RaftlogLeaderChanges
         expr: max by (job) (increase(raftlog_leader_changes_total[15m])) > 5
         labels:

@@ -26,6 +26,7 @@ learner = true
 replace = "n3"
 initial-cluster = ["127.0.0.1:7001", "127.0.0.1:7002"]
 initial-size = 2
+cluster = ["127.0.0.1:7003", "127.0.0.1:7004"]
 tls-ca = "~/ca.pem"
 tls-cert = "n1.pem"
 tls-key = "n1.key"

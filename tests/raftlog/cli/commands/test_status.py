@@ -11,7 +11,7 @@ from raftlog.admin import Forbidden, GroupStatus, StatusReply, Unreachable
 from raftlog.admin.status import NodeStatuses, cluster_problem, cluster_warnings, node_values, settled_status
 from raftlog.cli.commands.status import as_table
 from raftlog.client.cluster_file import FORMAT, ClusterFile, NodeEntry, reserve_ports
-from raftlog.pb.admin_pb2 import Can, ClockOffset, Member
+from raftlog.pb.admin_pb2 import Can, ClockOffset, Member, PeerProgress
 from raftlog.server.build_info import runtime_versions
 from tests.support.processes import raftlog
 
@@ -34,14 +34,14 @@ def test_problems_of_nodes_stand_below_the_table() -> None:
     assert len(lines) == 1 + 3 + 2
     assert lines[-2] == "n1: its disk is full"
     assert lines[-1].startswith(
-        "no node responds at c:1: Connection refused. If it was started, its log says why it ended"
+        "no node responds at c:1: Connection refused. Start it again. If it has ended by itself, its log says why"
     )
 
 
 @pytest.mark.parametrize(
     "size, down, reason, shown, last",
     [
-        (3, [3], "Connection refused", "Connection refused. If it was started", "No more nodes may fail"),
+        (3, [3], "Connection refused", "Connection refused. Start it again", "No more nodes may fail"),
         (5, [5], "connection attempt timed out before receiving SETTINGS frame", "timed out.", "1 more node"),
         (3, [3], "tcp handshaker shutdown", "timed out.", "No more nodes may fail"),
         (3, [2, 3], "Deadline Exceeded", "timed out.", "Start those nodes again"),
@@ -56,13 +56,15 @@ def test_dead_members_are_named_with_how_many_more_may_fail(
     for id in ids:
         role = "leader" if id == 1 else "follower"
         group = GroupStatus(role=role, leader=1, term=1, voters=ids, members=members, machine="KeyValue")
-        reply = StatusReply(node_id=id, name=f"n{id}", groups=[group])
+        group.peers.extend(PeerProgress(id=peer) for peer in ids[1:] if id == 1)
+        reply = StatusReply(node_id=id, name=f"n{id}", groups=[group], serving=True)
         answers[f"host:{id}"] = Unreachable(f"host:{id}", reason) if id in down else reply
-    stranger, *named, tolerance = render_table(answers)[1 + len(answers) :]
+    stranger, *named, tolerance, may_stop = render_table(answers)[1 + len(answers) :]
     assert stranger.startswith("no node responds at typo:1")
     for id, line in zip(down, named, strict=True):
         assert line.startswith(f"n{id} does not respond at host:{id}: {shown}")
     assert tolerance.startswith(last)
+    assert may_stop.startswith("any one node may be stopped" if size == 5 else "do not stop n1")
 
 
 def test_a_node_of_a_directory_is_shown_with_the_error_that_ended_it(tmp_path: Path) -> None:

@@ -6,8 +6,10 @@ import pytest
 from raftlog import Kind, MachineError, Result, encode_call
 from raftlog.admin import GroupStatus, StatusReply, Unreachable
 from raftlog.admin.group_view import group_views
+from raftlog.admin.redundancy import Redundancy
 from raftlog.core.entry import Command
 from raftlog.machine.state_machine import MACHINE
+from raftlog.pb.admin_pb2 import PeerProgress
 from raftlog.server.console.cluster_page import _problems
 from raftlog.server.console.log_entries import _outcome
 from raftlog.server.console.machine_page import forms_of
@@ -100,8 +102,9 @@ def test_dead_nodes_are_named_with_how_many_more_may_fail(voters, outgoing, down
         group = GroupStatus(
             role=role, leader=1, term=1, voters=voters, outgoing=outgoing, members=members, machine="KeyValue"
         )
-        reply = StatusReply(node_id=id, name=f"n{id}", groups=[group])
+        group.peers.extend(PeerProgress(id=peer) for peer in range(2, 6) if id == 1)
+        reply = StatusReply(node_id=id, name=f"n{id}", groups=[group], serving=True)
         answers[f"host:{id}"] = Unreachable(f"host:{id}", "SETTINGS frame") if id in down else reply
-    *named, tolerance = _problems(answers, group_views(answers.values()))
+    *named, tolerance = _problems(answers, group_views(answers.values()), Redundancy(answers).spare)
     assert [each.partition(".")[0] for each in named] == [f"n{id} does not respond" for id in down]
     assert tolerance.startswith(expected)

@@ -1,0 +1,312 @@
+"""The one answer to "may I stop this node now?", computed from the status replies of all nodes.
+
+`raftlog may-stop`, `GET /may-stop`, `raftlog status`, the console, the metrics, `raftlog restart`, `raftlog member`
+and `raftlog placement --wait` use `Redundancy`. Each node says whether its own replicas run and have caught up
+(`raftlog.node.replica_health`); this module counts those replicas against the voters of each group.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from raftlog.admin import Forbidden, GroupStatus, StatusReply
+from raftlog.admin.group_view import GroupView, ReplicaStatus, group_views, merge_messages
+from raftlog.admin.status import (
+    NodeStatuses,
+    StatusSource,
+    cluster_problem,
+    cluster_statuses,
+    member_addresses,
+)
+from raftlog.util.picklable_error import Portable
+from raftlog.util.text import natural_key
+
+_POLL_SECONDS = 0.2
+_MAX_REASONS = 3
+_MAX_UNREPORTED_LAG = 1_000
+"""Entries by which a replica of an earlier release, which does not report its health, may lag and still count."""
+
+
+class NoSuchNode(Portable, Exception):
+    """A name, id or address matches no node of the cluster. The message lists the nodes."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupRedundancy:
+    """The voters of one group, and those among them that the group can rely on."""
+
+    name: str
+    voter_sets: tuple[frozenset[int], ...]
+    """The sets of voters that each need a majority. There are several while the members change."""
+    counted: frozenset[int]
+    """The voters whose replicas run and have caught up."""
+    missing: Mapping[int, str]
+    """A sentence about each other voter, such as "n3 is catching up"."""
+    has_leader: bool
+    is_placed: bool = False
+
+    @property
+    def voters(self) -> frozenset[int]:
+        return frozenset().union(*self.voter_sets)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every voter counts, and no change of voters is under way."""
+        return self.has_leader and not self.missing and len(self.voter_sets) == 1
+
+    @property
+    def critical(self) -> list[int]:
+        """The voters that count, and without any one of which the group has no majority."""
+        return [node for node in sorted(self.counted) if self.spare([node]) < 0]
+
+    def spare(self, without: Collection[int] = ()) -> int:
+        """Return how many more voters may fail once the nodes `without` have stopped; negative without a majority."""
+        if not self.has_leader:
+            return -1
+        left = self.counted.difference(without)
+        return min(len(left & voters) - len(voters) // 2 - 1 for voters in self.voter_sets)
+
+    def describe_risk(self, without: Collection[int]) -> str:
+        """Say why the group has no majority once the nodes `without` have stopped."""
+        if not self.has_leader:
+            return "no leader responds"
+        if reasons := [text for node, text in self.missing.items() if node not in without]:
+            effect = "no majority would be left" if self.spare() >= 0 else "the majority is lost already"
+            return f"{effect}, since {' and '.join(reasons)}"
+        voters = min(self.voter_sets, key=lambda voters: len(voters.difference(without)) / len(voters))
+        return f"no majority would be left, only {len(voters.difference(without))} of {len(voters)} voters"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StopVerdict:
+    """Whether some nodes may be stopped together now. The verdict is no lock: let one operator act at a time."""
+
+    nodes: tuple[str, ...]
+    """The names of the nodes; empty if the verdict is about any one node."""
+    at_risk: Mapping[str, str]
+    """The state machines and shards that would have no majority without the nodes, each with the reason."""
+    reason: str
+    """Why the nodes must keep running; empty if they may stop."""
+    is_permanent: bool = False
+    """Whether waiting cannot help: every replica counts, but some group has too few voters to lose these nodes."""
+
+    @property
+    def may_stop(self) -> bool:
+        return not self.reason
+
+    def __str__(self) -> str:
+        names = ", ".join(self.nodes)
+        if self.may_stop:
+            return f"{names or 'any one node'} may be stopped now"
+        return f"do not stop {names or 'any node'} now: {self.reason}"
+
+    def as_json(self) -> dict[str, object]:
+        return {
+            "nodes": list(self.nodes),
+            "may_stop": self.may_stop,
+            "reason": self.reason or None,
+            "at_risk": dict(self.at_risk),
+        }
+
+
+class Redundancy:
+    """How many running, caught-up replicas each group of a cluster has. A node that did not respond has none.
+
+    Example:
+        async with Operator() as operator:
+            verdict = Redundancy(await cluster_statuses(operator, ["127.0.0.1:7001"])).may_stop("n2")
+            print(verdict.may_stop, verdict.at_risk)
+    """
+
+    def __init__(self, answers: NodeStatuses, views: Sequence[GroupView] | None = None) -> None:
+        """Count the replicas. `views` are the `group_views` of the responses, if the caller has them already."""
+        self._answers = answers
+        self._views = group_views(answers.values()) if views is None else views
+        self._replies = {reply.node_id: reply for reply in answers.values() if isinstance(reply, StatusReply)}
+        # A former member of the cluster may still vote in other groups. Group 0 has the newest names.
+        self._members = {
+            member.id: member for view in reversed(self._views) for member in view.newest.members
+        }
+        self.groups = tuple(map(self._count, self._views))
+
+    @property
+    def spare(self) -> int | None:
+        """How many more voters may fail before some group has no majority; None if a group has none already."""
+        spare = min((group.spare() for group in self.groups), default=-1)
+        return None if spare < 0 else spare
+
+    @property
+    def missing_replicas(self) -> int:
+        """The number of voting replicas that do not run or have not caught up."""
+        return sum(len(group.missing) for group in self.groups)
+
+    @property
+    def names(self) -> list[str]:
+        """The names of all members of any group, sorted."""
+        return sorted({member.name for member in self._members.values()}, key=natural_key)
+
+    def may_stop(self, *keys: str) -> StopVerdict:
+        """Return whether every group keeps a majority of running, caught-up voters without the named nodes.
+
+        Args:
+            keys: names, ids or addresses. A name stands for a member and for the node that is replacing it. Without
+                any, the verdict says whether any one node may stop, and otherwise names the nodes that may not.
+
+        Raises:
+            NoSuchNode: a key matches no node.
+        """
+        if not self.groups or len({reply.cluster_id for reply in self._replies.values()} - {0}) > 1:
+            return StopVerdict(nodes=keys, at_risk={}, reason=cluster_problem(self._answers) or "")
+        losses: list[tuple[GroupRedundancy, Collection[int]]]
+        if keys:
+            nodes = {node for key in keys for node in self._find(key)}
+            # Without a leader of group 0, the list of groups may be outdated.
+            losses = [
+                (group, nodes)
+                for group in self.groups
+                if group.spare(nodes) < 0
+                and (group.voters & nodes or (group is self.groups[0] and not group.has_leader))
+            ]
+        else:
+            fragile = [group for group in self.groups if group.spare() < 1]
+            losses = [(group, group.critical[:1]) for group in fragile]
+            nodes = {node for group in fragile for node in group.critical}
+        affected = [group for group, _ in losses]
+        at_risk = {group.name: group.describe_risk(lost) for group, lost in losses}
+        return StopVerdict(
+            nodes=tuple(sorted(set(map(self._name_of, nodes)), key=natural_key)),
+            at_risk=at_risk,
+            reason=self._summary({name: [text] for name, text in at_risk.items()}),
+            is_permanent=bool(affected) and all(group.is_complete for group in affected),
+        )
+
+    def verdicts_by_name(self) -> dict[str, bool]:
+        """Return whether each node may be stopped alone, by name."""
+        return {name: self.may_stop(name).may_stop for name in self.names}
+
+    def why_incomplete(self, *, only_placed: bool = False) -> str:
+        """Say which voters do not count, or return "" if every group has all its replicas running and caught up."""
+        if not self.groups:
+            return cluster_problem(self._answers) or ""
+        return self._summary(
+            {
+                group.name: [group.describe_risk(())]
+                if not group.has_leader
+                else list(group.missing.values()) or ["the voters are changing"]
+                for group in self.groups
+                if not group.is_complete and (group.is_placed or not only_placed)
+            }
+        )
+
+    def _summary(self, sentences: Mapping[str, list[str]]) -> str:
+        reasons = merge_messages(sentences, len(self.groups))
+        more = [f"and {len(reasons) - _MAX_REASONS:,} more"] if len(reasons) > _MAX_REASONS else []
+        return "; ".join([*reasons[:_MAX_REASONS], *more])
+
+    def _find(self, key: str) -> set[int]:
+        known = {node: (member.name, member.client_address) for node, member in self._members.items()}
+        known = {node: (reply.name, reply.client_address) for node, reply in self._replies.items()} | known
+        found = {node for node, labels in known.items() if key in (*labels, f"{node:016x}")}
+        if not found and isinstance(reply := self._answers.get(key), StatusReply):
+            found = {reply.node_id}
+        if not found and len(key) >= 4:
+            found = {node for node in known if f"{node:016x}".startswith(key.lower())}
+        if not found:
+            raise NoSuchNode(f"no node is called {key!r}; name one of {', '.join(self.names)}")
+        return found
+
+    def _name_of(self, node: int) -> str:
+        known = self._members.get(node) or self._replies.get(node)
+        return f"{node:016x}" if known is None else known.name
+
+    def _count(self, view: GroupView) -> GroupRedundancy:
+        leader = view.leader
+        # A deposed leader may not have noticed yet.
+        if leader is not None and any(
+            status.leader and status.term > leader.status.term for _, status in view.replicas
+        ):
+            leader = None
+        voter_sets = tuple(dict.fromkeys(map(frozenset, _voter_sets(view))))
+        replicas = {replica.node.node_id: replica for replica in view.replicas}
+        voters = sorted(
+            frozenset().union(*voter_sets), key=lambda node: (natural_key(self._name_of(node)), node)
+        )
+        missing = {
+            node: sentence
+            for node in voters
+            if (sentence := self._why_missing(node, replicas.get(node), view, leader))
+        }
+        return GroupRedundancy(
+            name=view.name,
+            voter_sets=voter_sets,
+            counted=frozenset(voters) - missing.keys(),
+            missing=missing,
+            has_leader=leader is not None and bool(voter_sets),
+            is_placed=bool(view.listed.replicas),
+        )
+
+    def _why_missing(
+        self, node: int, replica: ReplicaStatus | None, view: GroupView, leader: ReplicaStatus | None
+    ) -> str:
+        name = self._name_of(node)
+        if node not in self._replies:
+            has_successor = any(reply.name == name for reply in self._replies.values())
+            return f"the former {name} is not replaced yet" if has_successor else f"{name} does not respond"
+        if replica is None:
+            return f"{name} runs no replica" if self._replies[node].groups else f"{name} is starting"
+        status = replica.status
+        if status.why_not_counted:
+            return f"{name} {status.why_not_counted}"
+        if not status.HasField("why_not_counted") and (
+            not replica.node.serving or view.lag(status) > _MAX_UNREPORTED_LAG
+        ):
+            return f"{name} is catching up"
+        if leader is None or node == leader.node.node_id:
+            return ""
+        peer = next((peer for peer in leader.status.peers if peer.id == node), None)
+        is_following = (status.term, status.leader) == (leader.status.term, leader.node.node_id)
+        if not is_following or peer is None or peer.silent:
+            return f"{name} has no contact with the leader"
+        return f"{name} is catching up" if peer.mode == "snapshot" else ""
+
+
+def _voter_sets(view: GroupView) -> Iterator[Sequence[int]]:
+    """Yield each set of voters whose majority the group may need, now or in its next election."""
+    newest = view.newest
+    statuses: list[GroupStatus] = [newest]
+    # If the newest membership is lost in an election, the committed one applies again.
+    if newest.membership_index != newest.decided_index:
+        statuses += [status for _, status in view.replicas if status.membership_index == newest.decided_index]
+    for status in statuses:
+        yield from filter(None, (status.voters, status.outgoing))
+    if not view.replicas and view.listed.nodes:
+        yield view.listed.nodes
+
+
+async def wait_for_verdict(
+    operator: StatusSource,
+    addresses: Sequence[str],
+    keys: Sequence[str],
+    *,
+    wait: float = 0.0,
+    on_wait: Callable[[StopVerdict], None] = lambda verdict: None,
+) -> tuple[StopVerdict, NodeStatuses]:
+    """Poll a cluster for up to `wait` seconds until the named nodes may stop. Return the last verdict and responses.
+
+    `addresses` must include a running member. `on_wait` is called before each pause. A verdict that waiting cannot
+    change is returned at once.
+
+    Raises:
+        NoSuchNode: a key matches no node.
+    """
+    now = asyncio.get_running_loop().time
+    deadline, members = now() + wait, list[str]()
+    while True:
+        answers = await cluster_statuses(operator, list(dict.fromkeys([*addresses, *members])))
+        verdict = Redundancy(answers).may_stop(*keys)
+        is_denied = all(isinstance(answer, Forbidden) for answer in answers.values())
+        if verdict.may_stop or verdict.is_permanent or is_denied or now() + _POLL_SECONDS > deadline:
+            return verdict, answers
+        on_wait(verdict)
+        members = member_addresses(answers) or members
+        await asyncio.sleep(_POLL_SECONDS)
