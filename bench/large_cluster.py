@@ -1,6 +1,6 @@
 """`python -m bench.large_cluster`: the idle traffic, the directory and a repair in a large simulated cluster.
 
-The nodes are whole `Node`s on a simulated network and simulated disks. Computing takes no virtual time and the shards
+The nodes are whole servers on a simulated network and simulated disks. Computing takes no virtual time and the shards
 are empty, so the times show the steps of the protocol, not the speed of a host.
 """
 
@@ -14,19 +14,22 @@ import click
 import msgspec
 
 from bench.command import command, json_option, print_result, table
-from raftlog.core.ids import META_GROUP, Boot, ClusterId, NodeId
+from raftlog.core.ids import ClusterId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.placement import PlacementChange
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.naming import SHORT_NAMES
 from raftlog.node.node import Node
-from raftlog.storage import DirectoryIdentity, Wal
+from raftlog.server.address import Address
+from raftlog.server.data_directory import DataDirectory
+from raftlog.storage import DirectoryIdentity
+from raftlog.storage.directory.identity import save_identity
 from raftlog.testing.clock import SimClock
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.loop import SimLoop, run
 from raftlog.testing.network import SimNetwork
-from raftlog.testing.offload import InlineOffload
-from raftlog.testing.transport import SimBulk, SimTransport
+from raftlog.testing.server import SimOptions, SimPorts, SimServer
+from raftlog.testing.transport import SimTransport
 from raftlog.transport.limits import Lane
 from raftlog.transport.peer.handshake import WireIdentity
 from statemachines.counter import Counter as CounterMachine
@@ -50,32 +53,29 @@ class CountingTransport(SimTransport):
         return super().send(peer, lane, frame)
 
 
-async def _create_node(
+class CountingPorts(SimPorts):
+    segment_size = _SEGMENT_BYTES
+    counted: CountingTransport
+
+    def transport(self, identity: WireIdentity, address: str) -> SimTransport:
+        self.counted = CountingTransport(self.network, identity, address)
+        return self.counted
+
+
+async def _create_server(
     network: SimNetwork, member: Member, membership: Membership
-) -> tuple[Node, CountingTransport]:
-    clock, disk = SimClock(network.loop, Random(member.id)), SimDisk(Random(member.id))
-    identity = await Wal.bootstrap(
-        disk,
-        identity=DirectoryIdentity(member.id, None),
-        cluster_id=_CLUSTER,
-        groups={META_GROUP: membership},
-        segment_size=_SEGMENT_BYTES,
-        entropy=clock.entropy,
+) -> tuple[SimServer, CountingPorts]:
+    clock, listen = SimClock(network.loop, Random(member.id)), Address.parse(member.peer_address)
+    ports = CountingPorts(network, listen.host, SimDisk(Random(member.id)))
+    options = SimOptions(
+        name=member.name, listen=listen, machine=CounterMachine, load_class=lambda listed: KeyValue
     )
-    boot = Boot(clock.entropy())
-    transport = CountingTransport(network, WireIdentity(member.id, _CLUSTER, boot), member.peer_address)
-    node = Node(
-        identity=identity,
-        boot=boot,
-        wal=await Wal.open(disk, identity=identity, segment_size=_SEGMENT_BYTES, entropy=clock.entropy),
-        transport=transport,
-        bulk=SimBulk(network, transport.admission, transport.address),
-        offload=InlineOffload(),
-        clock=clock,
-        machines={META_GROUP: CounterMachine},
-        load_machine=lambda listed: KeyValue,
-    )
-    return node, transport
+    # `raftlog init` creates no learners.
+    await save_identity(ports.disk, DirectoryIdentity(member.id, None))
+    directory = DataDirectory(options, ports, clock)
+    await directory.read()
+    await directory.begin_cluster(_CLUSTER, membership)
+    return SimServer(options, ports, clock=clock), ports
 
 
 async def _seconds_until(what: str, holds: Callable[[], object]) -> float:
@@ -103,14 +103,15 @@ async def _simulate(loop: SimLoop, count: int, shards: int) -> dict[str, float]:
     membership = Membership(
         voters=tuple(ids[:_VOTERS]), learners=tuple(ids[_VOTERS:]), members=members, versions=Versions(LEVEL)
     )
-    nodes, transports = zip(
-        *[await _create_node(network, member, membership) for member in members], strict=True
+    servers, ports = zip(
+        *[await _create_server(network, member, membership) for member in members], strict=True
     )
     figures: dict[str, float] = {}
     async with AsyncExitStack() as stack:
-        for node in nodes[:-1]:
-            await stack.enter_async_context(node)
-        async with nodes[-1]:
+        for server in servers[:-1]:
+            await stack.enter_async_context(server)
+        async with servers[-1]:
+            nodes = [server.node for server in servers]
             await _seconds_until("the nodes serve", lambda: all(node.serving for node in nodes))
             await asyncio.sleep(1)
             placer, machines = nodes[0].placer, nodes[0].machines
@@ -120,9 +121,10 @@ async def _simulate(loop: SimLoop, count: int, shards: int) -> dict[str, float]:
             )
             await placer.change(PlacementChange(repair_after=_REPAIR_AFTER))
             await asyncio.sleep(1)
-            figures |= await _idle_traffic(transports)
+            figures |= await _idle_traffic([each.counted for each in ports])
             figures["bytes of the group list"] = len(msgspec.msgpack.encode(machines.listed))
             figures["bytes of a client's directory"] = len(msgspec.msgpack.encode(machines.directory))
+            network.crash(ports[-1].host)  # the node is lost, and hands over nothing
         return figures | await _repair(nodes[:-1], ids[-1], shards)
 
 

@@ -160,6 +160,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """The state machine of group 0, which also selects the client workload (node tier)."""
     last_release: tuple[str, ...] = ()
     """Nodes that start on the previous release, which then also created the cluster (node tier)."""
+    access_list: bool = False
+    """Whether the nodes enforce roles (node tier)."""
     started: Micros = 10_000_000
     """Monotonic time when the run begins."""
     snapshot: Snapshotting = Snapshotting()

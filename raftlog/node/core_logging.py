@@ -24,6 +24,7 @@ from raftlog.core.ready import (
     Unfenced,
 )
 from raftlog.transport.peer.connection_log import OnEvent
+from raftlog.util.log_events import LogEvent
 
 
 def log_event(event: Event, group: GroupId, on_event: OnEvent) -> None:
@@ -33,7 +34,10 @@ def log_event(event: Event, group: GroupId, on_event: OnEvent) -> None:
         case RoleChanged():
             leader = None if event.leader is None else f"{event.leader:016x}"
             fields = {"term": event.term, "leader": leader, "reason": event.reason}
-            on_event(f"role: {event.role}", {"group": group, **fields})
+            on_event(
+                f"role: {event.role}",
+                {"group": group, "kind": LogEvent.ROLE_CHANGED, "role": event.role, **fields},
+            )
         case PeerImpaired():
             on_event(event.reason, {"group": group, "peer": f"{event.peer:016x}"})
         case PeerFull():
@@ -74,7 +78,7 @@ def log_event(event: Event, group: GroupId, on_event: OnEvent) -> None:
             text = f"hands over no more: {event.reason}"
             on_event(text, {"group": group, "peer": f"{event.target:016x}"})
         case StatesDiffer(difference=difference):
-            on_event(difference_text(difference), {"group": group})
+            on_event(difference_text(difference), {"group": group, "kind": LogEvent.STATES_DIFFER})
         case NoStateRight():
             text = (
                 "no two nodes have the same state, so the state machine is not deterministic: the other "
@@ -85,7 +89,7 @@ def log_event(event: Event, group: GroupId, on_event: OnEvent) -> None:
             text = (
                 f"fenced: {event.reason}; this replica serves no queries, and fetches its state from a peer"
             )
-            on_event(text, {"group": group})
+            on_event(text, {"group": group, "kind": LogEvent.FENCED})
         case ReleaseOutdated():
             on_event(f"takes no further entries: {event.reason}", {"group": group, "index": event.at})
         case Unfenced():

@@ -11,6 +11,7 @@ from raftlog.node.log_writer import FULL_RETRY
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.storage import DiskError, NoMoreFiles
 from raftlog.transport.peer.connection_log import OnEvent
+from raftlog.util.log_events import LogEvent
 
 FULL_HANG_TIMEOUTS = 10
 """Election timeouts after which an operation on a full disk hangs. Allocations and removals take longer than writes."""
@@ -60,7 +61,7 @@ class DiskMonitor:
         if wal.full is not self._full:
             self._full = wal.full
             text = f"{self._full_message}: {wal.allocation_error}" if wal.full else "its disk has space again"
-            self._on_event(text, {})
+            self._on_event(text, {"kind": LogEvent.DISK_FULL} if wal.full else {})
         if (slow := self.slow) is not self._slow:
             self._slow = slow
             self._on_event(self._slow_message() if slow else "its disk is back to normal speed", {})

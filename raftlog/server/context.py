@@ -1,38 +1,33 @@
-"""`ServerContext`, the state that all parts of a server share, and two helpers that it owns.
+"""`ServerContext`, the state that all parts of a server share.
 
-`DiskSpace` measures free space for the status and metrics. `FileReloader` reloads certificates and the access list
-when their files change.
+The context owns a `FileReloader`, which reloads certificates and the access list when their files change.
 """
 
 from __future__ import annotations
 
 import asyncio
-import shutil
-import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple, Never, TypeVar
+from typing import Never, TypeVar
 
 from raftlog.admin import Operator
 from raftlog.core.ids import Boot
-from raftlog.node.applying.machine_thread import Runner
 from raftlog.server.access import Access
 from raftlog.server.build_info import source_digest
 from raftlog.server.connection_limit import ConnectionLimit
 from raftlog.server.data_directory import DataDirectory
 from raftlog.server.internal_errors import InternalErrors
 from raftlog.server.options import ServeOptions
+from raftlog.server.ports import DiskSpace, Ports
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import Gateway
 from raftlog.server.startup_progress import StartupProgress
-from raftlog.transport.address import resolve_name
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.transport.tls_reload import ServerTls
 from raftlog.util.clock import Clock
 from raftlog.util.file_watcher import WatchedFiles
 
-_MEASURE_TIMEOUT = 0.5
 CHECK_SECONDS = 0.5
 T = TypeVar("T")
 
@@ -46,10 +41,7 @@ class ServerContext:
     clock: Clock
     boot: Boot
     on_event: OnEvent
-    runner: Callable[[], Runner]
-    """Creates the `Runner` that executes a state machine."""
-    owns_process: bool = False
-    """Whether the program runs no threads of its own, so that the node may fork with NumPy loaded."""
+    ports: Ports
     front_end_connections: int | None = None
     """The number of open front-end connections; None if there is no front-end port."""
     front_end_warnings: dict[str, str] = field(default_factory=dict)
@@ -84,15 +76,17 @@ class ServerContext:
             BadTlsFiles, BadAccessList: a file is unreadable or invalid.
         """
         self.connections = ConnectionLimit(self.log)
-        self.internal_errors = InternalErrors(self.log, self.fail)
+        self.internal_errors = InternalErrors(
+            self.log, self.fail, is_strict=self.ports.stops_on_internal_error
+        )
         self.start = StartupProgress(self.clock, self.log)
         self.files = FileReloader(self.log)
-        self.space = DiskSpace(self.options.data_dir)
+        self.space = self.ports.disk_space()
         self.tls = None
         if files := self.options.tls:
             self.tls = ServerTls(files)
             self.files.add("certificates", files.paths, self.tls.reload)
-        self.access = self.options.read_access()
+        self.access = self.ports.access()
 
     @property
     def node_label(self) -> str:
@@ -108,10 +102,7 @@ class ServerContext:
 
         `server_name` is the name that other nodes' certificates must have, if it is not the host that is dialed.
         """
-        tls = self.options.tls
-        if tls is not None and server_name is not None:
-            tls = replace(tls, name_override=server_name)
-        return Operator(tls)
+        return Operator(port=self.ports.admin_port(server_name))
 
     async def resolve(self, host: str, port: int) -> list[str]:
         """Return the sorted `ip:port` addresses of a DNS name.
@@ -119,11 +110,11 @@ class ServerContext:
         Raises:
             OSError: the name cannot be resolved.
         """
-        return await resolve_name(host, port)
+        return await self.ports.resolve(host, port)
 
     async def run_blocking(self, work: Callable[[], T]) -> T:
         """Run a function that blocks, such as the import of a class, without blocking the event loop."""
-        return await asyncio.to_thread(work)
+        return await self.ports.run_blocking(work)
 
     def fail(self, error: BaseException) -> None:
         """Stop the server by raising `error` in its task group."""
@@ -132,60 +123,6 @@ class ServerContext:
             raise error
 
         self.tasks.create_task(die(), name="service defect")
-
-
-class Space(NamedTuple):
-    """The size and free space of a file system, in bytes."""
-
-    size: int
-    free: int
-    """Bytes available to the node's user."""
-
-
-class DiskSpace:
-    """Measures disk space in a daemon thread, so that a hung disk blocks neither the node nor its shutdown."""
-
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
-        self._newest: Space | None = None
-        self._pending: asyncio.Future[Space | None] | None = None
-
-    async def measure(self) -> Space | None:
-        """Measure the disk space. Return None if that fails or takes more than half a second."""
-        measurement = self._pending or self._measure_again()
-        await asyncio.wait([measurement], timeout=_MEASURE_TIMEOUT)
-        return measurement.result() if measurement.done() else None
-
-    def recent(self) -> Space | None:
-        """Return the last measurement (None if there is none yet), and start a new one in the background."""
-        if self._pending is None:
-            _ = self._measure_again()
-        return self._newest
-
-    def _measure_again(self) -> asyncio.Future[Space | None]:
-        measurement = self._pending = asyncio.get_running_loop().create_future()
-        measurement.add_done_callback(self._store_result)
-        try:
-            threading.Thread(
-                target=self._measure, args=(measurement,), name="disk space", daemon=True
-            ).start()
-        except RuntimeError:  # out of threads: fall back to the last measurement
-            measurement.set_result(self._newest)
-        return measurement
-
-    def _store_result(self, measurement: asyncio.Future[Space | None]) -> None:
-        self._pending, self._newest = None, measurement.result()
-
-    def _measure(self, measurement: asyncio.Future[Space | None]) -> None:
-        try:
-            usage = shutil.disk_usage(self._directory)
-            space = Space(usage.total, usage.free)
-        except OSError:
-            space = None
-        try:
-            measurement.get_loop().call_soon_threadsafe(measurement.set_result, space)
-        except RuntimeError:
-            return  # the loop has ended meanwhile
 
 
 class _FileSet:

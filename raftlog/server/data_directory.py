@@ -1,20 +1,18 @@
 """Opens a node's data directory: its identity, its write-ahead log, and the small files next to the log."""
 
 import asyncio
-import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from pathlib import Path
 
 from raftlog.admin.values import Invitation
 from raftlog.core.ids import META_GROUP, ClusterId, NodeId
 from raftlog.core.membership import Membership
-from raftlog.node.replay import ReplaySnapshotBuilder, SnapshotBuilder
 from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.server.errors import CannotServe
 from raftlog.server.options import ServeOptions
-from raftlog.storage import DirectoryIdentity, Disk, LocalDisk, Wal, check_machine_name, load_or_create
-from raftlog.storage.directory.identity import record_joined, reject_foreign_files, save_identity
+from raftlog.server.ports import Ports
+from raftlog.storage import DirectoryIdentity, LocalDisk, Wal, check_machine_name, load_or_create
+from raftlog.storage.directory.identity import record_joined, save_identity
 from raftlog.storage.directory.new_addresses import NewAddresses, load_new_addresses
 from raftlog.storage.directory.restored import Restored, load_restored
 from raftlog.storage.directory.skipped_commands import Skipped, load_all_skipped
@@ -30,8 +28,10 @@ class DataDirectory:
     Invariant: while the identity has no cluster, the directory has no log.
     """
 
-    def __init__(self, options: ServeOptions, disk: Disk, clock: Clock) -> None:
+    def __init__(self, options: ServeOptions, ports: Ports, clock: Clock) -> None:
+        disk = ports.open_disk()
         self._options = options
+        self._ports = ports
         self._clock = clock
         self.disk = with_failpoints(disk, options.failpoints)
         self.folder = disk.directory if type(disk) is LocalDisk else None
@@ -81,6 +81,8 @@ class DataDirectory:
             self.disk,
             identity=self.identity,
             entropy=self._clock.entropy,
+            segment_size=self._ports.segment_size,
+            part_size=self._ports.part_size,
             repair=True,
             on_read=on_read,
         )
@@ -90,21 +92,6 @@ class DataDirectory:
                 f"node {self.node:016x} ({self._options.display_name}) was not started: {reason}"
             )
         return wal
-
-    def snapshot_builder(self) -> SnapshotBuilder | None:
-        """Return a builder that makes snapshots in a subprocess, or None on a simulated disk."""
-        return (
-            None if self.folder is None else ReplaySnapshotBuilder(self.folder, entropy=self._clock.entropy)
-        )
-
-    def scratch(self) -> Path | None:
-        """Empty and return the folder for state that replay can rebuild; None on a simulated disk."""
-        if self.folder is None:
-            return None
-        folder = self.folder / "scratch"
-        shutil.rmtree(folder, ignore_errors=True)
-        folder.mkdir(mode=0o700, exist_ok=True)
-        return folder
 
     async def begin_cluster(self, cluster: ClusterId, membership: Membership) -> None:
         """Write the bootstrap record of a new cluster, including any state restored from a backup.
@@ -143,6 +130,7 @@ class DataDirectory:
             cluster_id=cluster,
             groups={META_GROUP: membership},
             restored=restored,
+            segment_size=self._ports.segment_size,
             entropy=self._clock.entropy,
         )
 
@@ -154,15 +142,14 @@ class DataDirectory:
 
 
 @asynccontextmanager
-async def open_directory(options: ServeOptions, clock: Clock) -> AsyncIterator[DataDirectory]:
+async def open_directory(options: ServeOptions, ports: Ports, clock: Clock) -> AsyncIterator[DataDirectory]:
     """Open, lock and read the data directory for the duration of an `async with` block.
 
     Raises:
         StorageRefused, LogDamaged, DiskError: the directory is in use, incompatible, damaged or unreadable.
     """
     require_asyncio("Server", "run the node as a separate process with `raftlog serve`")
-    reject_foreign_files(options.data_dir)
-    directory = DataDirectory(options, options.disk_factory(options.data_dir), clock)
+    directory = DataDirectory(options, ports, clock)
     try:
         await directory.read()
         yield directory

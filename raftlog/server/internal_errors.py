@@ -31,8 +31,11 @@ class InternalErrors:
     request would stop one node after another.
     """
 
-    def __init__(self, log: Callable[..., None], stop: Callable[[BaseException], None]) -> None:
-        """`log` takes a text and fields, and `stop` stops the server with an error."""
+    def __init__(
+        self, log: Callable[..., None], stop: Callable[[BaseException], None], *, is_strict: bool = False
+    ) -> None:
+        """`log` takes a text and fields, and `stop` stops the server with an error: any error if `is_strict`."""
+        self._is_strict = is_strict
         self._log = log
         self._stop = stop
         self._logged_at: dict[tuple[str, int | None], float] = {}
@@ -61,7 +64,7 @@ class InternalErrors:
                 error=describe_error(cause),
                 traceback=lines,
             )
-        if is_fatal or os.environ.get(STRICT_VARIABLE):
+        if is_fatal or self._is_strict or os.environ.get(STRICT_VARIABLE):
             self._stop(error)
 
     async def keep_running(self, entrance: Entrance, work: Callable[[], Awaitable[None]]) -> None:

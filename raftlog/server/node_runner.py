@@ -8,13 +8,9 @@ from raftlog.core.ids import GroupId
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
-from raftlog.node.fork import ProcessForker
-from raftlog.node.offload import ThreadOffload
-from raftlog.server.build_info import surroundings
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
-from raftlog.server.grpc.log_service import LOG
-from raftlog.server.grpc.port import PEER, GrpcPort
+from raftlog.server.listener import Listener
 from raftlog.server.readdress import agree_on_new_addresses
 from raftlog.server.services import EventService, Service
 from raftlog.server.services.gateway import SILENCE_SECONDS, Gateway
@@ -22,8 +18,8 @@ from raftlog.server.status import impairments
 from raftlog.server.upgrade_check import MachineCheck, UpgradeChecks
 from raftlog.storage import Wal
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.util.event_loop import future_of_callback
+from raftlog.util.log_events import LogEvent
 
 _RETRY_SECONDS = 0.1
 
@@ -31,15 +27,16 @@ _RETRY_SECONDS = 0.1
 class NodeRunner:
     """Starts, drains and stops the node of a server.
 
-    Invariant: `node` is set only while the data directory has a cluster. Until then, the gRPC services Peer and Log
-    reject requests.
+    Invariant: `node` is set only while the data directory has a cluster. Until then, the listener rejects peers
+    and clients.
     """
 
-    def __init__(self, context: ServerContext, port: GrpcPort) -> None:
+    def __init__(self, context: ServerContext, port: Listener) -> None:
         self._context = context
         self._port = port
         self._report_error = partial(context.internal_errors.report, "grpc")
         self._stopping = asyncio.Event()
+        self._is_shutting_down = False
         self._running: asyncio.Task[None] | None = None
         self.node: Node | None = None
         folder = context.directory.folder
@@ -87,6 +84,16 @@ class NodeRunner:
         self._running = self._context.tasks.create_task(self._run(node, wal, started), name="node")
         await started.wait()
 
+    def begin_shutdown(self) -> None:
+        """Make health checks fail from now on, whatever the node reports."""
+        self._is_shutting_down = True
+        self._port.begin_shutdown()
+
+    def abort(self) -> None:
+        """Cancel the node at once, as the end of a killed process does."""
+        if self._running is not None:
+            self._running.cancel()
+
     async def drain(self, timeout: float) -> None:
         """Transfer leadership and finish the requests in flight, waiting at most `timeout` seconds."""
         if self.node is not None:
@@ -100,17 +107,17 @@ class NodeRunner:
             await asyncio.wait([self._running])
 
     def _build_node(self, wal: Wal) -> Node:
-        options, directory = self._context.options, self._context.directory
-        return Node(
+        options, directory, ports = self._context.options, self._context.directory, self._context.ports
+        return ports.create_node(
             identity=directory.identity,
             boot=self._context.boot,
             wal=wal,
             transport=self._port.transport,
             bulk=self._port.bulk,
-            snapshot_builder=directory.snapshot_builder(),
-            copies=ProcessForker(owns_process=self._context.owns_process),
-            offload=ThreadOffload(self._context.runner),
-            scratch=directory.scratch(),
+            snapshot_builder=ports.snapshot_builder(directory.folder, self._context.clock),
+            copies=ports.forker(),
+            offload=ports.offload(),
+            scratch=ports.scratch(directory.folder),
             clock=self._context.clock,
             machines={group: options.machine for group in wal.groups() if wal.listed.find(group) is None},
             load_machine=options.class_of if self._upgrade_checks is None else self._upgrade_checks.load,
@@ -129,7 +136,7 @@ class NodeRunner:
             archived=directory.archives.needed_after,
             level=options.level,
             zone=options.zone.lower(),
-            surroundings=surroundings,
+            surroundings=ports.surroundings,
             free_bytes=lambda: None if (space := self._context.space.recent()) is None else space.free,
             unchecked=[group for check in self._pending_checks for group in check.pending],
         )
@@ -141,19 +148,18 @@ class NodeRunner:
     async def _run(self, node: Node, wal: Wal, started: asyncio.Event) -> None:
         cluster = self._context.directory.identity.cluster
         assert cluster is not None, "a node runs in a cluster"
-        self._port.transport.join(cluster)
-        self._port.transport.is_paced = lambda: wal.listed.cluster is not None
-        dialer = GrpcDialer(tls=self._context.options.tls, timeout=SILENCE_SECONDS)
+        self._port.join(cluster, lambda: wal.listed.cluster is not None)
+        dialer = self._context.ports.dialer(SILENCE_SECONDS)
         self._context.gateway = Gateway(node, dialer, self._report_error)
         try:
             async with node:
-                with node.report_long_calls():
+                with self._context.ports.watchdog(node):
                     await self._serve(node, wal, started)
         finally:
             await dialer.close()
 
     async def _serve(self, node: Node, wal: Wal, started: asyncio.Event) -> None:
-        """Open the gRPC services, and run the node's background tasks until `stop` is called."""
+        """Serve clients, and run the node's background tasks until `stop` is called."""
         self.node = node
         machine = self._context.options.machine
         service = Service(
@@ -163,8 +169,7 @@ class NodeRunner:
             on_error=self._report_error,
         )
         self._context.dispatcher = service.dispatcher
-        self._port.log.open(service, EventService(node))
-        self._port.health.set(PEER, serving=True)
+        self._port.open(service, EventService(node))
         for impairment in impairments(self._context, node, self._port.advertised):
             self._context.log(impairment)
         context = self._context
@@ -201,22 +206,22 @@ class NodeRunner:
             start.checked_groups = start.checked_groups[0] + len(ready), start.checked_groups[1]
 
     def _set_health(self, serving: bool) -> None:
-        if not self._port.health.closed:
-            self._port.health.set(LOG, serving=serving)
+        if not self._is_shutting_down:
+            self._port.set_serving(serving)
             reason = "its changed class is being checked" if self._pending_checks else "no leader is known"
             self._context.log("serving" if serving else f"not serving: {reason}")
 
     def _set_ready(self, is_ready: bool) -> None:
-        if self._port.health.closed:
+        if self._is_shutting_down:
             return
-        self._port.health.set("", serving=is_ready)
+        self._port.set_ready(is_ready)
         directory = self._context.directory
         if is_ready and directory.identity.is_new:
             self._context.log("carries its share of the replicas now")
             self._context.tasks.create_task(directory.record_joined(is_ready=True), name="write ready")
 
     def _on_joined(self) -> None:
-        self._context.log("is a member now")
+        self._context.log("is a member now", kind=LogEvent.JOINED)
         self._context.tasks.create_task(self._context.directory.record_joined(), name="write joined")
 
 

@@ -181,11 +181,7 @@ class ServeOptions:
         if self.advertise is not None and (self.advertise.wildcard or self.advertise.port == 0):
             raise BadOptions(f"{self.advertise} cannot be dialed: advertise an address that others reach")
         # The state machine classes must be servable, and all names valid.
-        for machine in (self.machine, *self.further_machines.values()):
-            try:
-                check_restorable(machine)
-            except MachineRefused as error:
-                raise BadOptions(f"{machine.__name__} cannot be served: {error}") from error
+        self._check_classes()
         for name in filter(None, (self.machine_name, *self.further_machines)):
             if name_error := why_invalid_name(name):
                 raise BadOptions(name_error)
@@ -199,6 +195,13 @@ class ServeOptions:
             raise BadOptions(
                 f"the zone {self.zone!r} is not usable: use 1 to 64 letters, digits, dots, dashes, underscores"
             )
+
+    def _check_classes(self) -> None:
+        for machine in (self.machine, *self.further_machines.values()):
+            try:
+                check_restorable(machine)
+            except MachineRefused as error:
+                raise BadOptions(f"{machine.__name__} cannot be served: {error}") from error
 
     def _check_front_end(self, listen: Address) -> None:
         if listen.wildcard and self.advertise_front_end is None:

@@ -20,6 +20,7 @@ from raftlog.core.status import Status
 from raftlog.node import Node
 from raftlog.storage import Disk, DiskError
 from raftlog.storage.directory.new_addresses import AddressChange, NewAddresses, save_new_addresses
+from raftlog.util.log_events import LogEvent
 
 _CHECK_SECONDS = 0.5
 _FOLLOWER_EVERY = 6
@@ -27,7 +28,7 @@ _FOLLOWER_EVERY = 6
 
 
 async def agree_on_new_addresses(
-    node: Node, disk: Disk, operator: Operator, log: Callable[[str], None]
+    node: Node, disk: Disk, operator: Operator, log: Callable[..., None]
 ) -> None:
     """Propose each member's new address until all are committed, then clear the stored addresses.
 
@@ -54,7 +55,7 @@ async def agree_on_new_addresses(
     node.new_addresses = NewAddresses()
     with suppress(DiskError):  # the next start tries again
         await save_new_addresses(disk, NewAddresses())
-    log("the members have agreed on their new addresses")
+    log("the members have agreed on their new addresses", kind=LogEvent.ADDRESSES_AGREED)
 
 
 async def _verified_changes(

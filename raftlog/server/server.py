@@ -25,8 +25,10 @@ from raftlog.server.enrollment import Enrollment
 from raftlog.server.errors import CannotServe
 from raftlog.server.front_end import FrontEndPort
 from raftlog.server.grpc.port import GrpcPort
+from raftlog.server.listener import Listener
 from raftlog.server.node_runner import NodeRunner
 from raftlog.server.options import ServeOptions
+from raftlog.server.ports import Ports
 from raftlog.server.status import NodeStatus, node_status, status_reply
 from raftlog.storage import Wal
 from raftlog.transport.client.grpc_link import GrpcDialer
@@ -99,12 +101,11 @@ class Server:
         self.options = options
         self._clock = clock or SystemClock()
         self._on_event = on_event
-        self._machine_runner = runner
-        self._owns_process = owns_process
+        self._ports = Ports(options, runner, owns_process=owns_process)
         self._boot = Boot(self._clock.entropy())
         self._stack = AsyncExitStack()
         self._context: ServerContext
-        self._port: GrpcPort
+        self._port: Listener
         self._http: HttpListener | None = None
         self._front_ends: list[FrontEndPort] = []
         self._runner: NodeRunner | None = None
@@ -164,7 +165,7 @@ class Server:
         async with AsyncExitStack() as stack:
             grpc_dialer = GrpcDialer(tls=self.options.tls)
             stack.push_async_callback(grpc_dialer.close)
-            local_dialer = await stack.enter_async_context(LocalDialer(self._port.log.serve_local))
+            local_dialer = await stack.enter_async_context(LocalDialer(self._grpc.log.serve_local))
             client = Client(
                 [self.advertised], dialer=ShortcutDialer(is_own, local_dialer, grpc_dialer), **options
             )
@@ -173,23 +174,24 @@ class Server:
     async def __aenter__(self) -> Self:
         enlarge_thread_stacks()
         async with AsyncExitStack() as stack:
-            directory = await stack.enter_async_context(open_directory(self.options, self._clock))
+            directory = await stack.enter_async_context(
+                open_directory(self.options, self._ports, self._clock)
+            )
             self._context = ServerContext(
                 options=self.options,
                 directory=directory,
                 clock=self._clock,
                 boot=self._boot,
                 on_event=self._on_event,
-                runner=self._machine_runner,
-                owns_process=self._owns_process,
+                ports=self._ports,
             )
             # Bind all ports before reading the log, so that a port conflict fails at once.
-            self._port = GrpcPort(self._context, self)
+            self._port = self._create_listener()
             stack.push_async_callback(self._port.close)
             self._port.bind()
             runner = self._runner = NodeRunner(self._context, self._port)
             self._enrollment = Enrollment(
-                self._context, runner, self.advertised, self._port.transport.admission.early_callers.values
+                self._context, runner, self.advertised, self._port.admission.early_callers.values
             )
             if self.options.http is not None:
                 await self._open_http(self.options.http, stack)
@@ -206,7 +208,7 @@ class Server:
                 await runner.check_class(wal)
             # Enter the task group only now, so that the startup errors above are not wrapped in an ExceptionGroup.
             await stack.enter_async_context(self._context.tasks)
-            await stack.enter_async_context(self._port.transport)
+            await stack.enter_async_context(self._port.running())
             if wal is not None:
                 await runner.start(wal)
             else:
@@ -229,10 +231,19 @@ class Server:
     ) -> bool | None:
         return await self._stack.__aexit__(kind, error, trace)
 
+    def _create_listener(self) -> Listener:
+        """Return the listener. `raftlog.testing.server.SimServer` replaces it, and `_ports`."""
+        return GrpcPort(self._context, self)
+
+    @property
+    def _grpc(self) -> GrpcPort:
+        assert isinstance(self._port, GrpcPort), "HTTP and in-process clients need a real host"
+        return self._port
+
     async def _open_http(self, listen: Address, stack: AsyncExitStack) -> None:
         from raftlog.server.http_listener import HttpListener  # few need it
 
-        self._http = HttpListener(listen, self._context, self._port, self)
+        self._http = HttpListener(listen, self._context, self._grpc, self)
         stack.push_async_callback(self._http.close)
         await self._http.open()
 
@@ -263,7 +274,7 @@ class Server:
     ) -> None:
         """Shut down in order: finish requests in flight, end the streams, stop the node. The gRPC port closes later."""
         assert self._runner is not None, "a server that stops was started"
-        self._port.health.close()
+        self._runner.begin_shutdown()
         if self._http is not None:
             await self._http.close()
         await self._enrollment.close()
@@ -271,7 +282,7 @@ class Server:
             await self._runner.drain(self.options.drain_seconds)
         for front_end in self._front_ends:
             await front_end.close()  # kept open while draining, to redirect its clients
-        await self._port.log.close()
+        await self._port.end_streams()
         await self._runner.stop()
 
     # -- for operators: see `raftlog.server.admin_service.Administration`

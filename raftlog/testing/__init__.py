@@ -2,8 +2,10 @@
 
 - `loop`, `clock`: an event loop in virtual time, and each host's clocks.
 - `determinism_guard`: rejects real clocks, entropy and threads during a simulation.
-- `network`: delays, loss and partitions. `transport` (between nodes) and `client_link` (to clients) run on it.
+- `network`: delays, loss and partitions. `transport` (between nodes), `client_link` (to clients) and `admin_port` (to
+  operators) run on it.
 - `disk`, `disk_contents`, `journal`: an in-memory disk, and the states that a power failure may leave.
 - `volatile_disk`: a real disk that loses unsynced data when its process is killed.
+- `server`: the production server behind these in-memory ports.
 - `offload`, `memory_store`: stand-ins for worker threads and for an archive's store.
 """

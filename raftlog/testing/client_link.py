@@ -256,6 +256,8 @@ class SimLinkServer:
         self._group = asyncio.TaskGroup()
         self._context = copy_context()
         self._links: dict[SimLink, asyncio.Task[None]] = {}
+        self.is_open = True
+        """Whether new links are accepted."""
 
     async def __aenter__(self) -> Self:
         await self._group.__aenter__()
@@ -283,7 +285,7 @@ class SimLinkServer:
 
     def serves(self, purpose: Purpose) -> bool:
         """Return whether the server accepts links of this purpose."""
-        return self._handlers[purpose] is not None
+        return self.is_open and self._handlers[purpose] is not None
 
     def accept(self, link: SimLink, peer: str, purpose: Purpose = Purpose.CALLS) -> None:
         """Start a task that serves a new link from the host `peer`."""

@@ -99,6 +99,8 @@ class SimNetwork:
         self.loop = loop
         self.conditions = conditions or NetworkConditions()
         self.observer: Observer | None = None
+        self.dns: dict[str, list[str]] = {}
+        """The hosts that each DNS name resolves to."""
         self._slow: dict[tuple[str, str], Micros] = {}
         self._cuts: dict[tuple[str, str], int] = {}
         self._cut_serial = 0

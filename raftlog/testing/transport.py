@@ -119,6 +119,11 @@ class SimTransport:
         lanes = self._senders.get(peer)
         return lanes is not None and lanes[lane].send(frame)
 
+    @property
+    def hosts(self) -> frozenset[str]:
+        """The hosts of the peers that this node dials."""
+        return frozenset(host_of(lanes[Lane.URGENT].address) for lanes in self._senders.values())
+
     def announced_address(self, peer: NodeId) -> str:
         return self.admission.announced_address(peer)
 
@@ -489,13 +494,18 @@ class SimBulk:
     async def _answer(
         self, requester_host: str, wanted: SnapshotRequest, answer: asyncio.Future[bytes]
     ) -> None:
-        content = None if self._source is None else await self._source.read_piece(wanted)
-        await self._throttle.acquire(len(content or b""))
+        content = await self.read_piece(wanted)
         self._reply(
             requester_host,
             answer,
             SnapshotNotFound(f"{self.address} does not have it") if content is None else content,
         )
+
+    async def read_piece(self, wanted: SnapshotRequest) -> bytes | None:
+        """Read a local manifest or piece within the rate limit. Return None if it is missing."""
+        content = None if self._source is None else await self._source.read_piece(wanted)
+        await self._throttle.acquire(len(content or b""))
+        return content
 
     def _reply(self, requester_host: str, answer: asyncio.Future[bytes], outcome: bytes | Exception) -> None:
         size = len(outcome) if isinstance(outcome, bytes) else 0

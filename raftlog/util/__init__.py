@@ -5,6 +5,7 @@
 - `event_loop`, `native_threads`, `worker`: asyncio helpers, OS threads under gevent, worker processes.
 - `process_limits`: the memory limit, and stacks that are large enough for SQLite's recursion.
 - `picklable_error`, `resource_errors`: exceptions that cross processes; exhausted threads and file descriptors.
+- `log_events`: the stable names of log events.
 - `failpoints`: fault injection for tests.
 - `lazy_import`, `aliases`, `alias_table`: lazy package attributes; old import paths and names.
 """

@@ -1,4 +1,4 @@
-"""`SimulatedCluster`, a cluster of whole nodes in one process, and the helpers that tests use with it.
+"""`SimulatedCluster`, a cluster of production servers in one process, and the helpers that tests use with it.
 
 Disks and network are simulated, time is virtual, and one seed decides every random choice. `cluster_test` starts a
 cluster, waits for a leader and passes the cluster to the test, by convention as `world`. The functions below the
@@ -17,13 +17,15 @@ Example:
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 from typing import Any
 
+from raftlog.admin import Operator
 from raftlog.client import Client
 from raftlog.core.entry import Command, CommandId
 from raftlog.core.group_list import ListedGroup
-from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, NodeId
+from raftlog.core.ids import META_GROUP, ClusterId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.settings import Settings
 from raftlog.core.versions import LEVEL
@@ -34,20 +36,20 @@ from raftlog.node import Node
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server import load_machine
+from raftlog.server.address import Address
 from raftlog.server.archive_registry import ArchiveRegistry
-from raftlog.server.services import EventService, Service
 from raftlog.storage import DirectoryIdentity, DiskError, Wal
 from raftlog.storage.directory.restored import load_restored
+from raftlog.storage.directory.skipped_commands import save_skipped
 from raftlog.storage.snapshots import PART_SIZE
-from raftlog.testing.client_link import SimDialer, SimLinkServer
+from raftlog.testing.admin_port import SimAdminPort
+from raftlog.testing.client_link import SimDialer
 from raftlog.testing.clock import SimClock
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.loop import SimLoop, run
 from raftlog.testing.network import NetworkConditions, SimNetwork
-from raftlog.testing.offload import InlineOffload
-from raftlog.testing.transport import SimBulk, SimTransport
+from raftlog.testing.server import SimOptions, SimPorts, SimServer
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.peer.handshake import WireIdentity
 from raftlog.util.failpoints import INERT, FailpointCrash, Failpoints, OnHit
 from tests.support.polling import until
 from tests.support.scenarios import simulated
@@ -113,6 +115,15 @@ class SimulatedCluster:
         """Return the state machine class of a group that was added to the cluster."""
         return load_machine(listed.spec)
 
+    @property
+    def machine_class(self) -> type[StateMachine]:
+        """The class of `machine`, which may be a factory."""
+        return self.machine if isinstance(self.machine, type) else type(self.machine())
+
+    def operator(self) -> Operator:
+        """Return an admin client on a host of its own."""
+        return Operator(port=SimAdminPort(self.network, "operator"))
+
     def latency(self, operation: str, size: int) -> float:
         """Return the duration of a disk operation in seconds. Only syncs take time, and some are slow."""
         if operation != "sync":
@@ -158,12 +169,8 @@ class Host:
         self.on_hit: OnHit | None = None
         self.failpoints = INERT
         """The failpoints of the current process."""
-        self.joins = False
-        """Whether the node has yet to join the cluster, according to its disk."""
-        self.repair = False
-        """Whether the node repairs a damaged log at its next start."""
-        self.archives: ArchiveRegistry | None = None
-        """The node's registry of archives; set only by archive tests."""
+        self.server: SimServer | None = None
+        """The server of the current or the last process."""
         self._world = world
         self._life: asyncio.Task[None] | None = None
         self._up = asyncio.Event()
@@ -171,8 +178,9 @@ class Host:
 
     async def bootstrap(self, membership: Membership) -> None:
         """Initialise the disk as `raftlog init` does, for a founding member or a joining node."""
-        self.joins = membership.member(self.id) is None
-        identity = DirectoryIdentity(self.id, None, joining=self.joins)
+        identity = DirectoryIdentity(
+            self.id, None, self._world.machine_class.name, joining=membership.member(self.id) is None
+        )
         await Wal.bootstrap(
             self.disk,
             identity=identity,
@@ -217,57 +225,37 @@ class Host:
 
     async def _live(self) -> None:
         world = self._world
-        boot = Boot(world.clock.entropy())
-        wal = await Wal.open(
-            self.disk,
-            identity=DirectoryIdentity(self.id, world.cluster),
-            segment_size=SEGMENT,
-            entropy=world.clock.entropy,
-            failpoints=self._armed(),
-            repair=self.repair,
-            part_size=world.part_size,
-        )
-        transport = SimTransport(world.network, WireIdentity(self.id, world.cluster, boot), f"{self.name}:1")
-        node = Node(
-            identity=DirectoryIdentity(self.id, world.cluster, joining=self.joins),
-            boot=boot,
-            wal=wal,
-            transport=transport,
-            bulk=SimBulk(world.network, transport.admission, transport.address),
-            offload=InlineOffload(),
-            snapshot_builder=world.snapshot_builder,
-            retention=world.retention,
-            clock=world.clock,
-            machines=dict.fromkeys(world.groups, world.machine),
-            settings=world.settings,
-            on_event=lambda text, fields: world.note(self.name, text, fields),
-            on_joined=self._joined,
-            failpoints=self.failpoints,
-            level=world.level,
-            archived=lambda group: self.archives and self.archives.needed_after(group),
-            load_machine=world.load_machine,
+        if self.skipped:
+            await save_skipped(self.disk, self.skipped)
+        options = SimOptions(
+            name=self.name,
+            listen=Address(self.name, 2),
             zone=self.zone,
-            skipped=self.skipped,
-            free_bytes=lambda: self.free_bytes,
+            machine=world.machine_class,
+            load_class=world.load_machine,
+            settings=world.settings,
+            retention=world.retention,
+            failpoints=self._armed(),
+            level=world.level,
         )
-        service, events = Service(node), EventService(node)
-        async with (
-            node,
-            SimLinkServer(
-                world.network,
-                f"{self.name}:2",
-                lambda link, peer: service.serve_link(link),
-                lambda link, peer: events.serve_link(link),
-            ) as links,
-        ):
-            self.node = node
+        self.server = SimServer(
+            options, _HostPorts(world, self), clock=world.clock, on_event=partial(world.note, self.name)
+        )
+        async with self.server:
+            self.node = self.server.node
             self._up.set()
             await self._stop.wait()
-            await node.drain(1.0)
-            await links.close(1.0)
+        self.disk = self.disk.after_kill()  # the server has closed the disk
 
-    def _joined(self) -> None:
-        self.joins = False
+    @property
+    def joins(self) -> bool:
+        """Whether the node has yet to join the cluster, according to its data directory."""
+        return self.server.context.directory.identity.joining
+
+    @property
+    def archives(self) -> ArchiveRegistry:
+        """The node's registry of archives."""
+        return self.server.archives
 
     async def crash(self) -> None:
         """Lose power: unsynced data survives or is lost at random, and connections are not closed."""
@@ -277,6 +265,8 @@ class Host:
         self.disk = self.disk.after_crash()
         self.node = None
         self._life.cancel()
+        if self.server is not None:
+            self.server.abort()
         await asyncio.wait((self._life,))
         if not self._life.cancelled() and (error := self._life.exception()) is not None:
             _only_of_the_disk(error)
@@ -285,6 +275,7 @@ class Host:
     def forget(self) -> None:
         """Prepare for a new start after the node has ended by itself."""
         self.node = self._life = None
+        self.disk = self.disk.after_kill()
 
     async def death(self) -> BaseException:
         """Wait until the node fails by itself, and return its error."""
@@ -305,6 +296,21 @@ class Host:
         self.node = self._life = None
 
 
+class _HostPorts(SimPorts):
+    segment_size = SEGMENT
+
+    def __init__(self, world: SimulatedCluster, host: Host) -> None:
+        super().__init__(world.network, host.name, host.disk)
+        self._machine = world.machine
+        self.part_size = world.part_size
+        self.builder = world.snapshot_builder
+        self.free_bytes = lambda: host.free_bytes
+
+    def create_node(self, *, machines: Mapping[GroupId, object], **arguments: Any) -> Node:
+        """Create the node with the cluster's `machine`, which may be a factory instead of a class."""
+        return Node(machines=dict.fromkeys(machines, self._machine), **arguments)
+
+
 def _only_of_the_disk(error: BaseException) -> None:
     """Re-raise `error` unless a power loss explains it: a disk error, a cancellation or a failpoint crash."""
     if isinstance(error, BaseExceptionGroup):
@@ -316,7 +322,7 @@ def _only_of_the_disk(error: BaseException) -> None:
 
 def as_member(host: Host) -> Member:
     """Return the membership record of a host."""
-    return Member(host.id, host.name, f"{host.name}:1", f"{host.name}:2")
+    return Member(host.id, host.name, f"{host.name}:2", f"{host.name}:2")
 
 
 class SteppedTally(StateMachine):

@@ -13,7 +13,6 @@ from raftlog.machine.calls import CallError
 from raftlog.machine.naming import spec_of_class
 from raftlog.node.placement.status import PlacementStatus
 from tests.support.cluster import Host, SimulatedCluster, as_member, current_leader, leader_of
-from tests.support.operator import SimOperator
 from tests.support.polling import until
 
 
@@ -63,7 +62,7 @@ async def join(world: SimulatedCluster, host: Host) -> None:
 
 
 def members_of(world: SimulatedCluster) -> Members:
-    return Members(SimOperator(world), [as_member(host).client_address for host in world.hosts])
+    return Members(world.operator(), [as_member(host).client_address for host in world.hosts])
 
 
 def group_list(world: SimulatedCluster) -> GroupList:

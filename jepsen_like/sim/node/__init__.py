@@ -5,7 +5,8 @@
 - `hosts`, `disks`: hosts that run real nodes, and checks of what their disks hold.
 - `clients`: the workloads and the checks of their histories.
 - `nemesis`, `fault_effects`: fault injection, and the check that faults take effect.
-- `operator`, `operator_calls`: a simulated operator and the admin API.
+- `operator`: a simulated operator who compares states and skips commands.
+- `roles`: a caller who must be denied.
 - `recovery`, `restored_cluster`: liveness and restore checks after the faults.
 - `archiving`: real archivers and checks of the archive.
 - `placement`, `placement_convergence`: the checks of moving replicas, during the faults and after them.

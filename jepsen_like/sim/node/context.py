@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from random import Random
-from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -24,22 +23,19 @@ from jepsen_like.sim.node.trace import Trace
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.trace import Watch
 from jepsen_like.sim.verdict import Violation
-from raftlog.admin.backup.online import BackupSource
+from raftlog.admin import Operator
 from raftlog.core.entry import CommandId, Entry
 from raftlog.core.group_list import NO_GROUPS, GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.versions import FIRST_RELEASE, LEVEL, Versions
 from raftlog.machine.state_machine import StateMachine
+from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.clock import EPOCH
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.network import SimNetwork
 
 CLUSTER = ClusterId(77)
-
-
-class _OperatorCalls(BackupSource, Protocol):
-    """The interface of `OperatorCalls`, declared here to avoid an import cycle."""
 
 
 class NodeTierContext:
@@ -95,8 +91,6 @@ class NodeTierContext:
         self.outcomes: Counter[str] = Counter()
         """The number of calls by outcome: acknowledged, failed or unknown."""
         self.problem: BaseException | None = None
-        self.operator_calls: _OperatorCalls
-        """The client for admin requests to the nodes."""
         self.files: Path | None = None
         """The run's temporary folder for state machine files, or None if all state stays in memory."""
         self._main: asyncio.Task[object] | None = None
@@ -105,6 +99,10 @@ class NodeTierContext:
     def random_for(self, purpose: str) -> Random:
         """Return a new random generator, seeded by the plan and `purpose`."""
         return self.plan.random(f"node/{purpose}")
+
+    def admin_client(self, host: str = "operator") -> Operator:
+        """Return an admin client that runs on this host."""
+        return Operator(port=SimAdminPort(self.network, host))
 
     @property
     def true_time(self) -> Micros:
@@ -207,7 +205,7 @@ class NodeTierContext:
 
     def _describe(self, node: NodeId, moves: int) -> Member:
         name, priority = self.plan.names[node - 1], sum(self.plan.priorities[node - 1 : node])
-        return Member(node, name, peer_address(name, moves), client_address(name, moves), priority=priority)
+        return Member(node, name, client_address(name, moves), client_address(name, moves), priority=priority)
 
     def possible_memberships(self) -> list[Membership]:
         """Return the memberships that are in effect in any group, or that an entry or a move may put into effect."""
@@ -278,11 +276,6 @@ def _unplaced(listed: ListedGroup | None) -> ListedGroup | None:
     return listed and replace(listed, placement=None)
 
 
-def peer_address(name: str, moves: int = 0) -> str:
-    """Return the address at which peers reach a host after `moves` readdressings."""
-    return f"{name}:{2 + moves}" if moves else f"{name}:1"
-
-
 def client_address(name: str, moves: int = 0) -> str:
-    """Return a host's client address. After a readdressing it equals the peer address, as on real nodes."""
+    """Return a host's address after `moves` readdressings, at which clients and peers reach its node."""
     return f"{name}:{2 + moves}"

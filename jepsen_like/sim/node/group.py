@@ -110,6 +110,10 @@ class MachineClasses:
         """The class that the cluster begins with."""
         return self._generations[0]
 
+    def class_at(self, index: int) -> type[StateMachine]:
+        """Return the class that the factory at this index creates."""
+        return self._generations[index].newest
+
     @property
     def latest(self) -> Callable[[], StateMachine]:
         """The latest class that some node has run."""

@@ -1,13 +1,11 @@
 """A simulated operator, which triggers state comparisons and skips commands that no node can apply.
 
-`World` creates one operator for each run, and passes it the lines of the nodes' event logs.
+`World` creates one operator for each run, and reports to it where nodes stop applying.
 """
 
-import re
 from collections import defaultdict
 from collections.abc import Sequence
 
-from jepsen_like.sim.machines.kv_v1 import LOCAL_ERROR_TEXT
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.hosts.host import Host
 from raftlog.core.entry import CommandId
@@ -18,7 +16,6 @@ REACTION_TIME: Micros = 1_000_000
 """The time that the operator takes to react."""
 COMPARISON_INTERVAL: Micros = 700_000
 """The interval between state comparisons, in the runs that have them."""
-_STOPPED = re.compile(r"applying stopped at command (\d+)\.(\d+) ")
 
 
 class SimOperator:
@@ -45,12 +42,9 @@ class SimOperator:
                     _ = node.request(group, Raft.compare_states)
         self._context.call_later(COMPARISON_INTERVAL, self._compare)
 
-    def read_log_line(self, node: NodeId, group: GroupId, text: str) -> None:
-        """Watch a node's event log for "applying stopped", and schedule a skip once enough nodes have stopped."""
-        match = _STOPPED.match(text)
-        if match is None or LOCAL_ERROR_TEXT in text or "FailpointError" in text:
-            return  # an injected error needs no skip, because a restart clears it
-        at = group, int(match[1]), int(match[2])
+    def on_poison(self, node: NodeId, group: GroupId, index: Index, ordinal: int) -> None:
+        """Record that a node has stopped at a command, and schedule a skip once enough nodes have."""
+        at = group, index, ordinal
         self._stopped[at].add(node)
         quorum = self._context.groups[group].membership.quorum
         if len(self._stopped[at]) > 1 or quorum.agrees(self._stopped[at].__contains__):

@@ -13,32 +13,30 @@ from typing import Any
 
 from jepsen_like.faults import NewCluster
 from jepsen_like.sim.node.clients.callers import Caller, ClientWorkload, run_client_process, run_on_hosts
-from jepsen_like.sim.node.context import client_address, peer_address
+from jepsen_like.sim.node.context import client_address
 from jepsen_like.sim.node.hosts.host import Host
+from jepsen_like.sim.node.hosts.ports import new_scratch_folder
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
+from raftlog.admin import Operator
 from raftlog.admin.backup.format import BackupRefused
 from raftlog.admin.backup.offline_node import read_offline_node
 from raftlog.admin.backup.online import BackupOptions, CannotBackUp, back_up
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
 from raftlog.admin.backup.salvage import salvage
+from raftlog.admin.bootstrap import initialise
 from raftlog.core.group_list import ListedGroup
-from raftlog.core.ids import META_GROUP, Boot, ClusterId
-from raftlog.core.membership import Member, Membership
-from raftlog.core.versions import LEVEL, Versions
+from raftlog.core.ids import ClusterId
 from raftlog.machine.state_machine import StateMachine
-from raftlog.node import Node
-from raftlog.server.services import EventService, Service
-from raftlog.storage import DirectoryIdentity, LocalDisk, Wal
-from raftlog.storage.directory.restored import Share, load_restored
-from raftlog.testing.client_link import SimLinkServer
+from raftlog.server.address import Address
+from raftlog.storage import LocalDisk
+from raftlog.storage.directory.restored import Share
+from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.determinism_guard import outside
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.network import SimNetwork
-from raftlog.testing.offload import InlineOffload
-from raftlog.testing.transport import SimBulk, SimTransport
-from raftlog.transport.peer.handshake import WireIdentity
+from raftlog.testing.server import SimOptions, SimPorts, SimServer
 
 CLUSTER = ClusterId(78)
 NAMES = ("new1", "new2", "new3")
@@ -73,20 +71,18 @@ async def check_new_cluster(world: World, workload: ClientWorkload, fault: NewCl
         disks = [SimDisk(world.random_for(f"disk of {name}")) for name in NAMES]
         is_divided = world.random_for("shares").random() < 0.5
         shares = [Share(number + 1, len(disks)) for number in range(len(disks)) if is_divided]
-        identities = await restore(file, contents, disks, clock=hosts[0].clock, shares=shares)
-        members = [
-            Member(identity.node, name, peer_address(name), client_address(name))
-            for identity, name in zip(identities, NAMES, strict=True)
-        ]
-        for member, disk, identity in zip(members, disks, identities, strict=True):
-            await _start(world, network, stack, member, disk, identity, members)
+        await restore(file, contents, disks, clock=hosts[0].clock, shares=shares)
+        for name, disk in zip(NAMES, disks, strict=True):
+            await stack.enter_async_context(_create_server(world, network, name, disk))
+        operator = Operator(port=SimAdminPort(network, "operator"))
+        await initialise(operator, [client_address(name) for name in NAMES], CLUSTER)
         await _audit(world, workload, network)
 
 
 async def _back_up(world: World, hosts: Sequence[Host], file: Path) -> None:
     addresses = [host.client_address for host in hosts]
     try:
-        await back_up(world.operator_calls, addresses, file, clock=hosts[0].clock, options=BackupOptions())
+        await back_up(world.admin_client(), addresses, file, clock=hosts[0].clock, options=BackupOptions())
     except CannotBackUp as error:
         raise Violation("backup", f"the backup of a healthy cluster fails: {error}") from error
 
@@ -151,58 +147,17 @@ def _run_in_real_time(work: Coroutine[Any, Any, None]) -> None:
         raise Violation("salvage", f"{type(problems[0]).__name__}: {problems[0]}") from problems[0]
 
 
-async def _start(
-    world: World,
-    network: SimNetwork,
-    stack: AsyncExitStack,
-    member: Member,
-    disk: SimDisk,
-    identity: DirectoryIdentity,
-    members: Sequence[Member],
-) -> None:
-    """Initialise a restored directory as `raftlog init` does, and start its node."""
-    clock = world.hosts[0].clock
-    versions = Versions(LEVEL, world.machines.first.version)
-    voters = tuple(sorted(voter.id for voter in members))
-    membership = Membership(
-        voters=voters, members=tuple(sorted(members, key=lambda peer: peer.id)), versions=versions
-    )
-    identity = await Wal.bootstrap(
-        disk,
-        identity=identity,
-        cluster_id=CLUSTER,
-        groups={META_GROUP: membership},
-        restored=await load_restored(disk),
-        entropy=clock.entropy,
-    )
-    boot, wal = Boot(clock.entropy()), await Wal.open(disk, identity=identity, entropy=clock.entropy)
-    transport = SimTransport(network, WireIdentity(identity.node, CLUSTER, boot), member.peer_address)
-    assert world.files is not None, "a run with `NewCluster` needs a temporary folder"
-    scratch = world.files / member.name
-    scratch.mkdir()
-    node = Node(
-        identity=identity,
-        boot=boot,
-        wal=wal,
-        transport=transport,
-        bulk=SimBulk(network, transport.admission, member.peer_address),
-        offload=InlineOffload(),
-        scratch=scratch,
-        clock=clock,
-        machines={META_GROUP: world.machines.latest},
-        load_machine=partial(_latest_class, world),
+def _create_server(world: World, network: SimNetwork, name: str, disk: SimDisk) -> SimServer:
+    ports = SimPorts(network, name, disk)
+    ports.segment_size, ports.scratch_folder = world.plan.segment, new_scratch_folder(world, name)
+    options = SimOptions(
+        name=name,
+        listen=Address.parse(client_address(name)),
+        machine=world.machines.class_at(max(world.machines.used)),
+        load_class=partial(_latest_class, world),
         settings=world.plan.settings,
     )
-    service, events = Service(node), EventService(node)
-    await stack.enter_async_context(node)
-    await stack.enter_async_context(
-        SimLinkServer(
-            network,
-            member.client_address,
-            lambda link, peer: service.serve_link(link),
-            lambda link, peer: events.serve_link(link),
-        )
-    )
+    return SimServer(options, ports, clock=world.hosts[0].clock)
 
 
 async def _audit(world: World, workload: ClientWorkload, network: SimNetwork) -> None:

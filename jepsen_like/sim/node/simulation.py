@@ -28,6 +28,7 @@ from jepsen_like.sim.node.fault_effects import FaultLeak
 from jepsen_like.sim.node.nemesis.nemesis import Nemesis
 from jepsen_like.sim.node.recovery import recover
 from jepsen_like.sim.node.restored_cluster import check_new_cluster
+from jepsen_like.sim.node.roles import READER, probe_roles
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.trace import Watch
@@ -167,6 +168,8 @@ class Simulation:
         works = {name: self._run_client(name, self.workload.run_client, until) for name in names}
         if table is not None:
             works["linked-table"] = self._run_client("linked-table", table.run_client, until)
+        if plan.access_list:
+            works[READER] = probe_roles(world, until)
         try:
             async with asyncio.timeout(latest):
                 await run_on_hosts(world, works)

@@ -17,7 +17,6 @@ from jepsen_like.sim.node.fault_effects import FaultLeak
 from jepsen_like.sim.node.hosts.directory import initialise
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.operator import SimOperator
-from jepsen_like.sim.node.operator_calls import OperatorCalls
 from jepsen_like.sim.node.placement.replicas import OldFrame
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.trace import Watch
@@ -69,9 +68,8 @@ class World(NodeTierContext):
         for at, name in enumerate(plan.names, 1):
             new = at > self.founders
             self.hosts.append(
-                Host(self, self.states, self.operator.read_log_line, name, NodeId(at), non_member=new)
+                Host(self, self.states, self.operator.on_poison, name, NodeId(at), non_member=new)
             )
-        self.operator_calls = OperatorCalls(self.cluster, self.hosts)
         self._by_name = {host.name: host for host in self.hosts}
         self._choices = self.random_for("groups of faults")
         self._traffic = ClientTraffic(self)

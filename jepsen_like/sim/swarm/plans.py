@@ -12,6 +12,7 @@ from jepsen_like.sim.plan import Plan, Tier
 from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED, with_archive_or_links
 from jepsen_like.sim.swarm.failpoints import crashes_during_init
 from jepsen_like.sim.swarm.optional_features import (
+    FIRST_PLACEMENT_SEED,
     group_changes,
     has_placement,
     machine,
@@ -51,6 +52,8 @@ def draw(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan:
         print(plan.voters, plan.faults)
     """
     plan = generate_cluster_plan(seed, tier, span=span)
+    if tier == "node" and seed >= FIRST_PLACEMENT_SEED and plan.random("access list").random() < 0.25:
+        plan = msgspec.structs.replace(plan, access_list=True)
     if tier == "node" and has_placement(seed):
         return with_placement(plan)
     return with_archive_or_links(plan) if tier == "node" and seed >= FIRST_ARCHIVE_SEED else plan

@@ -32,6 +32,7 @@ from raftlog.node.applying.queries import Queries
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, FailpointError, Failpoints
+from raftlog.util.log_events import LogEvent
 from raftlog.util.text import describe_error, error_location
 
 APPLY_SLICE: Micros = 4_000
@@ -458,7 +459,11 @@ class ApplyQueue:
         self._current_entry = None
         self._stop = stop
         self._retry_at = self._clock.monotonic() + REBUILD_DELAY
-        self._on_event(str(stop), {"retry_in_seconds": REBUILD_DELAY // 1_000_000})
+        fields = {"index": stop.index, "ordinal": stop.ordinal, "error": type(stop.cause).__name__}
+        self._on_event(
+            str(stop),
+            {"kind": LogEvent.APPLY_STOPPED, **fields, "retry_in_seconds": REBUILD_DELAY // 1_000_000},
+        )
 
     def _check_failpoint(self, entry: Entry) -> None:
         if self._failpoints.fails("applying.before_entry"):

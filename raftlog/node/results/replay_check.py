@@ -30,10 +30,8 @@ from raftlog.node.results.expected_results import (
 )
 from raftlog.storage.result_log import GroupRecords, ResultRecord, StateRecord
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
+from raftlog.util.log_events import LogEvent
 
-REPLAY_DIFFERS: Final = "replay-differs"
-OLD_FAULT: Final = "old-fault"
-"""The values of the field `kind` in the two log events that call for an operator."""
 _MAX_UNWITNESSED: Final = 64
 """The max number of entries whose digests are kept for `dispute`. Followers lag a leader's results by a few entries."""
 _MANUAL = "`raftlog docs upgrading#if-replay-differs`"
@@ -277,7 +275,7 @@ class ReplayCheck:
                 faults = self._queue.reports.faults
                 fault = describe_fault(self._applier, entry, kinds.index(Kind.FAULT), faults)
                 self._write_header(fault=fault, fault_index=entry.index)
-                self._on_event(self.warning, {"kind": OLD_FAULT, **ERROR})
+                self._on_event(self.warning, {"kind": LogEvent.OLD_FAULT, **ERROR})
 
     def _on_progress(self, index: Index) -> None:
         if index >= self._last_at_start:
@@ -322,7 +320,7 @@ class ReplayCheck:
             f"Undo the change and restart the node, or accept the new outcome with `raftlog accept` ({_MANUAL})"
         )
         self._queue.halt(reason)
-        self._on_event(reason, {"kind": REPLAY_DIFFERS, **ERROR})
+        self._on_event(reason, {"kind": LogEvent.REPLAY_DIFFERS, **ERROR})
 
     def accept(self, start: Index) -> list[str]:
         """Accept the difference and the fault, if any, and return their descriptions.

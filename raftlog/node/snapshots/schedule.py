@@ -41,6 +41,7 @@ from raftlog.node.snapshots.retention import Retention, SinceSnapshot
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
+from raftlog.util.log_events import LogEvent
 from raftlog.util.text import describe_error
 from raftlog.util.worker import NotImportable
 
@@ -405,14 +406,16 @@ class SnapshotSchedule:
                 self.problem = str(reason)
             case _:
                 self._failures_in_a_row += 1
-        self._report_failure(str(reason), self._context.clock.monotonic(), pause)
+        is_unwritten = isinstance(reason.__cause__, DiskError | LocalFailure)
+        fields = {"kind": LogEvent.SNAPSHOT_NOT_WRITTEN} if is_unwritten else {}
+        self._report_failure(str(reason), self._context.clock.monotonic(), pause, **fields)
 
-    def _report_failure(self, reason: str, now: Micros, retry: Micros = _RETRY) -> None:
+    def _report_failure(self, reason: str, now: Micros, retry: Micros = _RETRY, **fields: object) -> None:
         self._requested = True  # retry even if no further entry is applied
         self._not_before = now + retry
         self._failures += 1
         self._last_failure = reason
-        self._on_event(reason, {"group": self._group, "retry_in_seconds": retry // 1_000_000})
+        self._on_event(reason, {"group": self._group, "retry_in_seconds": retry // 1_000_000, **fields})
 
     async def _clean_up(self) -> bool:
         """Drop unneeded snapshots and entries, and return whether any entries could be dropped."""

@@ -173,7 +173,7 @@ class LogService:
         except GRPC_ERRORS:
             raise
         except Exception as error:  # noqa: BLE001 - reported
-            _set_unexpected_status(context, error, self._on_error)
+            set_status(context, *_unexpected_status(error, self._on_error))
         finally:
             del self._streams[serving]
             if offer is not None:
@@ -286,24 +286,33 @@ async def answer_unary(
     """
     try:
         return await method(request)
-    except CallRefused as refused:
-        set_status(context, _CODES[refused.code], refused)
-    except NoSuchGroup as refused:  # the group was removed during the call
-        set_status(context, grpc.StatusCode.FAILED_PRECONDITION, refused)
-    except DiskError as refused:
-        full = isinstance(refused, DiskFull)
-        set_status(context, grpc.StatusCode.RESOURCE_EXHAUSTED if full else grpc.StatusCode.INTERNAL, refused)
     except Exception as error:  # noqa: BLE001 - reported
-        _set_unexpected_status(context, error, on_error)
+        set_status(context, *status_for_error(error, on_error))
     return b""
 
 
-def _set_unexpected_status(
-    context: _Context, error: Exception, on_error: Callable[[BaseException], None]
-) -> None:
-    """Fail a call after an error that its handler did not expect. A command may have run."""
+def status_for_error(
+    error: Exception, on_error: Callable[[BaseException], None]
+) -> tuple[grpc.StatusCode, str]:
+    """Return the status with which a unary handler's error fails its call."""
+    match error:
+        case CallRefused():
+            return _CODES[error.code], str(error)
+        case NoSuchGroup():  # the group was removed during the call
+            return grpc.StatusCode.FAILED_PRECONDITION, str(error)
+        case DiskFull():
+            return grpc.StatusCode.RESOURCE_EXHAUSTED, str(error)
+        case DiskError():
+            return grpc.StatusCode.INTERNAL, str(error)
+        case _:
+            return _unexpected_status(error, on_error)
+
+
+def _unexpected_status(
+    error: Exception, on_error: Callable[[BaseException], None]
+) -> tuple[grpc.StatusCode, str]:
+    """Return the status for an error that a handler did not expect. A command may have run."""
     if (shortage := describe_shortage(error)) is not None:
-        set_status(context, grpc.StatusCode.RESOURCE_EXHAUSTED, shortage)
-    else:
-        on_error(error)
-        set_status(context, grpc.StatusCode.INTERNAL, f"{INTERNAL_ERROR}; the outcome is unknown")
+        return grpc.StatusCode.RESOURCE_EXHAUSTED, shortage
+    on_error(error)
+    return grpc.StatusCode.INTERNAL, f"{INTERNAL_ERROR}; the outcome is unknown"

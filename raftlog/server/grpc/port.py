@@ -6,6 +6,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import TypeVar
 
@@ -17,6 +18,7 @@ from grpc_reflection.v1alpha import reflection
 from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest
 
 from raftlog.admin.methods import SERVICE as ADMIN
+from raftlog.core.ids import ClusterId
 from raftlog.pb import admin_pb2, client_pb2, raft_pb2  # noqa: F401 - server reflection finds them by their names
 from raftlog.server.access.grpc_guard import GrpcGuard
 from raftlog.server.address import Address, why_not_bound
@@ -24,6 +26,7 @@ from raftlog.server.admin_service import CALLS, Administration, OperatorService,
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.log_service import LOG, LogService, answer_unary
+from raftlog.server.services import EventService, Service
 from raftlog.server.status import DirectLinks
 from raftlog.transport.direct import DirectPort
 from raftlog.transport.grpc_errors import fit_details
@@ -31,7 +34,7 @@ from raftlog.transport.grpc_options import server_options
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.peer.grpc_bulk import GrpcBulk
 from raftlog.transport.peer.grpc_transport import GrpcTransport
-from raftlog.transport.peer.handshake import NO_CLUSTER, WireIdentity
+from raftlog.transport.peer.handshake import NO_CLUSTER, Admission, WireIdentity
 
 HEALTH = "grpc.health.v1.Health"
 _STATUS = {
@@ -46,7 +49,7 @@ M = TypeVar("M", bound=Message)
 
 
 class GrpcPort:
-    """A node's gRPC server with all its services.
+    """A node's gRPC server with all its services: the `Listener` of a real host.
 
     Call `bind`, `start` and `close` in that order. Connections that arrive between `bind` and `start` wait.
     """
@@ -101,6 +104,10 @@ class GrpcPort:
         """The address at which clients and peers reach this node."""
         return str(self._options.advertise or self.address)
 
+    @property
+    def admission(self) -> Admission:
+        return self.transport.admission
+
     def bind(self) -> None:
         """Bind the listening address, and the direct port if there is one.
 
@@ -152,6 +159,29 @@ class GrpcPort:
         self._context.log(f"access: {self._context.access}")
         await self._server.start()
         self.health.set(ADMIN, serving=True)
+
+    def running(self) -> AbstractAsyncContextManager[object]:
+        return self.transport
+
+    def join(self, cluster: ClusterId, is_paced: Callable[[], bool]) -> None:
+        self.transport.join(cluster)
+        self.transport.is_paced = is_paced
+
+    def open(self, service: Service, events: EventService) -> None:
+        self.log.open(service, events)
+        self.health.set(PEER, serving=True)
+
+    def set_serving(self, serving: bool) -> None:
+        self.health.set(LOG, serving=serving)
+
+    def set_ready(self, is_ready: bool) -> None:
+        self.health.set("", serving=is_ready)
+
+    def begin_shutdown(self) -> None:
+        self.health.close()
+
+    async def end_streams(self) -> None:
+        await self.log.close()
 
     def _node_hosts(self) -> Collection[str]:
         """Return the hosts whose certificates identify peers: the members', or else the initial cluster's."""

@@ -17,13 +17,12 @@ from tests.integration.groups.machines import Notes, add_machine, leader_in, lea
 from tests.integration.groups.test_members import assert_kept, join, with_two_machines
 from tests.raftlog.server.http.test_metrics import sample_values
 from tests.support.cluster import SimulatedCluster, client_of, cluster_test, leader_of, node_of
-from tests.support.operator import SimOperator
 from tests.support.polling import until
 from tests.support.tally import Tally
 
 
 def members_of(world: SimulatedCluster) -> Members:
-    return Members(SimOperator(world), [f"{host.name}:2" for host in world.founders])
+    return Members(world.operator(), [f"{host.name}:2" for host in world.founders])
 
 
 async def answers_of(world: SimulatedCluster):

@@ -23,7 +23,6 @@ from tests.support.cluster import (
     run_cluster,
     wait_for_leader,
 )
-from tests.support.operator import SimOperator
 from tests.support.placement import (
     add_placed,
     change_placement,
@@ -121,7 +120,7 @@ async def test_interrupted_init_resumes_after_placed_groups_have_begun(backup):
         await host.bootstrap(world.membership)
         await host.start()
     await asyncio.sleep(4)
-    statuses = dict(await SimOperator(world).statuses([f"{host.name}:2" for host in early]))
+    statuses = dict(await world.operator().statuses([f"{host.name}:2" for host in early]))
     assert any(group.membership_index for status in statuses.values() for group in status.groups)
     statuses["late"] = StatusReply(node_id=late.id, name=late.name)
     assert plan_bootstrap(statuses, 5).waiting == ("late",)

@@ -6,7 +6,6 @@ from raftlog.admin.snapshots import take_snapshot
 from raftlog.core.entry import CommandId
 from tests.integration.placement.test_moves import increment
 from tests.support.cluster import cluster_test
-from tests.support.operator import SimOperator
 from tests.support.placement import add_placed, change_placement, group_leader, hosts_of, wait_until_balanced
 from tests.support.tally import Tally
 
@@ -18,7 +17,7 @@ async def test_new_replicas_never_replay_a_skipped_command(world, replicas, has_
     hosts = hosts_of(world, group)
     await increment(world, group)
     if has_older_snapshot:
-        await take_snapshot(SimOperator(world), f"{hosts[0].name}:2", group, stall_timeout=5)
+        await take_snapshot(world.operator(), f"{hosts[0].name}:2", group, stall_timeout=5)
     await increment(world, group)
     entry = group_leader(world, group).node.replica(group).raft.state.log.last
     for host in hosts:

@@ -20,7 +20,6 @@ from tests.support.cluster import (
     node_of,
     wait_for_equal_states,
 )
-from tests.support.operator import SimOperator
 from tests.support.polling import until
 
 POLLS = pytest.mark.parametrize("poll", [0.01, 0.1, 5.0])
@@ -34,7 +33,7 @@ def _poll_interval(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPat
 
 async def compared(world: SimulatedCluster) -> ComparisonResult:
     began = world.loop.time()
-    result = await compare(Members(SimOperator(world), [f"{leader_of(world).name}:2"]), timeout=TIMEOUT)
+    result = await compare(Members(world.operator(), [f"{leader_of(world).name}:2"]), timeout=TIMEOUT)
     assert world.loop.time() - began < TIMEOUT, "it has waited for what never came"
     return result
 

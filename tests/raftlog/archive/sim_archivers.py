@@ -5,8 +5,6 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from raftlog import Archive
-from raftlog.admin import StatusReply, Unreachable, codec
-from raftlog.admin.values import ArchiveStatus
 from raftlog.archive import StoreFailed
 from raftlog.archive.files.encryption import Keys
 from raftlog.archive.files.store import DirectoryStore
@@ -14,52 +12,10 @@ from raftlog.archive.moments import Moment
 from raftlog.archive.reading.inspection import find_problems
 from raftlog.archive.writing.archiver import run_archiver
 from raftlog.archive.writing.context import ArchiverOptions
-from raftlog.server.archive_registry import ArchiveRegistry
-from raftlog.server.archive_service import ArchiveService
-from raftlog.testing.disk import SimDisk
-from raftlog.transport.struct_codec import StructCodec
-from tests.raftlog.admin.backup.sim_nodes import SimNodes
 from tests.support.cluster import SimulatedCluster, add
 from tests.support.tally import Tally
 
 SECOND = 1_000_000
-_STATUS = StructCodec(ArchiveStatus, codec.ArchiveStatus)
-
-
-class ArchiveNodes(SimNodes):
-    """An `ArchiveSource`. What a node knows of archives outlasts its restarts, as if it were always stored."""
-
-    def __init__(self, world: SimulatedCluster) -> None:
-        super().__init__(world)
-        for host in world.hosts:
-            host.archives = host.archives or ArchiveRegistry(SimDisk(world.random), world.clock)
-
-    async def statuses(self, addresses):
-        answers = await super().statuses(addresses)
-        for address, reply in answers.items():
-            if isinstance(reply, StatusReply):
-                reply.archives.extend(map(_STATUS.message, self.host(address).archives.statuses()))
-        return answers
-
-    async def read_log(self, address, wanted, timeout):
-        try:
-            async with asyncio.timeout(timeout):
-                return await self._archiving(address, lambda service: service.read_log(wanted))
-        except TimeoutError:
-            raise Unreachable(address, "no response in time") from None
-
-    async def read_class(self, address, group):
-        return await self._archiving(address, lambda service: service.read_class(group))
-
-    async def report_archive(self, address, report, timeout):
-        async def note(service):
-            return service.report(report)
-
-        return await self._archiving(address, note)
-
-    async def _archiving(self, address, call):
-        archives = self.host(address).archives
-        return await self._call(address, lambda service: call(ArchiveService(service._node, archives, None)))
 
 
 class BreakableStore(DirectoryStore):
@@ -91,7 +47,7 @@ class Archiver:
             return work(*arguments)
 
         work = run_archiver(
-            ArchiveNodes(self.world),
+            self.world.operator(),
             [f"{host.name}:2" for host in self.world.hosts],
             self.store,
             clock=self.world.clock,

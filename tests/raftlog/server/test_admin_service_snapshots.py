@@ -10,6 +10,7 @@ from raftlog.node.snapshots.retention import Retention
 from raftlog.pb import admin_pb2 as pb
 from raftlog.server.services import CallRefused, Code
 from raftlog.storage.snapshots.manifest import decode_manifest
+from raftlog.testing.disk import SimDisk
 from tests.raftlog.server.services.admin_harness import call_operator_service, operator_service
 from tests.support.cluster import (
     Host,
@@ -164,6 +165,7 @@ async def test_a_node_that_has_just_started_takes_a_snapshot_once_its_log_is_app
     await add(world, 7)
     await wait_for_equal_states(world)
     await host.stop()
+    host.disk = SimDisk(world.random, platter=host.disk.platter, latency=lambda operation, size: 0.001)
     await host.start()
     assert not host.node.applied(META_GROUP)
     assert (await take_snapshot(host)).done

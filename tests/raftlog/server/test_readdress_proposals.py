@@ -61,7 +61,7 @@ async def test_an_address_is_kept_until_it_is_committed(monkeypatch: pytest.Monk
     monkeypatch.setattr(readdress.Operator, "statuses", statuses)
     await save_new_addresses(disk, node.new_addresses)
     proposing = asyncio.create_task(
-        readdress.agree_on_new_addresses(node, disk, readdress.Operator(), lambda text: None)
+        readdress.agree_on_new_addresses(node, disk, readdress.Operator(), lambda text, **fields: None)
     )
     await asyncio.sleep(2)
     assert not node.proposed, "another node answers there"

@@ -9,7 +9,7 @@ import pytest
 from raftlog.node.fork import ProcessForker
 from raftlog.node.offload import ThreadOffload
 from raftlog.node.replay import ReplaySnapshotBuilder
-from raftlog.server.context import DiskSpace
+from raftlog.server.ports import DiskSpace
 from raftlog.storage import LocalDisk
 from raftlog.util.resource_errors import describe_shortage
 

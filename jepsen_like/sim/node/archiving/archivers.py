@@ -12,7 +12,6 @@ from typing import Any
 
 from jepsen_like import faults
 from jepsen_like.faults import ArchiveFault, Skipped
-from jepsen_like.sim.node.archiving.calls import ArchiverCalls
 from jepsen_like.sim.node.archiving.clone import Clone
 from jepsen_like.sim.node.archiving.faulty_store import FaultyStore
 from jepsen_like.sim.node.archiving.record import ArchiveCopy, ArchiveRecord
@@ -21,7 +20,8 @@ from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Archiving
 from jepsen_like.sim.verdict import Violation
-from raftlog.admin.values import ArchiveReport, ArchiveStatus
+from raftlog.admin import Operator
+from raftlog.admin.values import ArchiveReport, ArchiveResponse, ArchiveStatus
 from raftlog.archive.errors import ArchiveError
 from raftlog.archive.files.catalog import GroupCatalog
 from raftlog.archive.files.encryption import Keys, new_key
@@ -34,6 +34,7 @@ from raftlog.archive.writing.integrity import SCRUB_FILES
 from raftlog.archive.writing.retention import KeepRule, Removal
 from raftlog.core.ids import META_GROUP, Micros
 from raftlog.server.archive_registry import ARCHIVER_TIMEOUT
+from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.clock import SimClock
 
 _POLL: Micros = 100_000
@@ -136,6 +137,19 @@ class ArchiverProcess:
             self._log(f"removes {removal.files} files")
 
 
+class _ObservedOperator(Operator):
+    """The archivers' admin client, which passes on each report that a node has accepted."""
+
+    def __init__(self, world: World, on_report: Callable[[ArchiveReport], None]) -> None:
+        super().__init__(port=SimAdminPort(world.network, "operator"))
+        self._on_report = on_report
+
+    async def report_archive(self, address: str, report: ArchiveReport, timeout: float) -> ArchiveResponse:
+        response = await super().report_archive(address, report, timeout)
+        self._on_report(report)
+        return response
+
+
 class Archivers:
     """The supervisor of all archivers in a run. Fills `record` for `check_archive`."""
 
@@ -146,8 +160,7 @@ class Archivers:
         self._random = world.random_for("archivers")
         self.record = ArchiveRecord()
         self._store = FaultyStore(world, self._store_changed)
-        self._calls = ArchiverCalls(world.cluster, world.hosts)
-        self._calls.on_report = self._on_report
+        self._calls = _ObservedOperator(world, self._on_report)
         self._keys = Keys()
         self._running: dict[int, ArchiverProcess] = {}
         """The continuous archivers, by number."""
@@ -258,7 +271,7 @@ class Archivers:
         process = ArchiverProcess(
             world,
             name,
-            nodes=self._calls if clone is None else clone.calls,
+            nodes=self._calls if clone is None else clone.operator,
             addresses=[host.client_address for host in world.hosts] if clone is None else clone.addresses,
             store=self._store,
             keys=self._keys,

@@ -4,45 +4,30 @@ This happens when virtual machines or volumes are copied for a test environment 
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AsyncExitStack
-from contextvars import Context
-from dataclasses import dataclass
 
 from jepsen_like.faults import Skipped
-from jepsen_like.sim.node.archiving.calls import ArchiverCalls
 from jepsen_like.sim.node.hosts.host import Host
+from jepsen_like.sim.node.hosts.ports import new_scratch_folder
 from jepsen_like.sim.node.world import World
+from raftlog.admin import Operator
 from raftlog.core.entry import Command
 from raftlog.core.group_list import ListedGroup
-from raftlog.core.ids import META_GROUP, Boot, NodeId
+from raftlog.core.ids import META_GROUP
 from raftlog.core.state.state import State
 from raftlog.machine.state_machine import MACHINE, StateMachine
 from raftlog.node import Node
 from raftlog.node.snapshots.retention import Retention
-from raftlog.server.archive_registry import ArchiveRegistry
-from raftlog.storage import Wal, load_or_create
+from raftlog.server.address import Address
+from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.clock import SimClock
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.disk_contents import DiskContents
 from raftlog.testing.network import SimNetwork
-from raftlog.testing.offload import InlineOffload
-from raftlog.testing.transport import SimBulk, SimTransport
-from raftlog.transport.peer.handshake import WireIdentity
+from raftlog.testing.server import SimOptions, SimPorts, SimServer
 
 _WRITE_SECONDS = 0.02
-
-
-@dataclass
-class _ClonedHost:
-    id: NodeId
-    name: str
-    peer_address: str
-    client_address: str
-    disk: SimDisk
-    new_context: Callable[[], Context]
-    node: Node | None = None
-    archives: ArchiveRegistry | None = None
 
 
 class Clone:
@@ -63,73 +48,56 @@ class Clone:
         if any(_is_removing_member(node.core.state) for host in members if (node := host.node)):
             raise Skipped("the clone would finish the removal of a member, which then stops")
         self._world = world
-        self._hosts = [self._copy(host) for host in members]
-        self.addresses = [host.client_address for host in self._hosts]
-        self.calls = ArchiverCalls(world.cluster, self._hosts)
+        self._network = SimNetwork(world.random_for("network of the clone"), world.loop)
+        self._disks = {host.name: self._copy_disk(host) for host in members}
+        self._nodes: list[Node] = []
+        self.addresses = [host.client_address for host in members]
+        self.operator = Operator(port=SimAdminPort(self._network, "operator"))
         self.forked_at = max(node.core.state.log.last.index for host in members if (node := host.node))
         """The highest index of group 0 on any copied disk."""
 
-    def _copy(self, host: Host) -> _ClonedHost:
-        name = f"clone of {host.name}"
-        disk = SimDisk(self._world.random_for(name), platter=DiskContents(host.drive.disk.platter.contents()))
-        return _ClonedHost(
-            host.id,
-            host.name,
-            host.peer_address,
-            host.client_address,
-            disk,
-            lambda: self._world.loop.context_of(name),
-        )
+    def _copy_disk(self, host: Host) -> SimDisk:
+        random = self._world.random_for(f"clone of {host.name}")
+        return SimDisk(random, platter=DiskContents(host.drive.disk.platter.contents()))
 
     @property
     def applied(self) -> int:
         """The last entry of group 0 that all nodes of the clone have applied."""
-        return min(0 if host.node is None else host.node.applied(META_GROUP) for host in self._hosts)
+        is_up = len(self._nodes) == len(self._disks)
+        return min(node.applied(META_GROUP) for node in self._nodes) if is_up else 0
 
     async def run(self, *, compacts: bool) -> None:
         """Run the clone's nodes and write to group 0 until cancelled. With `compacts`, keep almost no log."""
-        network = SimNetwork(self._world.random_for("network of the clone"), self._world.loop)
         retention = Retention(entries=5, keep_entries=0) if compacts else Retention()
         async with AsyncExitStack() as stack:
-            nodes: Sequence[Node] = [
-                await self._start(host, network, retention, stack) for host in self._hosts
-            ]
+            for name, address in zip(self._disks, self.addresses, strict=True):
+                server = await stack.enter_async_context(self._create_server(name, address, retention))
+                assert server.node is not None, "a copied member starts at once"
+                self._nodes.append(server.node)
             while True:
                 await asyncio.sleep(_WRITE_SECONDS)
                 if self.applied <= len(self._world.checker.log):  # the clone stays just ahead of the original
-                    nodes[0].submit(META_GROUP, [Command(0, 0, 0, MACHINE, 0, b"")], lambda results: None)
+                    self._nodes[0].submit(
+                        META_GROUP, [Command(0, 0, 0, MACHINE, 0, b"")], lambda results: None
+                    )
 
-    async def _start(
-        self, host: _ClonedHost, network: SimNetwork, retention: Retention, stack: AsyncExitStack
-    ) -> Node:
+    def _create_server(self, name: str, address: str, retention: Retention) -> SimServer:
         world = self._world
-        assert world.files is not None, "a run with an archive needs a temporary folder"
-        clock = SimClock(
-            world.loop, world.random_for(f"clock of the clone of {host.name}"), wall=world.true_time
+        clock = SimClock(world.loop, world.random_for(f"clock of the clone of {name}"), wall=world.true_time)
+        ports = SimPorts(self._network, name, self._disks[name])
+        ports.segment_size, ports.scratch_folder = (
+            world.plan.segment,
+            new_scratch_folder(world, f"clone-{name}"),
         )
-        identity = await load_or_create(host.disk, clock)
-        boot = Boot(clock.entropy())
-        wal = await Wal.open(host.disk, identity=identity, entropy=clock.entropy, repair=True)
-        transport = SimTransport(network, WireIdentity(identity.node, world.cluster, boot), host.peer_address)
-        scratch = world.files / f"clone-{host.name}"
-        scratch.mkdir()
-        host.archives = ArchiveRegistry(host.disk, clock)
-        node = Node(
-            identity=identity,
-            boot=boot,
-            wal=wal,
-            transport=transport,
-            bulk=SimBulk(network, transport.admission, host.peer_address),
-            offload=InlineOffload(),
-            scratch=scratch,
-            clock=clock,
-            retention=retention,
-            machines={META_GROUP: world.machines.classes[0]},
-            load_machine=self._load_machine,
+        options = SimOptions(
+            name=name,
+            listen=Address.parse(address),
+            machine=world.machines.class_at(0),
+            load_class=self._load_machine,
             settings=world.plan.settings,
+            retention=retention,
         )
-        host.node = await stack.enter_async_context(node)
-        return node
+        return SimServer(options, ports, clock=clock)
 
     def _load_machine(self, listed: ListedGroup) -> Callable[[], StateMachine]:
         return self._world.groups[listed.id].machines.classes[0]

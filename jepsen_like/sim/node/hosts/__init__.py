@@ -2,8 +2,9 @@
 
 - `hardware`: the parts that survive a process, such as clock, disk and failpoints.
 - `host`: starts, stops and kills the process.
-- `process`: starts the node and serves clients.
+- `process`, `ports`: the production server, and the host's ports and options for it.
+- `event_log`: reads the node's log events.
 - `observed_node`: a node that reports to the invariant checkers.
-- `directory`: initialises data directories.
+- `directory`: writes to data directories, as the operator's commands do.
 - `slow_work`: makes commands and snapshots take virtual time.
 """

@@ -6,7 +6,7 @@
 from collections.abc import Callable, Collection
 from random import Random
 
-from jepsen_like.sim.node.context import NodeTierContext, client_address, peer_address
+from jepsen_like.sim.node.context import NodeTierContext, client_address
 from jepsen_like.sim.node.disks.integrity import DiskIntegrity
 from jepsen_like.sim.node.disks.snapshot_states import SnapshotStates
 from jepsen_like.sim.node.hosts.slow_work import CommandLatency
@@ -36,6 +36,8 @@ class Hardware:
         self.context = context
         self.name = name
         self.id = id
+        self.number = int(id)
+        """The host's position in the plan, counted from 1."""
         self.non_member = non_member
         """Whether the host starts with an empty directory and waits until the cluster adds it."""
         self.clock = SimClock(
@@ -67,13 +69,8 @@ class Hardware:
         return 0 if self.drive.full or (placing and self.name in placing.low_on_space) else 1 << 40
 
     @property
-    def peer_address(self) -> str:
-        """The host's current address for other nodes."""
-        return peer_address(self.name, self.context.moves)
-
-    @property
     def client_address(self) -> str:
-        """The host's current address for clients."""
+        """The host's current address, for clients and for other nodes."""
         return client_address(self.name, self.context.moves)
 
 

@@ -19,6 +19,7 @@ from raftlog.core.raft import Raft
 from raftlog.core.versions import OutdatedRelease
 from raftlog.node.membership import removal
 from raftlog.server.archive_registry import ArchiveRegistry
+from raftlog.server.errors import CannotServe
 from raftlog.storage import DiskError, DiskFull, LogDamaged, StorageRefused
 from raftlog.util.failpoints import FailpointCrash, FailpointError, Failpoints, Rule
 
@@ -35,15 +36,15 @@ class Host(Hardware):
         self,
         context: NodeTierContext,
         states: SnapshotStates,
-        operator: Callable[[NodeId, GroupId, str], None],
+        on_poison: Callable[[NodeId, GroupId, int, int], None],
         name: str,
         id: NodeId,
         *,
         non_member: bool = False,
     ) -> None:
-        """Create a stopped host. `operator` receives each line of the node's event log."""
+        """Create a stopped host. `on_poison` is an `OnPoison` that gets the node's id first."""
         super().__init__(context, states, name, id, non_member=non_member)
-        self._operator = operator
+        self._on_poison = on_poison
         self.lost_reason = ""
         """Why the host's node is permanently lost, or "" if the node is not lost."""
         self.abandoned = False
@@ -69,8 +70,9 @@ class Host(Hardware):
 
     @property
     def archives(self) -> ArchiveRegistry | None:
-        """The process's view of the cluster's archives, or None without a process or an archive."""
-        return None if self._process is None else self._process.archives
+        """The process's view of the cluster's archives, or None unless the node is serving."""
+        server = None if self._process is None else self._process.server
+        return None if server is None or self.node is None else server.archives
 
     @property
     def class_indexes(self) -> Mapping[GroupId, int]:
@@ -90,7 +92,7 @@ class Host(Hardware):
             self.context.trace.count("event/restart")
         self._boots += 1
         self.context.trace.note(self.name, "start", "starts")
-        process = self._process = Process(self, partial(self._operator, self.id))
+        process = self._process = Process(self, partial(self._on_poison, self.id))
         process.failpoints = self.failpoints.for_process(lambda name: self._crash_at(process, name))
         process.task = self.context.loop.create_task(
             process.run(self._ending), name=self.name, context=self.new_context()
@@ -155,13 +157,10 @@ class Host(Hardware):
         context.loop.resume(name)
         context.network.crash(name)
         process, self._process = self._process, None
-        if process is not None and process.node is not None:
-            process.node.stop_reporting()
         self.integrity.node_ended()
-        if process is not None and process.task is not None:
-            process.dead = True
+        if process is not None:
             self._ending = process.task
-            process.task.cancel()
+            process.kill()
 
     def _on_exit(self, process: Process, task: asyncio.Task[None]) -> None:
         error = None if task.cancelled() else task.exception()
@@ -180,7 +179,7 @@ class Host(Hardware):
         refused = [error for error in errors if isinstance(error, LogDamaged | StorageRefused)]
         expected = self._expected_errors(process, errors)
         # The cluster has outgrown the previous release, so the operator upgrades this host.
-        if self.release < 0 and any(isinstance(error, OutdatedRelease) for error in errors):
+        if self.release < 0 and any(isinstance(error, OutdatedRelease | CannotServe) for error in errors):
             context.effects.count("outdated-release-refused")
             context.trace.note(self.name, "crash", "does not start: the operator installs this release")
             self.release = 0

@@ -114,7 +114,7 @@ class Backups:
         addresses = [host.client_address for host in world.hosts]
         try:
             backup = await back_up(
-                world.operator_calls, addresses, file, clock=world.hosts[0].clock, options=BackupOptions()
+                world.admin_client(), addresses, file, clock=world.hosts[0].clock, options=BackupOptions()
             )
         except CannotBackUp:
             world.effects.count("backup-impossible")

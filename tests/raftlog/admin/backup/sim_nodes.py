@@ -1,21 +1,17 @@
 """`SimNodes`: makes the calls of operators to the nodes of a simulated `SimulatedCluster`, for tests of backups."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from raftlog.admin import Absent, GroupStatus, Refused, SnapshotProgress, StatusReply, Unreachable
+from raftlog.admin import Operator, SnapshotProgress
 from raftlog.admin.backup.online import Backup, BackupOptions, back_up
 from raftlog.core.ids import GroupId
-from raftlog.node.replica import NoSuchGroup
 from raftlog.node.snapshots.retention import Retention
-from raftlog.pb.admin_pb2 import Member
-from raftlog.server.services import CallRefused, Code
-from raftlog.server.status import machine_message
+from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.loop import run
 from raftlog.testing.network import NetworkConditions
-from raftlog.transport.peer.bulk import ManifestWanted, PieceWanted
-from tests.raftlog.server.services.admin_harness import operator_service
+from raftlog.transport.peer.bulk import PieceWanted
 from tests.support.cluster import Host, SimulatedCluster, add
 from tests.support.scenarios import simulated
 from tests.support.tally import Tally
@@ -23,10 +19,11 @@ from tests.support.tally import Tally
 NO_SNAPSHOTS = Retention(entries=1 << 40, bytes=1 << 50, age=1 << 60)
 
 
-class SimNodes:
-    """A `BackupSource` that asks the nodes of a simulated cluster. A host that is down gives no answer."""
+class SimNodes(Operator):
+    """An admin client of a simulated cluster, which records its requests and can damage pieces."""
 
     def __init__(self, world: SimulatedCluster) -> None:
+        super().__init__(port=SimAdminPort(world.network, "operator"))
         self.world = world
         self.on_piece: Callable[[Host, PieceWanted], Awaitable[None]] | None = None
         """Called before a piece is read."""
@@ -36,84 +33,24 @@ class SimNodes:
         self.asked: list[tuple[str, str]] = []
         """Address and call of everything but status and pieces."""
 
-    async def statuses(self, addresses: Iterable[str]) -> Mapping[str, StatusReply | Unreachable | Refused]:
-        return {address: self._status(address) for address in addresses}
-
     async def snapshot(self, address, group, *, covers=0, linearizable=False) -> SnapshotProgress:
         self.asked.append((address, "snapshot"))
-        return await self._call(
-            address, lambda service: service.snapshot(group, covers=covers, linearizable=linearizable)
-        )
+        return await super().snapshot(address, group, covers=covers, linearizable=linearizable)
 
     async def manifest(self, address: str, group: GroupId) -> bytes:
         self.asked.append((address, "manifest"))
-        return await self._call(address, lambda service: service.read_snapshot(group, ManifestWanted(group)))
+        return await super().manifest(address, group)
 
     async def piece(self, address, group, snapshot, part, offset, length) -> bytes:
         wanted = PieceWanted(snapshot, part, offset, length)
         host = self.host(address)
         if self.on_piece is not None:
             await self.on_piece(host, wanted)
-        return self.spoil(
-            host, await self._call(address, lambda service: service.read_snapshot(group, wanted))
-        )
+        return self.spoil(host, await super().piece(address, group, snapshot, part, offset, length))
 
     def host(self, address: str) -> Host:
         """The simulated host with this address."""
         return next(host for host in self.world.hosts if address == f"{host.name}:2")
-
-    async def _call(self, address, call):
-        host = self.host(address)
-        if host.node is None:
-            raise Unreachable(address, "connection refused")
-        answering = asyncio.get_running_loop().create_task(call(operator_service(host.node)))
-        answering.add_done_callback(
-            lambda task: task.cancelled() or task.exception()
-        )  # its caller may be gone
-        try:
-            await asyncio.wait((answering,), timeout=3)
-        except asyncio.CancelledError:
-            answering.cancel()
-            raise
-        if not answering.done() or host.node is None:
-            answering.cancel()
-            raise Unreachable(address, "no response in time")
-        try:
-            return answering.result()
-        except (CallRefused, NoSuchGroup) as refused:
-            kind = Absent if getattr(refused, "code", None) is Code.NOT_FOUND else Refused
-            raise kind(f"{address} rejected the request: {refused}") from None
-
-    def _status(self, address: str) -> StatusReply | Unreachable:
-        host = self.host(address)
-        if host.node is None:
-            return Unreachable(address, "connection refused")
-        statuses = map(host.node.status, host.node.groups())
-        return StatusReply(
-            node_id=host.id,
-            cluster_id=self.world.cluster,
-            name=host.name,
-            client_address=address,
-            serving=host.node.serving,
-            groups=[
-                GroupStatus(
-                    group=status.group,
-                    role=status.role,
-                    outsider=not status.is_member,
-                    applied=status.applied,
-                    snapshot=status.snapshot,
-                    members=[
-                        Member(id=each.id, name=each.name, client_address=each.client_address)
-                        for each in status.membership.members
-                    ],
-                )
-                for status in statuses
-            ],
-            machines=[
-                machine_message(each, host.node.machines.listed)
-                for each in host.node.machines.directory.machines
-            ],
-        )
 
 
 def names_in(directory: Path) -> list[str]:

@@ -10,7 +10,7 @@ from raftlog.admin.machines import wait_for_archives
 from raftlog.admin.members import Members
 from raftlog.archive.writing.snapshots import SnapshotArchiver
 from tests.integration.groups.machines import Notes, Purse, add_machine, remove_machine
-from tests.raftlog.archive.sim_archivers import SECOND, ArchiveNodes, Archiver, archiving, counted, now
+from tests.raftlog.archive.sim_archivers import SECOND, Archiver, archiving, counted, now
 from tests.support.cluster import SimulatedCluster, add, client_of, cluster_test
 from tests.support.placement import add_placed, hosts_of
 
@@ -118,7 +118,7 @@ async def test_a_single_run_ends_although_snapshots_keep_coming_due(
 async def test_a_removal_waits_for_running_archivers_and_warns_of_others(
     world: SimulatedCluster, tmp_path
 ) -> None:
-    members = Members(ArchiveNodes(world), [f"{host.name}:2" for host in world.hosts])
+    members = Members(world.operator(), [f"{host.name}:2" for host in world.hosts])
     async with archiving(world, tmp_path):
         await add(world, 1)
         assert await wait_for_archives(members, "tally", timeout=10) == []
@@ -131,7 +131,7 @@ async def test_a_removal_waits_for_running_archivers_and_warns_of_others(
 @pytest.mark.medium
 @cluster_test()
 async def test_a_removal_warns_of_a_gap_if_a_replica_is_down(world: SimulatedCluster, tmp_path) -> None:
-    members = Members(ArchiveNodes(world), [f"{host.name}:2" for host in world.hosts])
+    members = Members(world.operator(), [f"{host.name}:2" for host in world.hosts])
     await add_machine(world, "everywhere", Notes)
     await add_placed(world, "placed", Notes)
     [group] = await add_placed(world, "elsewhere", Notes, replicas=1)

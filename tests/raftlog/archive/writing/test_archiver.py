@@ -18,7 +18,15 @@ from raftlog.testing.network import NetworkConditions
 from tests.integration.groups.machines import Notes, Purse, add_machine, remove_machine
 from tests.raftlog.archive.sim_archivers import SECOND, Archiver, archiving, count, counted, damage_in, now
 from tests.raftlog.storage.tracked_storage import FixedClock
-from tests.support.cluster import SMALL, SimulatedCluster, add, client_of, cluster_test, current_leader
+from tests.support.cluster import (
+    SMALL,
+    SimulatedCluster,
+    add,
+    client_of,
+    cluster_test,
+    current_leader,
+    wait_for_leader,
+)
 from tests.support.polling import until
 from tests.support.tally import Tally
 
@@ -264,8 +272,9 @@ async def test_logs_are_kept_for_a_single_run_after_restarts_and_for_new_machine
     await Archiver(world, tmp_path, once=True).start().task
     await asyncio.sleep(1)
     for host in world.hosts:
-        host.archives = ArchiveRegistry(host.archives._disk, world.clock)
-        await host.archives.load()
+        await host.crash()
+        await host.start()
+    await wait_for_leader(world)
     await add_machine(world, "notes", Notes)
     moments = await count(world, 120, every=0.02)
     async with client_of(world, "c") as client:

@@ -12,7 +12,7 @@ from raftlog.node.placement.status import HELD
 from raftlog.server.services import Code
 from tests.integration.groups.machines import remove_machine
 from tests.integration.placement.test_moves import increment
-from tests.raftlog.archive.sim_archivers import ArchiveNodes, Archiver, archiving, damage_in, now
+from tests.raftlog.archive.sim_archivers import Archiver, archiving, damage_in, now
 from tests.support.cluster import SMALL, cluster_test, leader_of
 from tests.support.placement import (
     add_placed,
@@ -146,7 +146,7 @@ async def test_a_repair_does_not_wait_and_ending_the_archive_ends_the_wait(world
     for host in (host for host in world.hosts if host.node):
         [archive] = host.archives.statuses()
         end = ArchiveReport(cluster=world.cluster, archive=archive.archive, ended=True)
-        await ArchiveNodes(world).report_archive(f"{host.name}:2", end, 1)
+        await world.operator().report_archive(f"{host.name}:2", end, 1)
     await until(lambda: len(hosts_of(world, group)) == 3, interval=0.2)
 
 
@@ -169,7 +169,7 @@ async def test_a_removal_during_a_move_keeps_the_tails_of_both_replicas(world, t
 
 @cluster_test()
 async def test_earlier_releases_are_kept_out_once_the_cluster_uses_placement(world, tmp_path):
-    identity, nodes = tmp_path / "archive.json", ArchiveNodes(world)
+    identity, nodes = tmp_path / "archive.json", world.operator()
     await run_once(world, tmp_path)
     before = json.loads(identity.read_text())
     earlier = ArchiveReport(cluster=world.cluster, archive=int(before["id"], 16), cannot_write=True)

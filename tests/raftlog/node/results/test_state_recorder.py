@@ -55,7 +55,8 @@ def test_a_query_that_changes_the_state_gets_a_warning_and_no_alarm(how):
             ask(world, Till.read_and_count)
         await restart(world, how, rate=2)
         assert await totals_served(world, 3) == {60}
-        assert len([line for line in world.log if "a query of Till has changed the state" in line]) == 1
+        warnings = [line for line in world.log if "a query of Till has changed the state" in line]
+        assert len(warnings) == 2  # from the replay, and in the server's list of impairments at startup
 
     run_cluster(scenario, machine=Till, nodes=1)
 

@@ -100,7 +100,6 @@ async def test_node_without_a_sound_snapshot_fetches_one(world: SimulatedCluster
     await host.crash()
     for manifest in every:
         corrupt_snapshot(host, manifest)
-    host.repair = True
     await host.start()
     assert host.node.status().impaired
     await wait_for_equal_states(world)

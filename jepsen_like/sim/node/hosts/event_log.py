@@ -1,0 +1,74 @@
+"""Reads a node's event log: traces each event, counts the effects of faults, and fails the run on a false alarm.
+
+Events are recognized by their `LogEvent`, never by their text.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import TypeAlias, cast
+
+from jepsen_like.sim.machines.kv_v1 import LOCAL_ERROR_TEXT
+from jepsen_like.sim.node.context import NodeTierContext
+from jepsen_like.sim.verdict import Violation
+from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.util.failpoints import FailpointError
+from raftlog.util.log_events import LogEvent
+
+OnPoison: TypeAlias = Callable[[GroupId, int, int], None]
+"""A callback for the group, index and ordinal of a command at which a node stops, even after a restart."""
+
+
+class EventLog:
+    """The `OnEvent` of one process."""
+
+    def __init__(
+        self, context: NodeTierContext, name: str, on_poison: OnPoison, on_replay_alarm: Callable[[], None]
+    ) -> None:
+        self._context = context
+        self._name = name
+        self._on_poison = on_poison
+        self._on_replay_alarm = on_replay_alarm
+
+    def __call__(self, text: str, fields: Mapping[str, object]) -> None:
+        group = cast(GroupId, fields.get("group", META_GROUP))
+        if fields.get("kind") is LogEvent.ROLE_CHANGED:
+            self._role_changed(group, fields)
+            return
+        of = f"group {group}: " if group else ""
+        self._context.trace.note(self._name, "event", of + text, detail=str(dict(fields)))
+        self._react(group, text, fields)
+
+    def _react(self, group: GroupId, text: str, fields: Mapping[str, object]) -> None:
+        context, kind = self._context, fields.get("kind")
+        is_injected = LOCAL_ERROR_TEXT in text  # the simulator's own mark on the errors that it injects
+        if is_injected and kind is not LogEvent.APPLY_STOPPED:
+            context.diverged.add(self._name)
+        match kind:
+            case LogEvent.DISK_FULL:
+                context.effects.count("no-space")
+            case LogEvent.SNAPSHOT_NOT_WRITTEN:
+                context.effects.count("snapshot-not-written")
+            case LogEvent.ADDRESSES_AGREED:
+                context.trace.count("event/addresses-agreed")
+            case LogEvent.FENCED | LogEvent.STATES_DIFFER:
+                if kind is LogEvent.FENCED:
+                    context.effects.count("fenced")
+                if not context.diverged:
+                    problem = f"{self._name} reports diverging states, but all are equal: {text}"
+                    context.fail_run(Violation("I5", problem))
+            case LogEvent.REPLAY_DIFFERS | LogEvent.OLD_FAULT:
+                if not (context.diverged if kind is LogEvent.REPLAY_DIFFERS else context.plan.last_release):
+                    context.fail_run(Violation("I5", f"{self._name} raises a false alarm: {text}"))
+                context.trace.count(f"event/{kind}")
+                self._on_replay_alarm()
+            case LogEvent.APPLY_STOPPED if not is_injected and fields["error"] != FailpointError.__name__:
+                self._on_poison(group, cast(int, fields["index"]), cast(int, fields["ordinal"]))
+            case _:
+                pass
+
+    def _role_changed(self, group: GroupId, fields: Mapping[str, object]) -> None:
+        role, term, leader = fields["role"], fields["term"], fields["leader"]
+        following = f", following n{int(str(leader), 16)}" if leader and role == "follower" else ""
+        text = f"{role}{f' of group {group}' if group else ''} in term {term}{following}: {fields['reason']}"
+        self._context.trace.note(self._name, "role", text)
+        if role == "leader":
+            self._context.leader_elected(self._name, group)

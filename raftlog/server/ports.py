@@ -1,0 +1,186 @@
+"""`Ports`, through which a server reaches its host: files, threads, processes, DNS and outgoing connections.
+
+Incoming connections arrive at a `Listener`, and time comes from a `Clock`. `raftlog.testing.server` has the in-memory
+adapters, with which simulations run the same `Server`.
+"""
+
+import asyncio
+import shutil
+import threading
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+
+from raftlog.admin.port import AdminPort, GrpcAdminPort
+from raftlog.node import Node
+from raftlog.node.applying.machine_thread import Runner, ThreadRunner
+from raftlog.node.fork import Forker, ProcessForker
+from raftlog.node.offload import Offload, ThreadOffload
+from raftlog.node.replay import ReplaySnapshotBuilder, SnapshotBuilder
+from raftlog.server.access import Access
+from raftlog.server.build_info import surroundings
+from raftlog.server.options import ServeOptions
+from raftlog.storage import Disk
+from raftlog.storage.directory.identity import reject_foreign_files
+from raftlog.storage.segments.format import SEGMENT_SIZE
+from raftlog.storage.snapshots import PART_SIZE
+from raftlog.transport.address import resolve_name
+from raftlog.transport.client.grpc_link import GrpcDialer
+from raftlog.transport.client.link import Dialer
+from raftlog.util.clock import Clock
+
+T = TypeVar("T")
+_MEASURE_TIMEOUT = 0.5
+
+
+class Ports:
+    """The adapters of a real host. `raftlog.testing.server.SimPorts` replaces each of them."""
+
+    segment_size = SEGMENT_SIZE
+    part_size = PART_SIZE
+    """The sizes of new log segments and snapshot parts, in bytes."""
+    stops_on_internal_error = False
+    """Whether an unexpected error in a request handler stops the server, so that a test cannot miss it."""
+
+    def __init__(
+        self,
+        options: ServeOptions,
+        runner: Callable[[], Runner] = ThreadRunner,
+        *,
+        owns_process: bool = False,
+    ) -> None:
+        """Create the ports. `Server` explains the arguments."""
+        self._options = options
+        self._runner = runner
+        self._owns_process = owns_process
+
+    # -- files
+
+    def open_disk(self) -> Disk:
+        """Open and lock the data directory.
+
+        Raises:
+            StorageRefused, DiskError: the directory is in use, unreadable, or holds other files.
+        """
+        reject_foreign_files(self._options.data_dir)
+        return self._options.disk_factory(self._options.data_dir)
+
+    def disk_space(self) -> "DiskSpace":
+        """Return the gauge of the data directory's file system."""
+        return DiskSpace(self._options.data_dir)
+
+    def scratch(self, folder: Path | None) -> Path | None:
+        """Empty and return the folder for state that replay can rebuild. `folder` is the data directory's path."""
+        if folder is None:
+            return None
+        scratch = folder / "scratch"
+        shutil.rmtree(scratch, ignore_errors=True)
+        scratch.mkdir(mode=0o700, exist_ok=True)
+        return scratch
+
+    def access(self) -> Access:
+        """Load the access policy, or raise `BadAccessList`."""
+        return self._options.read_access()
+
+    def surroundings(self, machine: type) -> Mapping[str, str]:
+        """Return the versions of everything besides its class that a state machine's results may depend on."""
+        return surroundings(machine)
+
+    # -- the network
+
+    def admin_port(self, server_name: str | None) -> AdminPort:
+        """Return a new port for admin requests. `ServerContext.operator` explains `server_name`."""
+        tls = self._options.tls
+        if tls is not None and server_name is not None:
+            tls = replace(tls, name_override=server_name)
+        return GrpcAdminPort(tls)
+
+    def dialer(self, timeout: float) -> Dialer:
+        """Return a new dialer, with which the node is a client of other nodes."""
+        return GrpcDialer(tls=self._options.tls, timeout=timeout)
+
+    async def resolve(self, host: str, port: int) -> list[str]:
+        """Return the sorted `ip:port` addresses of a DNS name, or raise OSError."""
+        return await resolve_name(host, port)
+
+    # -- threads and processes
+
+    async def run_blocking(self, work: Callable[[], T]) -> T:
+        """Run a function that blocks, without blocking the event loop."""
+        return await asyncio.to_thread(work)
+
+    def offload(self) -> Offload:
+        """Return the threads for the node's state machines and slow work."""
+        return ThreadOffload(self._runner)
+
+    def forker(self) -> Forker | None:
+        """Return what forks this process to compute state digests."""
+        return ProcessForker(owns_process=self._owns_process)
+
+    def snapshot_builder(self, folder: Path | None, clock: Clock) -> SnapshotBuilder | None:
+        """Return what makes snapshots in a subprocess. `folder` is the data directory's path."""
+        return None if folder is None else ReplaySnapshotBuilder(folder, entropy=clock.entropy)
+
+    def watchdog(self, node: Node) -> AbstractContextManager[object]:
+        """Return a context manager that logs the node's slow commands and queries."""
+        return node.report_long_calls()
+
+    def create_node(self, **arguments: Any) -> Node:
+        """Create the node. A simulation returns a subclass that reports to its checkers."""
+        return Node(**arguments)
+
+
+class Space(NamedTuple):
+    """The size and free space of a file system, in bytes."""
+
+    size: int
+    free: int
+    """Bytes available to the node's user."""
+
+
+class DiskSpace:
+    """Measures disk space in a daemon thread, so that a hung disk blocks neither the node nor its shutdown."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._newest: Space | None = None
+        self._pending: asyncio.Future[Space | None] | None = None
+
+    async def measure(self) -> Space | None:
+        """Measure the disk space. Return None if that fails or takes more than half a second."""
+        measurement = self._pending or self._measure_again()
+        await asyncio.wait([measurement], timeout=_MEASURE_TIMEOUT)
+        return measurement.result() if measurement.done() else None
+
+    def recent(self) -> Space | None:
+        """Return the last measurement (None if there is none yet), and start a new one in the background."""
+        if self._pending is None:
+            _ = self._measure_again()
+        return self._newest
+
+    def _measure_again(self) -> asyncio.Future[Space | None]:
+        measurement = self._pending = asyncio.get_running_loop().create_future()
+        measurement.add_done_callback(self._store_result)
+        try:
+            threading.Thread(
+                target=self._measure, args=(measurement,), name="disk space", daemon=True
+            ).start()
+        except RuntimeError:  # out of threads: fall back to the last measurement
+            measurement.set_result(self._newest)
+        return measurement
+
+    def _store_result(self, measurement: asyncio.Future[Space | None]) -> None:
+        self._pending, self._newest = None, measurement.result()
+
+    def _measure(self, measurement: asyncio.Future[Space | None]) -> None:
+        try:
+            usage = shutil.disk_usage(self._directory)
+            space = Space(usage.total, usage.free)
+        except OSError:
+            space = None
+        try:
+            measurement.get_loop().call_soon_threadsafe(measurement.set_result, space)
+        except RuntimeError:
+            return  # the loop has ended meanwhile
