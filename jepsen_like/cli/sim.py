@@ -7,7 +7,7 @@ records every run, so that an interrupted campaign can be resumed.
 
 import itertools
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import get_args
@@ -37,13 +37,20 @@ from jepsen_like.report import summary
 from jepsen_like.report.replay_commands import failure_lines
 from jepsen_like.sim.campaign import campaign as campaigns
 from jepsen_like.sim.campaign.campaign import Campaign, CampaignReport, Observer
+from jepsen_like.sim.campaign.coverage_gates import ONLY_MAINTENANCE_GATES
 from jepsen_like.sim.campaign.ledger import BadLedger
 from jepsen_like.sim.campaign.statistics import Tally
 from jepsen_like.sim.campaign.verdict import evaluate
 from jepsen_like.sim.campaign.worker import Finished
 from jepsen_like.sim.campaign.worker_pool import NoWorker
 from jepsen_like.sim.plan import MachineName, Tier
-from jepsen_like.sim.swarm import FIRST_PLACEMENT_SEED, has_placement, seeds_with
+from jepsen_like.sim.swarm import (
+    FIRST_MAINTENANCE_SEED,
+    FIRST_PLACEMENT_SEED,
+    has_maintenance,
+    has_placement,
+    seeds_with,
+)
 from jepsen_like.sim.tiers import NoSuchSimulator, gates, simulator
 from jepsen_like.util.console import print_json, stderr_console, stdout_console
 from jepsen_like.util.exit_codes import Exit
@@ -61,6 +68,9 @@ from raftlog.core.ids import Micros
 )
 @click.option(
     "--placement", is_flag=True, help="Only seeds that place state machines and move replicas (node tier)."
+)
+@click.option(
+    "--maintenance", is_flag=True, help="Only seeds whose operator restarts and wipes nodes (node tier)."
 )
 @span_option
 @workers_option
@@ -81,6 +91,7 @@ def sim(
     tier: Tier,
     machine: MachineName | None,
     placement: bool,
+    maintenance: bool,
     span: Micros,
     workers: int,
     as_json: bool,
@@ -109,6 +120,13 @@ def sim(
             raise click.UsageError("--placement needs --tier node, and cannot be combined with --machine")
         first = first_seed + (FIRST_PLACEMENT_SEED if first_seed < FIRST_PLACEMENT_SEED else 0)
         selected_seeds = list(itertools.islice(filter(has_placement, itertools.count(first)), seeds))
+    if maintenance:
+        if tier != "node" or machine is not None or placement:
+            raise click.UsageError(
+                "--maintenance needs --tier node, and cannot be combined with --machine or --placement"
+            )
+        first = first_seed + (FIRST_MAINTENANCE_SEED if first_seed < FIRST_MAINTENANCE_SEED else 0)
+        selected_seeds = list(itertools.islice(filter(has_maintenance, itertools.count(first)), seeds))
     reject_reserved_seed(selected_seeds[-1], allow_reserved)
     if resume and ledger is None:
         raise click.UsageError("--resume needs the --ledger FILE to continue")
@@ -124,12 +142,23 @@ def sim(
         fail_fast=fail_fast,
     )
     return run_campaign(
-        campaign, total=seeds, with_gates=not no_gates and machine is None, as_json_wanted=as_json
+        campaign,
+        total=seeds,
+        with_gates=not no_gates and machine is None,
+        as_json_wanted=as_json,
+        required=ONLY_MAINTENANCE_GATES if maintenance else (),
     )
 
 
-def run_campaign(campaign: Campaign, *, total: int | None, with_gates: bool, as_json_wanted: bool) -> int:
-    """Run a campaign, print its summary, and return the exit code.
+def run_campaign(
+    campaign: Campaign,
+    *,
+    total: int | None,
+    with_gates: bool,
+    as_json_wanted: bool,
+    required: Sequence[str] = (),
+) -> int:
+    """Run a campaign, print its summary, and return the exit code. `required` replaces the gates of its seeds.
 
     Raises:
         click.ClickException: the simulator cannot be started, or the ledger belongs to a different campaign.
@@ -137,7 +166,7 @@ def run_campaign(campaign: Campaign, *, total: int | None, with_gates: bool, as_
     report = CampaignReport(Tally(campaign.span), [])
     began = time.perf_counter()
     try:
-        required = gates(campaign.header.simulator_name, campaign.first_seed)[campaign.tier]
+        required = required or gates(campaign.header.simulator_name, campaign.first_seed)[campaign.tier]
         simulator(campaign.header.simulator_name)
         interrupted = _run(campaign, report, total)
     except (BadLedger, NoSuchSimulator, NoWorker) as error:

@@ -384,6 +384,19 @@ class MoveScenario(Fault, frozen=True, kw_only=True):
     span: Micros
 
 
+MaintenanceName: TypeAlias = Literal["may-stop", "readiness", "two-wiped", "duplicate-name"]
+
+
+class Maintenance(Fault, frozen=True, kw_only=True):
+    """An operator restarts and wipes nodes that have `--cluster` (`jepsen_like.sim.node.nemesis.maintenance`).
+
+    `how` names the only signal that the operator trusts, or a mistake that must destroy nothing.
+    """
+
+    how: MaintenanceName
+    span: Micros
+
+
 # -- the state machine's own code
 
 
@@ -532,6 +545,7 @@ AnyFault: TypeAlias = (
     | PauseMoves
     | SetReplicas
     | MoveScenario
+    | Maintenance
 )
 
 

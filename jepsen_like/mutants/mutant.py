@@ -13,10 +13,15 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from jepsen_like.faults import MoveScenario, ScenarioName, name
+from jepsen_like.faults import Maintenance, MaintenanceName, MoveScenario, ScenarioName, name
 from jepsen_like.sim.campaign.worker_pool import ENDLESS
 from jepsen_like.sim.plan import MachineName, Plan, Tier
-from jepsen_like.sim.swarm import FIRST_ARCHIVE_SEED, FIRST_GROUPS_SEED, FIRST_PLACEMENT_SEED
+from jepsen_like.sim.swarm import (
+    FIRST_ARCHIVE_SEED,
+    FIRST_GROUPS_SEED,
+    FIRST_MAINTENANCE_SEED,
+    FIRST_PLACEMENT_SEED,
+)
 from jepsen_like.sim.swarm.optional_features import FIRST_LATER_SEED
 
 Kind: TypeAlias = Literal["safety", "durability", "liveness", "harness", "checker"]
@@ -58,10 +63,14 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether the plan must have placed state machines. Seeds then start at `FIRST_PLACEMENT_SEED`."""
     scenario: ScenarioName | None = None
     """The `MoveScenario` that a plan with placement must have."""
+    maintenance: MaintenanceName | None = None
+    """The `Maintenance` that the plan must have. Seeds then start at `FIRST_MAINTENANCE_SEED`."""
 
     @property
     def first_seed(self) -> int:
         """The first seed whose plan can have the features that the bug needs."""
+        if self.maintenance:
+            return FIRST_MAINTENANCE_SEED
         if self.placement:
             return FIRST_PLACEMENT_SEED
         if self.archive or self.links:
@@ -82,6 +91,8 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             and (not self.placement or plan.placement is not None)
             and self.scenario
             in (None, *(fault.how for fault in plan.faults if isinstance(fault, MoveScenario)))
+            and self.maintenance
+            in (None, *(fault.how for fault in plan.faults if isinstance(fault, Maintenance)))
             and (not self.swaps or plan.workload.swaps > 0)
             and self.machine in (None, plan.machine)
             and (self.window is None or plan.settings.max_recent <= self.window)

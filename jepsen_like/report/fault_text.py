@@ -75,6 +75,8 @@ def short_fault_text(fault: AnyFault) -> str:
             return f"give {fault.name} {fault.replicas} replicas"
         case faults.MoveScenario():
             return f"scenario {fault.how}"
+        case faults.Maintenance():
+            return f"maintenance: {fault.how}"
         case faults.RemoveGroup():
             return f"remove the group {fault.name}"
         case faults.ChangeClass():

@@ -162,6 +162,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Nodes that start on the previous release, which then also created the cluster (node tier)."""
     access_list: bool = False
     """Whether the nodes enforce roles (node tier)."""
+    cluster: Literal["", "addresses", "dns"] = ""
+    """How `--cluster` names the nodes, which then start empty and form the cluster by themselves (node tier)."""
     started: Micros = 10_000_000
     """Monotonic time when the run begins."""
     snapshot: Snapshotting = Snapshotting()

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol, cast
 
 from jepsen_like.sim.plan import Plan, Tier
+from jepsen_like.sim.swarm import FIRST_MAINTENANCE_SEED
 from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED
 from jepsen_like.sim.swarm.optional_features import FIRST_GROUPS_SEED, FIRST_LATER_SEED, FIRST_PLACEMENT_SEED
 from jepsen_like.sim.trace import Watch
@@ -33,7 +34,10 @@ ARCHIVE_GATES = "jepsen_like.sim.campaign.coverage_gates:ARCHIVE_GATES"
 """The import path of the coverage gates for seeds with archives and links."""
 PLACEMENT_GATES = "jepsen_like.sim.campaign.coverage_gates:PLACEMENT_GATES"
 """The import path of the coverage gates for seeds with placed state machines."""
+MAINTENANCE_GATES = "jepsen_like.sim.campaign.coverage_gates:MAINTENANCE_GATES"
+"""The import path of the coverage gates for seeds with an operator who restarts and wipes nodes."""
 _GATES_FROM = (
+    (FIRST_MAINTENANCE_SEED, MAINTENANCE_GATES),
     (FIRST_PLACEMENT_SEED, PLACEMENT_GATES),
     (FIRST_ARCHIVE_SEED, ARCHIVE_GATES),
     (FIRST_GROUPS_SEED, GROUPS_GATES),

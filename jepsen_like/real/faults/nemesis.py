@@ -39,6 +39,7 @@ SimulatedOnly: TypeAlias = (
     | faults.PauseMoves
     | faults.SetReplicas
     | faults.MoveScenario
+    | faults.Maintenance
 )
 """The faults that only the simulator can inject, because they need access to a node's memory."""
 DESTRUCTIVE = (faults.Damage, faults.Wipe)
@@ -258,6 +259,7 @@ def _targets(fault: AnyFault, leader: str, nodes: Sequence[str]) -> Sequence[str
             | faults.PauseMoves()
             | faults.SetReplicas()
             | faults.MoveScenario()
+            | faults.Maintenance()
         ):
             named = tuple(nodes)
         case _:

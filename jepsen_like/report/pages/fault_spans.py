@@ -70,6 +70,7 @@ def affected_layer(fault: AnyFault) -> str:
             | faults.PauseMoves()
             | faults.SetReplicas()
             | faults.MoveScenario()
+            | faults.Maintenance()
         ):
             return "process"
         case (

@@ -137,3 +137,16 @@ PLACEMENT_GATES: Mapping[Tier, tuple[str, ...]] = {
     ),
 }
 """The gates for seeds from `FIRST_PLACEMENT_SEED` on. The seeds with placement must meet them by themselves."""
+_MAINTENANCE = """
+    fault/maintenance event/formed-by-addresses event/formed-by-dns event/found-its-place event/stop-refused
+    effect/crash-during-formation effect/restarted-after-may-stop effect/wiped-after-may-stop
+    effect/restarted-after-readiness effect/wiped-after-readiness effect/node-added-itself effect/minority-wiped
+    effect/majority-wiped effect/duplicate-name event/move-for-removal event/group-members-followed
+"""
+ONLY_MAINTENANCE_GATES: tuple[str, ...] = tuple(_MAINTENANCE.split())
+"""The gates that the seeds with a `Maintenance` must meet by themselves."""
+MAINTENANCE_GATES: Mapping[Tier, tuple[str, ...]] = {
+    "core": GATES["core"],
+    "node": tuple(dict.fromkeys((*PLACEMENT_GATES["node"], *ONLY_MAINTENANCE_GATES))),
+}
+"""The gates for seeds from `FIRST_MAINTENANCE_SEED` on."""

@@ -34,6 +34,7 @@ from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.clock import EPOCH
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.network import SimNetwork
+from raftlog.transport.peer.handshake import NO_CLUSTER
 
 CLUSTER = ClusterId(77)
 
@@ -56,7 +57,8 @@ class NodeTierContext:
         """Create the context. `classes` lists the state machine's classes in upgrade order."""
         self.plan = plan
         self.loop = loop
-        self.cluster = CLUSTER
+        self.cluster = NO_CLUSTER if plan.cluster else CLUSTER
+        """The cluster's id, which nodes with `--cluster` choose by themselves."""
         self.trace = Trace(loop, watch)
         # The Raft groups.
         self.first = SimGroup(classes, leases=plan.leases_hold)
@@ -81,6 +83,8 @@ class NodeTierContext:
         """The budget that keeps faults from destroying more disks than Raft tolerates."""
         self.founders = plan.voters + plan.learners
         """The number of initial members. The remaining hosts are non-members, which a fault may add."""
+        self.host_numbers = {NodeId(number): number for number in range(1, len(plan.names) + 1)}
+        """The host of each node id, counted from 1. A host whose disk is replaced gets the next free id."""
         self.moves = 0
         """The number of times that all nodes were readdressed."""
         self.first.first_versions = self.membership.versions
@@ -199,12 +203,22 @@ class NodeTierContext:
             calls=b"" if early else first.encoded_catalog,
         )
 
+    def name_of(self, node: NodeId) -> str:
+        """Return the name of the host on which a node runs, or ran."""
+        return self.plan.names[self.host_numbers[node] - 1]
+
+    def node_started(self, name: str, cluster: ClusterId | None) -> None:
+        """Record that a node runs in a cluster. A second cluster fails the run."""
+        self.cluster = self.cluster or cluster or NO_CLUSTER
+        if cluster != self.cluster:
+            self.fail_run(Violation("O2", f"{name} runs in cluster {cluster}, and others in {self.cluster}"))
+
     def describe(self, node: NodeId) -> Member:
         """Return the `Member` record of a node, with its current addresses."""
         return self._describe(node, self.moves)
 
     def _describe(self, node: NodeId, moves: int) -> Member:
-        name, priority = self.plan.names[node - 1], sum(self.plan.priorities[node - 1 : node])
+        name, priority = self.name_of(node), sum(self.plan.priorities[node - 1 : node])
         return Member(node, name, client_address(name, moves), client_address(name, moves), priority=priority)
 
     def possible_memberships(self) -> list[Membership]:
@@ -219,8 +233,7 @@ class NodeTierContext:
 
     def voter_sets(self, memberships: Iterable[Membership]) -> list[frozenset[str]]:
         """Return the voter sets of the memberships, as host names. A commit needs a majority of each set."""
-        names = self.plan.names
-        return [frozenset(names[node - 1] for node in half) for half in quorums.voter_sets(memberships)]
+        return [frozenset(map(self.name_of, half)) for half in quorums.voter_sets(memberships)]
 
     def is_member(self, node: NodeId) -> bool:
         """Return whether the newest committed membership includes the node."""

@@ -15,7 +15,8 @@ from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.snapshot_states import SnapshotStates
 from jepsen_like.sim.node.fault_effects import FaultLeak
 from jepsen_like.sim.node.hosts.directory import initialise
-from jepsen_like.sim.node.hosts.host import Host
+from jepsen_like.sim.node.hosts.host import Host, describe_hosts
+from jepsen_like.sim.node.hosts.ports import CLUSTER_NAME
 from jepsen_like.sim.node.operator import SimOperator
 from jepsen_like.sim.node.placement.replicas import OldFrame
 from jepsen_like.sim.plan import Plan
@@ -39,6 +40,8 @@ from raftlog.transport.peer.codec import encode_frame, lane_of
 _commands = msgspec.msgpack.Decoder(list[Command])
 _call = msgspec.msgpack.Decoder(list[Any])
 _SESSION_EVENTS = {"open": "opened", "renew": "renewed", "close": "closed"}
+_FORMATION_TIMEOUT = 30_000_000
+_NOT_SET_UP = "it is not set up yet"
 _SESSIONS = 0
 """The id of the built-in state machine that holds the session table."""
 _EXECUTED_KINDS = (Kind.OK, Kind.ERROR, Kind.FAULT, Kind.BAD_COMMAND, Kind.SKIPPED)
@@ -66,7 +69,7 @@ class World(NodeTierContext):
         self.hosts: list[Host] = []
         self.operator = SimOperator(self, self.hosts)
         for at, name in enumerate(plan.names, 1):
-            new = at > self.founders
+            new = at > self.founders or bool(plan.cluster)
             self.hosts.append(
                 Host(self, self.states, self.operator.on_poison, name, NodeId(at), non_member=new)
             )
@@ -80,9 +83,41 @@ class World(NodeTierContext):
         """Initialise the disks of the founding members, and start all nodes."""
         self._main = asyncio.current_task()
         self.loop.early = self.plan.early
+        if self.plan.cluster:
+            await self._form_cluster()
+            return
         for host in self.hosts[: self.founders]:
             await initialise(host, self.membership)
         for host in self.hosts:
+            host.start()
+
+    async def _form_cluster(self) -> None:
+        """Start the founders with empty disks at different times, crash some, and wait until they form a cluster."""
+        random, founders = self.random_for("formation"), self.hosts[: self.founders]
+        self.network.dns[CLUSTER_NAME] = [host.name for host in founders]
+        for host in self.hosts[self.founders :]:
+            host.lost_reason = _NOT_SET_UP
+        for host in founders:
+            self.call_later(random.randrange(300_000), host.start)
+        if (
+            random.random() < 0.3
+        ):  # strike when some nodes have written the bootstrap record and others have not
+            await self.wait_until(
+                _FORMATION_TIMEOUT, lambda: any(host.node for host in founders), every=2_000
+            )
+            host = random.choice(founders)
+            host.lose_power()
+            self.call_later(random.choice((1_000, 500_000)), host.start)
+            self.effects.count("crash-during-formation")
+        if not await self.wait_until(_FORMATION_TIMEOUT, lambda: all(host.node for host in founders)):
+            raise Violation("O4", f"the nodes form no cluster: {describe_hosts(founders, META_GROUP)}")
+        self.trace.count(f"event/formed-by-{self.plan.cluster}")
+
+    def set_up(self, host: Host) -> None:
+        """Start a further host of a run with `--cluster`, unless it was set up before."""
+        if host.lost_reason == _NOT_SET_UP:
+            host.lost_reason = ""
+            self.network.dns[CLUSTER_NAME].append(host.name)
             host.start()
 
     async def end(self) -> None:
@@ -144,8 +179,8 @@ class World(NodeTierContext):
 
     def _deliver(self, old: OldFrame) -> None:
         sender, receiver, frame = old
-        host = self.hosts[receiver - 1]
-        if host.node is not None and not (host.hang_faults or host.abandoned):
+        host = self.host(self.name_of(receiver))
+        if host.node is not None and host.id == receiver and not (host.hang_faults or host.abandoned):
             self.effects.count("old-frame")
             self.trace.note(host.name, "note", f"receives an old {type(frame).__name__} of n{sender}")
             host.new_context().run(host.node.peers.receive, sender, lane_of(frame), encode_frame(frame))

@@ -7,14 +7,16 @@ ISSTA 2012).
 - `settings`: timeouts, limits, network, snapshots and workload.
 - `single_faults`, `failpoints`, `random_choices`: individual faults.
 - `sequences`, `scenarios`: series of related faults.
-- `optional_features`, `archives`, `placement`: features that only higher seed ranges have.
+- `optional_features`, `archives`, `placement`, `maintenance`: features that only higher seed ranges have.
 """
 
 from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED
 from jepsen_like.sim.swarm.optional_features import (
     FIRST_GROUPS_SEED,
     FIRST_LATER_SEED,
+    FIRST_MAINTENANCE_SEED,
     FIRST_PLACEMENT_SEED,
+    has_maintenance,
     has_placement,
     seeds_with,
 )
@@ -26,12 +28,14 @@ __all__ = [
     "FIRST_ARCHIVE_SEED",
     "FIRST_GROUPS_SEED",
     "FIRST_LATER_SEED",
+    "FIRST_MAINTENANCE_SEED",
     "FIRST_PLACEMENT_SEED",
     "LATER_KINDS",
     "SPAN",
     "base_kind",
     "draw",
     "draw_fault",
+    "has_maintenance",
     "has_placement",
     "seeds_with",
 ]

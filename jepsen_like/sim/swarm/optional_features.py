@@ -17,6 +17,7 @@ _SOURCES: tuple[Literal["backup", "survivor"], ...] = ("backup", "survivor")
 _MACHINES: tuple[MachineName, ...] = ("key-value", "key-value", "key-value", "sql", "topics")
 FIRST_GROUPS_SEED = 20_000_000
 FIRST_PLACEMENT_SEED = 40_000_000
+FIRST_MAINTENANCE_SEED = 70_000_000
 MAX_GROUPS = 5
 """The maximum number of simultaneous groups, including group 0."""
 _GROUP_MACHINES: tuple[MachineName, ...] = (*("key-value",) * 6, "sql", "topics")
@@ -25,6 +26,11 @@ _GROUP_MACHINES: tuple[MachineName, ...] = (*("key-value",) * 6, "sql", "topics"
 def has_placement(seed: int) -> bool:
     """Return whether the node-tier plan of a seed has placed state machines."""
     return seed >= FIRST_PLACEMENT_SEED and seed % 2 == 0
+
+
+def has_maintenance(seed: int) -> bool:
+    """Return whether the node-tier plan of a seed has a `Maintenance`. The seeds of scripted moves have none."""
+    return seed >= FIRST_MAINTENANCE_SEED and seed % 4 >= 2 and seed % 100 >= 16
 
 
 def machine(seed: int) -> MachineName:

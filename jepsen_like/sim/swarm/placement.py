@@ -58,7 +58,7 @@ def with_placement(plan: Plan) -> Plan:
         if not isinstance(fault, AddGroup | RemoveGroup)
         and (not isinstance(fault, _OUTAGES) or random.random() < share)
     )
-    plan = _with_lighter_load(replace(plan, faults=kept))
+    plan = with_lighter_load(replace(plan, faults=kept))
     # Scenarios vary little, so each is run once in a hundred seeds.
     if (number := plan.seed % 100 // 2) < len(scenarios := get_args(ScenarioName)):
         return with_scenario(plan, scenarios[number])
@@ -112,7 +112,7 @@ def with_scenario(plan: Plan, how: ScenarioName) -> Plan:
     )
 
 
-def _with_lighter_load(plan: Plan) -> Plan:
+def with_lighter_load(plan: Plan) -> Plan:
     """Return the plan with fewer calls and faster snapshots, so that many moves fit into a run."""
     work, snapshot, timeout = plan.workload, plan.snapshot, min(plan.settings.election_timeout, SECOND // 2)
     return replace(

@@ -11,9 +11,11 @@ from jepsen_like.faults import AnyFault
 from jepsen_like.sim.plan import Plan, Tier
 from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED, with_archive_or_links
 from jepsen_like.sim.swarm.failpoints import crashes_during_init
+from jepsen_like.sim.swarm.maintenance import with_maintenance
 from jepsen_like.sim.swarm.optional_features import (
     FIRST_PLACEMENT_SEED,
     group_changes,
+    has_maintenance,
     has_placement,
     machine,
     open_transactions,
@@ -54,6 +56,8 @@ def draw(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan:
     plan = generate_cluster_plan(seed, tier, span=span)
     if tier == "node" and seed >= FIRST_PLACEMENT_SEED and plan.random("access list").random() < 0.25:
         plan = msgspec.structs.replace(plan, access_list=True)
+    if tier == "node" and has_maintenance(seed):
+        return with_maintenance(plan)
     if tier == "node" and has_placement(seed):
         return with_placement(plan)
     return with_archive_or_links(plan) if tier == "node" and seed >= FIRST_ARCHIVE_SEED else plan

@@ -134,6 +134,7 @@ class Nemesis:
                 | faults.PauseMoves()
                 | faults.SetReplicas()
                 | faults.MoveScenario()
+                | faults.Maintenance()
             ):
                 raise Skipped("it needs whole nodes: run it on the node tier")
 

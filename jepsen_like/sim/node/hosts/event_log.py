@@ -9,7 +9,7 @@ from typing import TypeAlias, cast
 from jepsen_like.sim.machines.kv_v1 import LOCAL_ERROR_TEXT
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.verdict import Violation
-from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.util.failpoints import FailpointError
 from raftlog.util.log_events import LogEvent
 
@@ -49,6 +49,8 @@ class EventLog:
                 context.effects.count("snapshot-not-written")
             case LogEvent.ADDRESSES_AGREED:
                 context.trace.count("event/addresses-agreed")
+            case LogEvent.JOINED if context.plan.cluster:
+                context.trace.count("event/found-its-place")
             case LogEvent.FENCED | LogEvent.STATES_DIFFER:
                 if kind is LogEvent.FENCED:
                     context.effects.count("fenced")
@@ -67,7 +69,11 @@ class EventLog:
 
     def _role_changed(self, group: GroupId, fields: Mapping[str, object]) -> None:
         role, term, leader = fields["role"], fields["term"], fields["leader"]
-        following = f", following n{int(str(leader), 16)}" if leader and role == "follower" else ""
+        following = (
+            f", following {self._context.name_of(NodeId(int(str(leader), 16)))}"
+            if leader and role == "follower"
+            else ""
+        )
         text = f"{role}{f' of group {group}' if group else ''} in term {term}{following}: {fields['reason']}"
         self._context.trace.note(self._name, "role", text)
         if role == "leader":

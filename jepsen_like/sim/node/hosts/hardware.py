@@ -35,6 +35,8 @@ class Hardware:
     ) -> None:
         self.context = context
         self.name = name
+        self.node_name = name
+        """The `--name` of the host's node."""
         self.id = id
         self.number = int(id)
         """The host's position in the plan, counted from 1."""
@@ -45,7 +47,6 @@ class Hardware:
         )
         self.random = context.random_for(f"latency of {name}")
         self.drive = Drive(context, states, name, id, self.random)
-        self.integrity = self.drive.integrity
         self.failpoints = HostFailpoints(context, name, self.random)
         self.wiped = False
         """Whether the disk was replaced by an empty disk, so that a node starting here is a non-member."""
@@ -62,6 +63,11 @@ class Hardware:
         )
         self.local_errors: list[Exception] = []
         """Exceptions that upcoming commands raise on this host only."""
+
+    @property
+    def integrity(self) -> DiskIntegrity:
+        """The checks of the host's current disk."""
+        return self.drive.integrity
 
     def free_bytes(self) -> int:
         """Return the free disk space that the node reports to the placer."""
@@ -81,6 +87,7 @@ class Drive:
         self, context: NodeTierContext, states: SnapshotStates, name: str, id: NodeId, random: Random
     ) -> None:
         self._context = context
+        self._states = states
         self._name = name
         self._random = random
         self.stalls: set[int] = set()
@@ -131,6 +138,17 @@ class Drive:
         """Replace the disk with an empty disk."""
         self.disk.power_off()
         self._replace(self._new_disk())
+
+    def install_empty_disk(self, id: NodeId) -> None:
+        """Replace the disk with an empty disk, and expect a new node with this id on it."""
+        self.erase()
+        self.integrity = DiskIntegrity(self._context, self._states, self._name, id, lambda: self.disk.platter)
+
+    def install(self, disk: SimDisk, integrity: DiskIntegrity) -> None:
+        """Put an earlier disk back."""
+        self.disk.power_off()
+        self.integrity = integrity
+        self._replace(disk.after_kill())
 
     def process_ended(self) -> None:
         """Keep all written data after a process exits, because the page cache survives."""

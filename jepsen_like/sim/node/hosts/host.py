@@ -4,14 +4,17 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextvars import Context
 from functools import partial
+from typing import NamedTuple
 
 from jepsen_like.sim.machines.kv_v1 import LOCAL_ERRORS
 from jepsen_like.sim.node.context import NodeTierContext
+from jepsen_like.sim.node.disks.integrity import DiskIntegrity
 from jepsen_like.sim.node.disks.snapshot_states import SnapshotStates
 from jepsen_like.sim.node.hosts.hardware import DEFAULT_OUTAGE, Hardware
 from jepsen_like.sim.node.hosts.observed_node import ObservedNode
 from jepsen_like.sim.node.hosts.process import Process
 from jepsen_like.sim.verdict import Violation
+from raftlog.admin.members.discovery import MajorityWiped
 from raftlog.core.entry import EntryKind
 from raftlog.core.ids import GroupId, Micros, NodeId
 from raftlog.core.membership import decode_membership
@@ -21,7 +24,16 @@ from raftlog.node.membership import removal
 from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.server.errors import CannotServe
 from raftlog.storage import DiskError, DiskFull, LogDamaged, StorageRefused
+from raftlog.testing.disk import SimDisk
 from raftlog.util.failpoints import FailpointCrash, FailpointError, Failpoints, Rule
+
+
+class RemovedDisk(NamedTuple):
+    """A disk that was taken out of its host, with the id of its node."""
+
+    id: NodeId
+    disk: SimDisk
+    integrity: DiskIntegrity
 
 
 class Host(Hardware):
@@ -53,6 +65,8 @@ class Host(Hardware):
         """The serial numbers of the faults that pause the process. Killing the process clears them."""
         self.hang_faults: set[int] = set()
         """The serial numbers of the hangs and pauses that keep the process from reading the network."""
+        self.may_find_majority_wiped = False
+        """Whether most voters have lost their disks at some time, so that an empty node may give up."""
         self._boots = 0
         self._process: Process | None = None
         self._ending: asyncio.Task[None] | None = None
@@ -148,6 +162,21 @@ class Host(Hardware):
         self._end_process()
         self.drive.erase()
 
+    def replace_disk(self) -> RemovedDisk:
+        """Kill the process, and install an empty disk, on which the next process is a new node."""
+        self.kill()
+        removed = RemovedDisk(self.id, self.drive.disk, self.integrity)
+        self.id = NodeId(len(self.context.host_numbers) + 1)
+        self.context.host_numbers[self.id] = self.number
+        self.drive.install_empty_disk(self.id)
+        return removed
+
+    def restore_disk(self, removed: RemovedDisk) -> None:
+        """Kill the process, and put back the disk that `replace_disk` has removed."""
+        self.kill()
+        self.id = removed.id
+        self.drive.install(removed.disk, removed.integrity)
+
     def _end_process(self) -> None:
         context, name = self.context, self.name
         self.pause_faults.clear()
@@ -210,7 +239,10 @@ class Host(Hardware):
         expected: tuple[type[BaseException], ...] = (FailpointCrash, asyncio.CancelledError)
         if process.dead or process.expected_outage is not None or process.failpoints.fired:
             expected += (DiskError, FailpointError)
-        if self.wiped:
+        if self.may_find_majority_wiped and any(isinstance(error, MajorityWiped) for error in errors):
+            expected += (MajorityWiped,)
+            self.context.effects.count("majority-wiped")
+        if self.wiped or (self.non_member and self.integrity.expected is None):
             expected += (DiskFull,)  # no space to write the identity of a new node
         if self.integrity.damaged_now and self.drive.full:
             expected += (DiskFull,)  # repairing a log takes a new segment

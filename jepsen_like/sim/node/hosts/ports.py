@@ -9,6 +9,7 @@ from jepsen_like.sim.node.context import NodeTierContext, client_address
 from jepsen_like.sim.node.hosts.hardware import Hardware
 from jepsen_like.sim.node.hosts.slow_work import ObservedBulk, SlowOffload
 from jepsen_like.sim.plan import Snapshotting
+from raftlog.admin.bootstrap import InitialCluster
 from raftlog.core.versions import LEVEL
 from raftlog.node import Node
 from raftlog.node.snapshots.retention import Retention
@@ -20,6 +21,8 @@ from raftlog.transport.limits import Limits
 from raftlog.transport.peer.handshake import PROTOCOL_VERSION, Admission, ProtocolRange, WireIdentity
 from raftlog.util.failpoints import FailpointCrash, Failpoints
 
+CLUSTER_NAME = "nodes"
+"""The DNS name of all nodes."""
 PIECE_TIMEOUT = 3.0
 """Seconds after which a piece of a snapshot that has not arrived is requested again."""
 _ACCESS_LIST = Path(__file__).with_name("access.toml")
@@ -77,7 +80,8 @@ def options_of(host: Hardware, failpoints: Failpoints, **more: Any) -> SimOption
     """Return the options of `raftlog serve` for the host's next process."""
     context = host.context
     return SimOptions(
-        name=host.name,
+        name=host.node_name,
+        cluster=_cluster_option(context),
         listen=Address.parse(host.client_address),
         zone=context.plan.zone_of(host.number),
         machine=context.machines.class_at(host.class_index),
@@ -88,6 +92,13 @@ def options_of(host: Hardware, failpoints: Failpoints, **more: Any) -> SimOption
         speaks=_PROTOCOLS[host.release],
         **more,
     )
+
+
+def _cluster_option(context: NodeTierContext) -> InitialCluster | None:
+    if not context.plan.cluster:
+        return None
+    names = (CLUSTER_NAME,) if context.plan.cluster == "dns" else context.plan.names[: context.founders]
+    return InitialCluster(tuple(map(client_address, names)), context.founders)
 
 
 def new_scratch_folder(context: NodeTierContext, name: str) -> Path | None:

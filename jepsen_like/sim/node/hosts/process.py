@@ -72,7 +72,7 @@ class Process:
         while True:
             await apply_decisions(host)
             async with self._create_server() as server:
-                if not server.waiting:
+                if not server.waiting or self._context.plan.cluster:
                     return await self._serve(server)
                 self._check_non_member(server.node_id)
                 if not await self._wait_until(lambda: self._context.is_member(server.node_id)):
@@ -136,6 +136,7 @@ class Process:
     def _create_node(self, *, wal: Wal, **arguments: Any) -> ObservedNode:
         """Check what the log has recovered, and create a node that reports to the checkers."""
         host, context = self._host, self._context
+        context.node_started(host.name, arguments["identity"].cluster)
         # Recovery must not report damage on a healthy disk. Parts that the node itself set aside do not count: a
         # crash can interrupt setting aside a discarded snapshot, and the next start completes it.
         damage = [report for report in wal.damage if report.file not in self._set_aside]
@@ -164,6 +165,8 @@ class Process:
 
     def _load_machine(self, listed: ListedGroup) -> Callable[[], StateMachine]:
         """Return the host's class for a group, or a newer class if the host's class has proved too old."""
+        if self.server is not None and self.server.waiting:  # a joining node checks that it has the class
+            return self._context.classes[listed.spec][0]
         machines, code = self._context.groups[listed.id].machines, self._host.class_index
         if listed.id in self.class_indexes:
             self._context.effects.count("machine-loaded-again")

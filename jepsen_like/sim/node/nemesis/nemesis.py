@@ -17,6 +17,7 @@ from jepsen_like.sim.node.clients.linked_table import LinkedTable
 from jepsen_like.sim.node.nemesis.active_faults import ActiveFaults
 from jepsen_like.sim.node.nemesis.hosts import HostFaults
 from jepsen_like.sim.node.nemesis.links import LinkFaults
+from jepsen_like.sim.node.nemesis.maintenance import TrustingOperator
 from jepsen_like.sim.node.nemesis.move_scenarios import Scenario
 from jepsen_like.sim.node.nemesis.operator_actions import Backups, GroupChanges, OperatorRequests
 from jepsen_like.sim.node.nemesis.placement_actions import PlacementOperator
@@ -42,6 +43,7 @@ class Nemesis:
         self._backups = Backups(world)
         self._groups = GroupChanges(world)
         self._placement = PlacementOperator(world, self.active_faults)
+        self._maintenance = TrustingOperator(world, self.active_faults)
         links, archive = world.plan.links, world.plan.archive
         self.linked_table = None if links is None else LinkedTable(world, links)
         self.archivers = None if archive is None else Archivers(world, archive, self.active_faults.add)
@@ -75,8 +77,9 @@ class Nemesis:
             host.disarm()
 
     async def wait(self) -> None:
-        """Wait until all graceful stops have finished."""
+        """Wait until all graceful stops have finished, and a cluster under maintenance has healed."""
         await self._hosts.wait_for_stops()
+        await self._maintenance.finish()
 
     def inject(self, fault: AnyFault) -> None:
         """Inject a fault now, and record in the trace whether it was injected or skipped."""
@@ -118,6 +121,8 @@ class Nemesis:
             case faults.MoveScenario():
                 scenario = Scenario(self.world, self._placement, self.active_faults, self._inject_step)
                 return scenario.start(fault, serial)
+            case faults.Maintenance():
+                return self._maintenance.start(fault, serial)
             case faults.ChangeClass():
                 return self._hosts.change_class(fault)
             case faults.FailAlone():

@@ -38,7 +38,7 @@ class PlacementOperator:
                 host = self._world.target(fault.node)
                 # An empty node has nothing to move, so drain the next node that has a replica.
                 hosts, layout = self._world.hosts, wanted_layout(self._world.listed).values()
-                rotated = (*hosts[host.id - 1 :], *hosts)
+                rotated = (*hosts[host.number - 1 :], *hosts)
                 host = next((other for other in rotated if any(other.id in nodes for nodes in layout)), host)
                 self.drains[serial] = {host.id}
                 self._active_faults.add(serial, fault.span, self.drains[serial].clear)
