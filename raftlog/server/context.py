@@ -13,6 +13,7 @@ from typing import Never, TypeVar
 
 from raftlog.admin import Operator
 from raftlog.core.ids import Boot
+from raftlog.machine.command_catalog import encode_catalog
 from raftlog.server.access import Access
 from raftlog.server.build_info import source_digest
 from raftlog.server.connection_limit import ConnectionLimit
@@ -50,6 +51,8 @@ class ServerContext:
     """The front end's gauges by name, each as (help text, label name, values by label value)."""
     build: str = field(default_factory=source_digest)
     """The digest of the raftlog sources, taken at startup."""
+    catalog: bytes = field(init=False)
+    """The encoded commands of group 0's class. Encoding them for each status would take milliseconds."""
     connections: ConnectionLimit = field(init=False)
     """The limit on client connections across all ports."""
     tasks: asyncio.TaskGroup = field(default_factory=asyncio.TaskGroup)
@@ -75,6 +78,7 @@ class ServerContext:
         Raises:
             BadTlsFiles, BadAccessList: a file is unreadable or invalid.
         """
+        self.catalog = encode_catalog(self.options.machine)
         self.connections = ConnectionLimit(self.log)
         self.internal_errors = InternalErrors(
             self.log, self.fail, is_strict=self.ports.stops_on_internal_error

@@ -13,7 +13,6 @@ from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, NodeId
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
-from raftlog.machine.command_catalog import encode_catalog
 from raftlog.machine.directory import ServedMachine
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
@@ -147,7 +146,7 @@ def node_status(
         can=options.can,
         runtime=runtime_versions(),
         same_releases=_same_releases(options.machine, node),
-        calls=encode_catalog(options.machine),
+        calls=context.catalog,
         measures=None if node is None else node.measures(),
         free_bytes=None if space is None else space.free,
         archives=tuple(directory.archives.statuses()),
