@@ -218,6 +218,10 @@ class NoTransport:
     def send(self, peer: NodeId, lane: Lane, frame: bytes) -> bool:
         return False
 
+    @property
+    def connected(self) -> frozenset[NodeId]:
+        return frozenset()
+
     def announced_address(self, peer: NodeId) -> str:
         return ""
 

@@ -358,6 +358,13 @@ class PauseMoves(Fault, frozen=True, kw_only=True):
     span: Micros
 
 
+class SteerMoves(Fault, frozen=True, kw_only=True):
+    """An operator limits the rate of moves for `span`, and meanwhile moves replicas by hand and cancels moves."""
+
+    span: Micros
+    moves_per_minute: int = 0
+
+
 class SetReplicas(Fault, frozen=True, kw_only=True):
     """An operator changes the number of replicas of a placed state machine."""
 
@@ -543,6 +550,7 @@ AnyFault: TypeAlias = (
     | ChangeTable
     | Drain
     | PauseMoves
+    | SteerMoves
     | SetReplicas
     | MoveScenario
     | Maintenance

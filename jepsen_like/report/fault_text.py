@@ -71,6 +71,8 @@ def short_fault_text(fault: AnyFault) -> str:
             return f"add the group {fault.name}: {fault.machine}{shards}{replicas}"
         case faults.PauseMoves():
             return "pause placement"
+        case faults.SteerMoves():
+            return "move replicas by hand, and cancel moves"
         case faults.SetReplicas():
             return f"give {fault.name} {fault.replicas} replicas"
         case faults.MoveScenario():

@@ -145,7 +145,7 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             )
             for group, old in self.placements.items()
         }
-        policy = PlacementPolicy(repair_after=self.policy.repair_after)
+        policy = msgspec.structs.replace(self.policy, paused=False, draining=())
         return msgspec.structs.replace(
             self.with_placements(placements, policy), changes=changes, cluster=cluster
         )

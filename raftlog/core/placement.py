@@ -13,15 +13,20 @@ membership would still count that node, and could form a second majority with it
   earlier leaders. No replica whose log ends before the floor gets its vote, not even the new replica itself.
 - A node gets a group only after it has reported that its stored list has the group's latest placement. The old replica
   is gone by then, so it cannot acknowledge entries in place of the new replica.
+
+Placements and the policy are part of the hashed group list, whose module explains how their fields get defaults.
 """
 
 from collections.abc import Collection
 
 import msgspec
 
-from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros, NodeId
+from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros, NodeId, Term
+from raftlog.core.versions import STEERS_MOVES, Versions
 
 DEFAULT_REPLICAS = 3
+
+_NO_NODE = NodeId(0)
 
 
 class Holder(msgspec.Struct, frozen=True, array_like=True, order=True):
@@ -32,7 +37,7 @@ class Holder(msgspec.Struct, frozen=True, array_like=True, order=True):
     """The `GroupList.changes` that created the replica. Earlier records in the log belong to a deleted replica."""
 
 
-class Placement(msgspec.Struct, frozen=True, kw_only=True):
+class Placement(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The nodes of one group.
 
     Invariants: all tuples are sorted; `holders` includes `nodes` and `wanted`; `wanted` is not empty.
@@ -48,13 +53,15 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
     """The preferred leader."""
     epoch: int
     """The `GroupList.changes` that last changed `wanted` or `holders`."""
-    floor: EntryId = NOTHING
+    floor: EntryId = msgspec.field(default_factory=lambda: NOTHING)
     """A committed entry that follows the removal of every deleted replica."""
-    is_moving: bool = False
+    is_moving: bool = msgspec.field(default_factory=lambda: False)
     """Whether the last change of `wanted` has yet to finish.
 
     `wanted` may equal `nodes` meanwhile: a removal that was withdrawn can still commit, and must then be undone.
     """
+    pinned: bool = False
+    """Whether an operator has chosen the nodes, so that balancing leaves the group alone. Needs `STEERS_MOVES`."""
 
     @classmethod
     def on(cls, nodes: Collection[NodeId], *, replicas: int, leader: NodeId, epoch: int) -> "Placement":
@@ -93,15 +100,23 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-class PlacementPolicy(msgspec.Struct, frozen=True, kw_only=True):
+class PlacementPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The operators' settings for moving replicas."""
 
-    paused: bool = False
+    paused: bool = msgspec.field(default_factory=lambda: False)
     """Whether no new move starts, not even a repair."""
-    repair_after: Micros = 300_000_000
-    """How long a node must be silent before its replicas are rebuilt elsewhere."""
-    draining: tuple[NodeId, ...] = ()
+    repair_after: Micros = msgspec.field(default_factory=lambda: 300_000_000)
+    """How long a node must be silent, or a replica must not run, before the replica is rebuilt elsewhere."""
+    draining: tuple[NodeId, ...] = msgspec.field(default_factory=lambda: ())
     """The members that should store no placed group."""
+    moves_per_minute: int = 0
+    bytes_per_second: int = 0
+    """The max average rates of the cluster's moves other than repairs; 0 is no limit. Both need `STEERS_MOVES`."""
+
+    def interval_after(self, size: int) -> Micros:
+        """Return the time that the limits require between the start of a move of `size` bytes and the next start."""
+        by_count = 60_000_000 // self.moves_per_minute if self.moves_per_minute else 0
+        return max(by_count, size * 1_000_000 // self.bytes_per_second if self.bytes_per_second else 0)
 
 
 class PlacementChange(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,6 +130,26 @@ class PlacementChange(msgspec.Struct, frozen=True, kw_only=True):
     """The state machine whose number of replicas changes to `replicas`."""
     replicas: int = 0
     dry_run: bool = False
+    moves_per_minute: int | None = None
+    bytes_per_second: int | None = None
+    move: str = ""
+    """The state machine or shard whose replica moves from `source` to `target`. The group is then pinned."""
+    source: NodeId = _NO_NODE
+    target: NodeId = _NO_NODE
+    cancel: str = ""
+    """The state machine or shard whose move is cancelled."""
+    unpin: str = ""
+    """The state machine or shard that may be balanced again."""
+
+    def why_unsupported(self, versions: Versions) -> str:
+        """Return why a cluster with these versions cannot make the change, or an empty string if it can."""
+        sets_limit = (self.moves_per_minute, self.bytes_per_second) != (None, None)
+        if (sets_limit or self.move or self.cancel or self.unpin) and versions.level < STEERS_MOVES:
+            return (
+                f"the cluster is at feature level {versions.level}, and moving, cancelling and limiting need "
+                f"{STEERS_MOVES}: upgrade every node first (`raftlog docs upgrading`)"
+            )
+        return versions.why_no_placement()
 
 
 class ReportRequest(msgspec.Struct, frozen=True):
@@ -140,10 +175,15 @@ class ReplicaReport(msgspec.Struct, frozen=True):
     has_leader: bool
     finished: FinishedMove | None = None
     first: Index = 0
-    """The first index of the replica's log. This field and the next two are set only during a move."""
+    """The first index of the replica's log. This field and `archived` are set only during a move."""
     applied: Index = 0
     archived: Index | None = None
     """The index after which the node keeps the log for archives, if it does."""
+    leads_in: Term | None = None
+    """The term in which this replica leads, or 0. None from an earlier release, which reports no reasons either."""
+    why_not_running: str = ""
+    why_not_counted: str = ""
+    """The replica's fault, and why the group cannot rely on the replica; see `ReplicaHealth`."""
 
 
 class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -158,3 +198,5 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     free_bytes: int | None = None
     replicas: tuple[ReplicaReport, ...] = ()
     knows_archive: bool = False
+    unreachable: tuple[NodeId, ...] = ()
+    """The members to which the node has no connection."""

@@ -206,6 +206,15 @@ class GroupManager:
         )
 
     @property
+    def failed_replicas(self) -> list[GroupId]:
+        """The placed groups of which this node should run a replica, and has failed to start it."""
+        return [
+            group
+            for group, problem in self._problems.items()
+            if problem and group not in self._replicas and self.listed.stored_since(group, self._id)
+        ]
+
+    @property
     def problems(self) -> Iterator[str]:
         """One sentence for each state machine that does not run on this node."""
         yield from self._rejections

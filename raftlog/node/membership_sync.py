@@ -55,9 +55,9 @@ def _with_cluster_attributes(member: Member, own: Membership, cluster: Membershi
     if (wanted := cluster.member(member.id)) is None:
         return member
     awaits_promotion = member.id in cluster.voters and member.id not in own.voters
-    return replace(
-        wanted, promote_when_ready=awaits_promotion, replaces=member.replaces if awaits_promotion else None
-    )
+    # After a change of plan, the voter that this learner was to replace may be wanted again.
+    replaces = member.replaces if awaits_promotion and member.replaces not in cluster.voters else None
+    return replace(wanted, promote_when_ready=awaits_promotion, replaces=replaces)
 
 
 def _addition(member: Member, leaving: list[Member], *, is_voter: bool) -> list[Change]:

@@ -286,6 +286,7 @@ class Node:
             self.machines,
             self._replicas,
             self._followers,
+            transport=transport,
             archives=archive_needs,
             zone=zone,
             free_bytes=free_bytes,
@@ -395,7 +396,7 @@ class Node:
             self._shards[group] = listed.shard, listed.shards
         if listed is not None and listed.placement is not None:
             self._followers[group] = PlacementFollower(
-                replica, self._replicas[META_GROUP], self.machines.refresh_list
+                replica, self._replicas[META_GROUP], self.machines.refresh_list, self._transport
             )
         elif listed is not None:
             self._followers[group] = MembershipFollower(replica, self._replicas[META_GROUP])

@@ -696,6 +696,13 @@ class PlacementChange(_message.Message):
     MACHINE_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
+    MOVES_PER_MINUTE_FIELD_NUMBER: _builtins.int
+    BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    MOVE_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    CANCEL_FIELD_NUMBER: _builtins.int
+    UNPIN_FIELD_NUMBER: _builtins.int
     paused: _builtins.bool
     repair_after: _builtins.int
     """microseconds"""
@@ -703,6 +710,20 @@ class PlacementChange(_message.Message):
     """the state machine whose number of replicas changes"""
     replicas: _builtins.int
     dry_run: _builtins.bool
+    moves_per_minute: _builtins.int
+    """The following fields require feature level 9.
+    0: no limit
+    """
+    bytes_per_second: _builtins.int
+    """0: no limit"""
+    move: _builtins.str
+    """the state machine or shard whose replica moves from `source` to `target`"""
+    source: _builtins.int
+    target: _builtins.int
+    cancel: _builtins.str
+    """the state machine or shard whose move is cancelled"""
+    unpin: _builtins.str
+    """the state machine or shard that may be balanced again"""
     @_builtins.property
     def drain(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -717,13 +738,29 @@ class PlacementChange(_message.Message):
         machine: _builtins.str = ...,
         replicas: _builtins.int = ...,
         dry_run: _builtins.bool = ...,
+        moves_per_minute: _builtins.int | None = ...,
+        bytes_per_second: _builtins.int | None = ...,
+        move: _builtins.str = ...,
+        source: _builtins.int = ...,
+        target: _builtins.int = ...,
+        cancel: _builtins.str = ...,
+        unpin: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_paused", b"_paused", "paused", b"paused"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_bytes_per_second", b"_bytes_per_second", "_moves_per_minute", b"_moves_per_minute", "_paused", b"_paused", "bytes_per_second", b"bytes_per_second", "moves_per_minute", b"moves_per_minute", "paused", b"paused"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_paused", b"_paused", "drain", b"drain", "dry_run", b"dry_run", "machine", b"machine", "paused", b"paused", "repair_after", b"repair_after", "replicas", b"replicas", "undrain", b"undrain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes_per_second", b"_bytes_per_second", "_moves_per_minute", b"_moves_per_minute", "_paused", b"_paused", "bytes_per_second", b"bytes_per_second", "cancel", b"cancel", "drain", b"drain", "dry_run", b"dry_run", "machine", b"machine", "move", b"move", "moves_per_minute", b"moves_per_minute", "paused", b"paused", "repair_after", b"repair_after", "replicas", b"replicas", "source", b"source", "target", b"target", "undrain", b"undrain", "unpin", b"unpin"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__bytes_per_second: _TypeAlias = _typing.Literal["bytes_per_second"]  # noqa: Y015
+    _WhichOneofArgType__bytes_per_second: _TypeAlias = _typing.Literal["_bytes_per_second", b"_bytes_per_second"]  # noqa: Y015
+    _WhichOneofReturnType__moves_per_minute: _TypeAlias = _typing.Literal["moves_per_minute"]  # noqa: Y015
+    _WhichOneofArgType__moves_per_minute: _TypeAlias = _typing.Literal["_moves_per_minute", b"_moves_per_minute"]  # noqa: Y015
     _WhichOneofReturnType__paused: _TypeAlias = _typing.Literal["paused"]  # noqa: Y015
     _WhichOneofArgType__paused: _TypeAlias = _typing.Literal["_paused", b"_paused"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__bytes_per_second) -> _WhichOneofReturnType__bytes_per_second | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__moves_per_minute) -> _WhichOneofReturnType__moves_per_minute | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__paused) -> _WhichOneofReturnType__paused | None: ...
 
 Global___PlacementChange: _TypeAlias = PlacementChange  # noqa: Y015
@@ -741,12 +778,19 @@ class PlacementStatus(_message.Message):
     SHORT_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     OUTDATED_FIELD_NUMBER: _builtins.int
+    MOVES_PER_MINUTE_FIELD_NUMBER: _builtins.int
+    BYTES_PER_SECOND_FIELD_NUMBER: _builtins.int
+    PINNED_FIELD_NUMBER: _builtins.int
     list_changes: _builtins.int
     """the version of the list of groups"""
     paused: _builtins.bool
     repair_after_seconds: _builtins.float
     outdated: _builtins.bool
     """the groups or members have changed since the plan was made"""
+    moves_per_minute: _builtins.int
+    """0: no limit"""
+    bytes_per_second: _builtins.int
+    """0: no limit"""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlacedNode]: ...
     @_builtins.property
@@ -757,6 +801,10 @@ class PlacementStatus(_message.Message):
     def short(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShortGroup]: ...
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def pinned(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the state machines and shards that are not balanced"""
+
     def __init__(
         self,
         *,
@@ -769,10 +817,13 @@ class PlacementStatus(_message.Message):
         short: _abc.Iterable[Global___ShortGroup] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         outdated: _builtins.bool = ...,
+        moves_per_minute: _builtins.int = ...,
+        bytes_per_second: _builtins.int = ...,
+        pinned: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["list_changes", b"list_changes", "moving", b"moving", "nodes", b"nodes", "outdated", b"outdated", "paused", b"paused", "planned", b"planned", "repair_after_seconds", b"repair_after_seconds", "short", b"short", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes_per_second", b"bytes_per_second", "list_changes", b"list_changes", "moves_per_minute", b"moves_per_minute", "moving", b"moving", "nodes", b"nodes", "outdated", b"outdated", "paused", b"paused", "pinned", b"pinned", "planned", b"planned", "repair_after_seconds", b"repair_after_seconds", "short", b"short", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -838,6 +889,8 @@ class MoveStatus(_message.Message):
     SIZE_FIELD_NUMBER: _builtins.int
     COPIED_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
+    WAITS_FIELD_NUMBER: _builtins.int
+    STALLED_SECONDS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     source: _builtins.str
     """a node name; empty: a replica is added"""
@@ -848,6 +901,10 @@ class MoveStatus(_message.Message):
     copied: _builtins.int
     reason: _builtins.str
     """of a planned move: cancel, repair, drain, surplus, zones or balance"""
+    waits: _builtins.str
+    """why the move does not start, or makes no progress"""
+    stalled_seconds: _builtins.float
+    """0 unless a running move makes no progress"""
     def __init__(
         self,
         *,
@@ -857,10 +914,12 @@ class MoveStatus(_message.Message):
         size: _builtins.int = ...,
         copied: _builtins.int = ...,
         reason: _builtins.str = ...,
+        waits: _builtins.str = ...,
+        stalled_seconds: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "name", b"name", "reason", b"reason", "size", b"size", "source", b"source", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copied", b"copied", "name", b"name", "reason", b"reason", "size", b"size", "source", b"source", "stalled_seconds", b"stalled_seconds", "target", b"target", "waits", b"waits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -868,26 +927,32 @@ Global___MoveStatus: _TypeAlias = MoveStatus  # noqa: Y015
 
 @_typing.final
 class ShortGroup(_message.Message):
-    """A group with fewer replicas on responsive nodes than it should have."""
+    """A group with fewer running replicas than it should have."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     NAME_FIELD_NUMBER: _builtins.int
     AVAILABLE_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
+    REASONS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     available: _builtins.int
     replicas: _builtins.int
+    @_builtins.property
+    def reasons(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """a sentence about each replica that is missing"""
+
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         available: _builtins.int = ...,
         replicas: _builtins.int = ...,
+        reasons: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["available", b"available", "name", b"name", "replicas", b"replicas"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["available", b"available", "name", b"name", "reasons", b"reasons", "replicas", b"replicas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

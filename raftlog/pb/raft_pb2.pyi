@@ -376,6 +376,7 @@ class NodeReport(_message.Message):
     FREE_BYTES_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
     KNOWS_ARCHIVE_FIELD_NUMBER: _builtins.int
+    UNREACHABLE_FIELD_NUMBER: _builtins.int
     zone: _builtins.str
     """empty: the host of the node's peer address"""
     list_changes: _builtins.int
@@ -385,6 +386,10 @@ class NodeReport(_message.Message):
     knows_archive: _builtins.bool
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaReport]: ...
+    @_builtins.property
+    def unreachable(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the members to which the node has no connection"""
+
     def __init__(
         self,
         *,
@@ -394,10 +399,11 @@ class NodeReport(_message.Message):
         free_bytes: _builtins.int | None = ...,
         replicas: _abc.Iterable[Global___ReplicaReport] | None = ...,
         knows_archive: _builtins.bool = ...,
+        unreachable: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "free_bytes", b"free_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "can_receive", b"can_receive", "free_bytes", b"free_bytes", "knows_archive", b"knows_archive", "list_changes", b"list_changes", "replicas", b"replicas", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "can_receive", b"can_receive", "free_bytes", b"free_bytes", "knows_archive", b"knows_archive", "list_changes", b"list_changes", "replicas", b"replicas", "unreachable", b"unreachable", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__free_bytes: _TypeAlias = _typing.Literal["free_bytes"]  # noqa: Y015
     _WhichOneofArgType__free_bytes: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes"]  # noqa: Y015
@@ -416,15 +422,24 @@ class ReplicaReport(_message.Message):
     FIRST_FIELD_NUMBER: _builtins.int
     APPLIED_FIELD_NUMBER: _builtins.int
     ARCHIVED_FIELD_NUMBER: _builtins.int
+    LEADS_IN_FIELD_NUMBER: _builtins.int
+    WHY_NOT_RUNNING_FIELD_NUMBER: _builtins.int
+    WHY_NOT_COUNTED_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     size: _builtins.int
     """bytes"""
     has_leader: _builtins.bool
     first: _builtins.int
-    """the first index of the log; this field and the next two are set only during a move"""
+    """the first index of the log; this field and `archived` are set only during a move"""
     applied: _builtins.int
     archived: _builtins.int
     """the node keeps the log after this index for archives"""
+    leads_in: _builtins.int
+    """the term in which this replica leads, or 0; absent: not reported"""
+    why_not_running: _builtins.str
+    """the replica's fault"""
+    why_not_counted: _builtins.str
+    """why the group cannot rely on the replica"""
     @_builtins.property
     def finished(self) -> Global___FinishedMove:
         """absent: this replica has not confirmed a move"""
@@ -439,14 +454,22 @@ class ReplicaReport(_message.Message):
         first: _builtins.int = ...,
         applied: _builtins.int = ...,
         archived: _builtins.int | None = ...,
+        leads_in: _builtins.int | None = ...,
+        why_not_running: _builtins.str = ...,
+        why_not_counted: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_archived", b"_archived", "archived", b"archived", "finished", b"finished"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_archived", b"_archived", "_leads_in", b"_leads_in", "archived", b"archived", "finished", b"finished", "leads_in", b"leads_in"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_archived", b"_archived", "applied", b"applied", "archived", b"archived", "finished", b"finished", "first", b"first", "group", b"group", "has_leader", b"has_leader", "size", b"size"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_archived", b"_archived", "_leads_in", b"_leads_in", "applied", b"applied", "archived", b"archived", "finished", b"finished", "first", b"first", "group", b"group", "has_leader", b"has_leader", "leads_in", b"leads_in", "size", b"size", "why_not_counted", b"why_not_counted", "why_not_running", b"why_not_running"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__archived: _TypeAlias = _typing.Literal["archived"]  # noqa: Y015
     _WhichOneofArgType__archived: _TypeAlias = _typing.Literal["_archived", b"_archived"]  # noqa: Y015
+    _WhichOneofReturnType__leads_in: _TypeAlias = _typing.Literal["leads_in"]  # noqa: Y015
+    _WhichOneofArgType__leads_in: _TypeAlias = _typing.Literal["_leads_in", b"_leads_in"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__archived) -> _WhichOneofReturnType__archived | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__leads_in) -> _WhichOneofReturnType__leads_in | None: ...
 
 Global___ReplicaReport: _TypeAlias = ReplicaReport  # noqa: Y015
 

@@ -124,6 +124,12 @@ class SimTransport:
         """The hosts of the peers that this node dials."""
         return frozenset(host_of(lanes[Lane.URGENT].address) for lanes in self._senders.values())
 
+    @property
+    def connected(self) -> frozenset[NodeId]:
+        return frozenset(
+            peer for peer, lanes in self._senders.items() if all(sender.is_open for sender in lanes.values())
+        )
+
     def announced_address(self, peer: NodeId) -> str:
         return self.admission.announced_address(peer)
 
@@ -328,6 +334,10 @@ class _Sender:
         self._attempt: object = None
         self._stream: _OutgoingStream | None = None
         self._stopped = False
+
+    @property
+    def is_open(self) -> bool:
+        return self._stream is not None
 
     def dial(self) -> None:
         """Open a stream to the node that listens at the address when the hello arrives."""

@@ -37,6 +37,7 @@ SimulatedOnly: TypeAlias = (
     | faults.ChangeTable
     | faults.Drain
     | faults.PauseMoves
+    | faults.SteerMoves
     | faults.SetReplicas
     | faults.MoveScenario
     | faults.Maintenance
@@ -257,6 +258,7 @@ def _targets(fault: AnyFault, leader: str, nodes: Sequence[str]) -> Sequence[str
             | faults.ChangeTable()
             | faults.Drain()
             | faults.PauseMoves()
+            | faults.SteerMoves()
             | faults.SetReplicas()
             | faults.MoveScenario()
             | faults.Maintenance()

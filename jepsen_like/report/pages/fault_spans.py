@@ -68,6 +68,7 @@ def affected_layer(fault: AnyFault) -> str:
             | faults.ChangeTable()
             | faults.Drain()
             | faults.PauseMoves()
+            | faults.SteerMoves()
             | faults.SetReplicas()
             | faults.MoveScenario()
             | faults.Maintenance()

@@ -126,7 +126,7 @@ _PLACEMENT = """
     event/move-for-cancellation event/routed-by-key event/group-snapshot-fetched event/group-ended event/joined
     event/last-release-left effect/old-frame effect/no-space effect/lost-writes effect/damage-impairs-groups
     effect/backup-of-groups-taken effect/new-cluster-of-groups effect/moment-restored fault/pause-moves fault/readdress
-    event/admin-request-denied event/command-denied
+    event/admin-request-denied event/command-denied event/move-for-operator
 """
 PLACEMENT_GATES: Mapping[Tier, tuple[str, ...]] = {
     "core": GATES["core"],

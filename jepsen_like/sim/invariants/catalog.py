@@ -54,7 +54,7 @@ RULES = {
     "G6": "a replica is deleted only after its removal is committed, and every member of a group stores a replica",
     "G7": "a replica that returns to a node is never taken for the replica that the node has deleted",
     "G8": "a move never lowers the number of voters",
-    "G9": "a replica moves only for an operator, after the repair delay, or to improve the balance",
+    "G9": "a replica moves only for an operator, after the repair delay, or to balance an unpinned group",
     "G10": "a node receives one replica at a time, except for repairs",
     "G11": "no replica moves to a disk without room",
     "G12": "after the faults the placed groups become whole and balanced, and then stay where they are",

@@ -12,7 +12,7 @@ from jepsen_like.sim.node.world import World
 def placement_problems(world: World, healthy: Sequence[Host]) -> Iterator[str]:
     """Yield each reason why replicas should still move. `healthy` has the cluster's working members."""
     listed, cluster = world.listed, world.first.membership
-    if listed.policy.paused or listed.policy.draining:
+    if listed.policy.paused or listed.policy.draining or listed.policy.moves_per_minute:
         yield f"the operator cannot end {listed.policy}"
     up, layout = {host.id for host in healthy}, wanted_layout(listed)
     successors = {member.id for member in cluster.members if member.replaces is not None}

@@ -31,6 +31,7 @@ from jepsen_like.faults import (
     ScenarioName,
     SetReplicas,
     Squall,
+    SteerMoves,
     Stop,
     Upgrade,
 )
@@ -153,7 +154,7 @@ def _machines(random: Random, plan: Plan) -> Iterator[AnyFault]:
 
 
 def _moves(random: Random, plan: Plan, placing: Placing) -> Iterator[AnyFault]:
-    """Generate drains of one node after another, and sometimes a pause and an outage that causes a repair."""
+    """Generate drains of one node after another, and sometimes a pause, an outage and manual moves."""
     at, longest = SECOND + random.randrange(SECOND), random.choice((1, 2, 4)) * SECOND
     while at < plan.span:
         span = random.randrange(longest // 4, longest)
@@ -168,6 +169,10 @@ def _moves(random: Random, plan: Plan, placing: Placing) -> Iterator[AnyFault]:
             Crash(at=at, nodes=nodes, down=span)
             if random.random() < 0.5
             else Partition(at=at, sides=(nodes, plan.names), span=span)
+        )
+    if random.random() < 0.4:
+        yield SteerMoves(
+            at=_time(random, plan) // 2, span=plan.span // 3, moves_per_minute=random.choice((0, 30))
         )
 
 

@@ -6,6 +6,8 @@ from collections.abc import Callable, Collection
 from raftlog.admin import Unreachable
 from raftlog.admin.members.changes import ChangeNotDone, ChangeUnknown, Members
 from raftlog.admin.members.view import Unled
+from raftlog.admin.redundancy import Redundancy
+from raftlog.admin.status import cluster_statuses
 from raftlog.core.ids import NodeId
 from raftlog.core.placement import PlacementChange
 from raftlog.node.placement.status import PlacementStatus
@@ -16,7 +18,7 @@ OnPlacement = Callable[[PlacementStatus], None]
 
 
 async def change_placement(members: Members, change: PlacementChange, *, timeout: float) -> PlacementStatus:
-    """Change how replicas are placed, and return the resulting plan. The call is idempotent.
+    """Change how replicas are placed, and return the resulting plan. The call is safe to repeat.
 
     Raises:
         ChangeNotDone: the cluster rejected the change.
@@ -25,7 +27,7 @@ async def change_placement(members: Members, change: PlacementChange, *, timeout
     Example:
         await change_placement(members, PlacementChange(paused=True), timeout=10)
     """
-    if reason := (await members.wait_for_leader()).membership.versions.why_no_placement():
+    if reason := change.why_unsupported((await members.wait_for_leader()).membership.versions):
         raise ChangeNotDone(reason)
     return await members.request_from_leader(
         lambda address: members.operator.change_placement(address, change), timeout, check="raftlog placement"
@@ -34,12 +36,15 @@ async def change_placement(members: Members, change: PlacementChange, *, timeout
 
 async def wait_for_placement(
     members: Members,
-    is_done: Callable[[PlacementStatus], bool] = lambda status: status.is_settled,
+    is_done: Callable[[PlacementStatus], bool] | None = None,
     *,
     patience: float,
     on_status: OnPlacement = lambda status: None,
 ) -> PlacementStatus:
-    """Poll the leader until `is_done` holds, by default until no replica is missing, moving or planned to move.
+    """Poll the leader until `is_done` holds.
+
+    By default, wait until no replica is missing, moving or planned to move, and until the nodes themselves confirm that
+    every placed replica runs and has caught up.
 
     Raises:
         ChangeNotDone: the cluster has no placed state machine.
@@ -56,11 +61,15 @@ async def wait_for_placement(
                 raise ChangeNotDone(
                     "every state machine is on all nodes: place one with `raftlog machine add --replicas` or --shards"
                 )
+            reason = "the leader is still polling the nodes" if status is None else status.summary()
             if status is not None:
                 on_status(status)
-                if is_done(status):
+                if is_done is not None and is_done(status):
                     return status
-            reason = "the leader is still polling the nodes" if status is None else status.summary()
+                if is_done is None and status.is_settled:
+                    answers = await cluster_statuses(members.operator, [view.address])
+                    if not (reason := Redundancy(answers).why_incomplete(only_placed=True)):
+                        return status
         if asyncio.get_running_loop().time() >= deadline:
             reason = reason or "the plan is being updated"
             raise ChangeUnknown(

@@ -1,8 +1,10 @@
 """`raftlog placement`: shows and controls which nodes store the replicas of placed state machines."""
 
+import os
 from collections.abc import Iterable, Sequence
 
 import click
+from msgspec import to_builtins
 from msgspec.structs import replace
 from rich.console import RenderableType
 from rich.progress import TimeElapsedColumn
@@ -10,18 +12,25 @@ from rich.table import Table
 from rich.text import Text
 
 from raftlog.admin import Operator
+from raftlog.admin.group_view import GroupView, group_views
 from raftlog.admin.members import Members, placement
+from raftlog.admin.redundancy import Redundancy
+from raftlog.admin.status import NodeStatuses, cluster_problem, cluster_statuses, known_placement
+from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, add_connection_flags
-from raftlog.cli.parameters import TIMEOUT, GroupWithDefault, Seconds
+from raftlog.cli.parameters import TIMEOUT, GroupWithDefault, Seconds, SizeType
 from raftlog.cli.placement_progress import MoveProgress
 from raftlog.cli.terminal import progress
+from raftlog.core.group_list import without_shard
 from raftlog.core.placement import PlacementChange
-from raftlog.node.placement.status import PlacementStatus
+from raftlog.machine.shard_key import shard_of_key
+from raftlog.node.placement.status import MoveStatus, PlacementStatus
 from raftlog.util.text import printable
 from raftlog.util.units import format_duration, format_size
 
 _NODE_COLUMNS = ("node", "zone", "state", "replicas", "leaders", "data", "free")
-_MOVE_COLUMNS = ("replica", "from", "to", "data", "state")
+_MOVE_COLUMNS = ("replica", "from", "to", "data", "state", "waits because")
+_REPLICA_COLUMNS = ("node", "address", "role", "problem")
 _MAX_REPAIR_SECONDS = 366 * 86_400
 
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Only show the moves that would follow.")
@@ -41,7 +50,7 @@ def command() -> None:
 @click.option(
     "--wait",
     type=TIMEOUT,
-    help="Wait up to this long until no replica is missing, moving or planned to move.",
+    help="Wait up to this long until every replica is in place, runs and has caught up.",
 )
 @click.pass_obj
 def plan(invocation: Invocation, wait: float | None) -> None:
@@ -58,6 +67,83 @@ def plan(invocation: Invocation, wait: float | None) -> None:
             return await placement.wait_for_placement(members, patience=wait, on_status=MoveProgress(bar))
 
     _report(invocation, invocation.run(read))
+
+
+@command.command("explain")
+@click.argument("name", metavar="SHARD")
+@click.pass_obj
+def explain(invocation: Invocation, name: str) -> None:
+    """Show the replicas of one shard or placed state machine, and why its moves wait."""
+    answers = invocation.run(cluster_statuses)
+    name = name.strip().lower()
+    views = _placed_groups(answers, without_shard(name))
+    if (view := next((view for view in views if view.name == name), None)) is None:
+        names = views[0].name if len(views) == 1 else f"one of {views[0].name} to {views[-1].name}"
+        raise CommandFailed(f"{name!r} is not the name of one replicated group: name {names}")
+    _report_group(invocation, answers, view)
+
+
+@command.command("locate")
+@click.argument("key")
+@click.option("--machine", metavar="NAME", help="The sharded state machine, if the cluster has several.")
+@click.pass_obj
+def locate(invocation: Invocation, key: str, machine: str | None) -> None:
+    """Show which shard has a key, and the nodes of that shard. The key need not exist.
+
+    Write an integer in decimal, and a UUID in lower case with hyphens.
+    """
+    answers = invocation.run(cluster_statuses)
+    views = _placed_groups(answers, None if machine is None else machine.strip().lower())
+    if machine is None:
+        views = [view for view in views if view.listed.shards] or views
+    if len(names := sorted({without_shard(view.name) for view in views})) > 1:
+        raise CommandFailed(f"name the state machine with --machine: one of {', '.join(names)}")
+    shard = shard_of_key(os.fsencode(key), views[0].listed.shards or 1)
+    _report_group(invocation, answers, next(view for view in views if view.listed.shard == shard))
+
+
+@command.command("move")
+@click.argument("name", metavar="SHARD")
+@click.argument("source", metavar="FROM")
+@click.argument("target", metavar="TO")
+@_dry_run_option
+@click.pass_obj
+def move(invocation: Invocation, name: str, source: str, target: str, dry_run: bool) -> None:
+    """Start moving one replica between members, also during a pause, and pin its shard to the new nodes."""
+    _change(invocation, PlacementChange(move=_group_name(name), dry_run=dry_run), route=(source, target))
+
+
+@command.command("cancel")
+@click.argument("name", metavar="SHARD")
+@_dry_run_option
+@click.pass_obj
+def cancel(invocation: Invocation, name: str, dry_run: bool) -> None:
+    """Cancel a shard's move, and pin the shard to its nodes. A repair or drain goes to another node instead."""
+    _change(invocation, PlacementChange(cancel=_group_name(name), dry_run=dry_run))
+
+
+@command.command("unpin")
+@click.argument("name", metavar="SHARD")
+@_dry_run_option
+@click.pass_obj
+def unpin(invocation: Invocation, name: str, dry_run: bool) -> None:
+    """Let a pinned shard, or all shards of a state machine, be balanced again."""
+    _change(invocation, PlacementChange(unpin=_group_name(name), dry_run=dry_run))
+
+
+@command.command("limit")
+@click.option(
+    "--moves", type=click.IntRange(0, 1_000_000), metavar="N", help="Moves per minute; 0 is no limit."
+)
+@click.option(
+    "--bytes", "size", type=SizeType(), help="Average bytes per second, such as 10MiB; 0 is no limit."
+)
+@click.pass_obj
+def limit(invocation: Invocation, moves: int | None, size: int | None) -> None:
+    """Limit the rate at which the cluster starts balancing and draining moves. Repairs are never limited."""
+    if moves is None and size is None:
+        raise click.UsageError("give --moves, --bytes or both; `raftlog placement` shows the current limits")
+    _change(invocation, PlacementChange(moves_per_minute=moves, bytes_per_second=size))
 
 
 @command.command("pause")
@@ -106,7 +192,7 @@ def replicas(invocation: Invocation, name: str, count: int, dry_run: bool) -> No
 @click.argument("duration", type=Seconds(1, _MAX_REPAIR_SECONDS))
 @click.pass_obj
 def repair_after(invocation: Invocation, duration: float) -> None:
-    """Set how long a node must be silent before its replicas are rebuilt elsewhere.  [initially: 5min]"""
+    """Set how long a node may be silent, or a replica not run, before its repair.  [initially: 5min]"""
     _change(invocation, PlacementChange(repair_after=round(duration * 1e6)))
 
 
@@ -118,6 +204,7 @@ def _change(
     change: PlacementChange,
     drained: Sequence[str] = (),
     undrained: Sequence[str] = (),
+    route: tuple[str, str] | None = None,
 ) -> None:
     async def send(operator: Operator, addresses: list[str]) -> PlacementStatus:
         members = Members(operator, addresses)
@@ -127,6 +214,8 @@ def _change(
             drain=tuple(view.member(name).id for name in drained),
             undrain=tuple(view.member(name).id for name in undrained),
         )
+        if route is not None:
+            request = replace(request, source=view.member(route[0]).id, target=view.member(route[1]).id)
         return await placement.change_placement(members, request, timeout=invocation.timeout)
 
     _report(invocation, invocation.run(send), *(["dry run: nothing was changed"] if change.dry_run else []))
@@ -145,30 +234,103 @@ def _report(invocation: Invocation, status: PlacementStatus, *notes: str) -> Non
         )
         for node in status.nodes
     ]
-    moves = [
-        (
-            move.name,
-            move.source,
-            move.target,
-            format_size(move.size),
-            f"planned ({move.reason})" if is_planned else move.reason or f"moving, {move.percent} %",
-        )
-        for is_planned, moves in ((False, status.moving), (True, status.planned))
-        for move in moves
+    limits = [
+        *([f"{status.moves_per_minute:,} moves per minute"] if status.moves_per_minute else []),
+        *([f"{format_size(status.bytes_per_second)} per second"] if status.bytes_per_second else []),
     ]
     lines = (
         *status.problems(),
+        *([f"balancing and drains are limited to {' and '.join(limits)}"] if limits else []),
+        *([f"pinned until `raftlog placement unpin`: {', '.join(status.pinned)}"] if status.pinned else []),
         f"a silent node's replicas are rebuilt after {format_duration(status.repair_after_seconds)}",
         *notes,
     )
-    shown: RenderableType = _table(_MOVE_COLUMNS, moves) if moves else Text("no moves are running or planned")
     invocation.report(
         status.as_json(),
         _table(_NODE_COLUMNS, nodes),
         Text(),
-        shown,
+        _moves_table(status.moving, status.planned),
         *(Text(printable(line)) for line in lines),
     )
+
+
+def _group_name(name: str) -> str:
+    if not name.strip():
+        raise click.UsageError("name a shard, such as carts.3, or a placed state machine")
+    return name.strip().lower()
+
+
+def _placed_groups(answers: NodeStatuses, machine: str | None) -> list[GroupView]:
+    """Return the groups of a placed state machine, or of all of them. Raises CommandFailed if there is none."""
+    if not (views := group_views(answers.values())):
+        raise CommandFailed(cluster_problem(answers) or "no node runs a state machine")
+    placed = [view for view in views if view.listed.replicas]
+    if chosen := [view for view in placed if machine in (None, without_shard(view.name))]:
+        return chosen
+    names = ", ".join(dict.fromkeys(without_shard(view.name) for view in placed))
+    raise CommandFailed(
+        f"the cluster has no placed state machine{'' if machine is None else f' {machine!r}'}; those that were added "
+        f"with --replicas or --shards are: {names or 'none'}"
+    )
+
+
+def _report_group(invocation: Invocation, answers: NodeStatuses, view: GroupView) -> None:
+    """Print the replicas and the moves of one group. Without a leader of group 0, the moves are unknown."""
+    views = group_views(answers.values())
+    counted = next(group for group in Redundancy(answers, views).groups if group.name == view.name)
+    leader = view.leader.node.node_id if view.leader is not None and counted.has_leader else 0
+    addresses = {member.id: member.client_address for member in views[0].newest.members}
+    replicas = [
+        {
+            "node": views[0].name_of(node),
+            "address": addresses.get(node),
+            "role": "leader" if node == leader else "voter" if node in counted.voters else "arriving",
+            "problem": counted.missing.get(node),
+        }
+        for node in sorted(
+            {*counted.voters, *view.listed.wanted}, key=lambda node: views[0].name_of(node) or ""
+        )
+    ]
+    status = known_placement(answers)
+    moving = [move for move in status.moving if move.name == view.name] if status else []
+    planned = [move for move in status.planned if move.name == view.name] if status else []
+    is_pinned = status is not None and view.name in status.pinned
+    value = {
+        "name": view.name,
+        "shard": view.listed.shard if view.listed.shards else None,
+        "leader": views[0].name_of(leader),
+        "replicas": replicas,
+        **(
+            {"pinned": is_pinned, "moving": to_builtins(moving), "planned": to_builtins(planned)}
+            if status
+            else dict.fromkeys(("pinned", "moving", "planned"))
+        ),
+    }
+    invocation.report(
+        value,
+        Text(printable(f"{view.name}{', pinned to its nodes' if is_pinned else ''}")),
+        _table(_REPLICA_COLUMNS, ([cell or "" for cell in replica.values()] for replica in replicas)),
+        Text(),
+        _moves_table(moving, planned)
+        if status
+        else Text("the moves are unknown: no leader has polled the nodes"),
+        *(Text(printable(warning)) for warning in (status.warnings if status else ())),
+    )
+
+
+def _moves_table(moving: Sequence[MoveStatus], planned: Sequence[MoveStatus]) -> RenderableType:
+    states = [
+        *(
+            move.reason or f"{'stalled' if move.stalled_seconds else 'moving'}, {move.percent} %"
+            for move in moving
+        ),
+        *(f"planned ({move.reason})" for move in planned),
+    ]
+    rows = [
+        (move.name, move.source, move.target, format_size(move.size), state, move.waits)
+        for move, state in zip((*moving, *planned), states, strict=True)
+    ]
+    return _table(_MOVE_COLUMNS, rows) if rows else Text("no moves are running or planned")
 
 
 def _table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Table:

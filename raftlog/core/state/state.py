@@ -176,6 +176,8 @@ class State:
         """Whether an installed snapshot has yet to become the durable base of the log."""
         self.leaving = False
         """Whether this node still votes in this group but no longer in the cluster, and so should not lead."""
+        self.cut_off = False
+        """Whether this new replica of a placed group reaches no majority of its future voters, and so must not vote."""
         self.removed = False
         """Whether a peer reported this node's removal. The node does not campaign until a leader contacts it."""
         self.announced: MembershipAt | None = None
@@ -308,8 +310,8 @@ class State:
 
     @property
     def unfit(self) -> bool:
-        """Whether this node is degraded, leaving or unable to lead, so that another node should lead."""
-        return self.degraded or self.leaving or not self._can_lead
+        """Whether this node is degraded, leaving, cut off or unable to lead, so that another node should lead."""
+        return self.degraded or self.leaving or self.cut_off or not self._can_lead
 
     @property
     def lost_whole_log(self) -> bool:

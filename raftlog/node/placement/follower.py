@@ -11,6 +11,7 @@ from raftlog.machine.result import Result
 from raftlog.node.membership_sync import MembershipFollower
 from raftlog.node.replica import Replica
 from raftlog.transport.client.consistency import Level
+from raftlog.transport.peer.port import Transport
 
 
 class PlacementFollower(MembershipFollower):
@@ -21,8 +22,11 @@ class PlacementFollower(MembershipFollower):
     within its own term before it proposes a change, and so knows that placement too.
     """
 
-    def __init__(self, replica: Replica, first: Replica, latest_list: Callable[[], GroupList]) -> None:
+    def __init__(
+        self, replica: Replica, first: Replica, latest_list: Callable[[], GroupList], transport: Transport
+    ) -> None:
         super().__init__(replica, first)
+        self._transport = transport
         self._latest_list = latest_list
         self._cached_wanted: tuple[object, Membership] = None, replica.membership
         """The inputs and the value of `_wanted`, which every full run reads."""
@@ -34,6 +38,7 @@ class PlacementFollower(MembershipFollower):
         """Start the next step of a move, or confirm that the move has finished."""
         super().follow(now)
         raft = self._replica.raft
+        raft.state.cut_off = self._is_cut_off()
         if not raft.leads or now < self._next_request:
             return
         # With a hanging disk this node learns of no move, and the leader of an idle group has no write that fails.
@@ -67,6 +72,19 @@ class PlacementFollower(MembershipFollower):
     def _may_skip_read(self) -> bool:
         """Whether this node is the only voter, so that no other node can have confirmed a later placement."""
         return self._replica.raft.state.only_voter
+
+    def _is_cut_off(self) -> bool:
+        """Return whether this node is receiving the replica, and reaches no majority of the wanted nodes.
+
+        The leader knows only whom it reaches itself. If it gave its own vote to such a node, the group might be left
+        with two running voters that cannot elect each other.
+        """
+        node, placement = self._replica.raft.state.node, self._latest_list().placement_of(self._replica.group)
+        if placement is None or not placement.is_moving or node not in placement.incoming:
+            return False
+        return 2 * len({node, *self._transport.connected}.intersection(placement.wanted)) <= len(
+            placement.wanted
+        )
 
     def _reached_placement(self) -> Placement | None:
         """Return the placement if this leader has committed its membership, and has not confirmed that yet."""

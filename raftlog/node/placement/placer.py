@@ -11,8 +11,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from raftlog.core.group_list import MAX_GROUPS, MAX_SHARDS, GroupList
-from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
+from raftlog.core.group_list import MAX_SHARDS, GroupList
+from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId, Term
 from raftlog.core.membership import Member, Membership
 from raftlog.core.placement import (
     DEFAULT_REPLICAS,
@@ -37,15 +37,18 @@ from raftlog.node.placement.planner import (
     Move,
     NodeHealth,
     NodeState,
-    Reason,
+    Schedule,
     choose_leaders,
     place_new_groups,
     plan_moves,
     start_moves,
 )
+from raftlog.node.placement.progress import ProgressMonitor
 from raftlog.node.placement.status import HELD, PlacementStatus, placement_status
+from raftlog.node.placement.steering import TargetBehind, apply_change, check_capacity
 from raftlog.node.replica import Replica
 from raftlog.transport.peer.connection_log import OnEvent
+from raftlog.transport.peer.port import Transport
 
 SILENT_TIMEOUTS = 3
 """Election timeouts without a report after which a node counts as silent."""
@@ -68,6 +71,7 @@ class Placer:
         replicas: Mapping[GroupId, Replica],
         followers: Mapping[GroupId, MembershipFollower],
         *,
+        transport: Transport,
         archives: ArchiveNeeds,
         zone: str,
         free_bytes: Callable[[], int | None],
@@ -77,6 +81,7 @@ class Placer:
         self._machines = machines
         self._replicas = replicas
         self._followers = followers
+        self._transport = transport
         self._archives = archives
         self._held: dict[GroupId, list[NodeId]] = {}
         """The old replicas of finished moves that stay for an archive, as of the last round."""
@@ -90,6 +95,12 @@ class Placer:
         """How long each member has ignored polls. A new leader counts from zero."""
         self._responsive: tuple[set[NodeId], Micros] = set(), 0
         """The responsive members, and the time of their last change."""
+        self._progress = ProgressMonitor(self._timeout)
+        self._last_paced: tuple[Micros, int] | None = None
+        """The start time and the bytes of the last move that counts against the policy's limits."""
+        self._has_news = False
+        """Whether a report has arrived since the last round."""
+        self._is_announcing = False
         self._is_running = False
         self._status: PlacementStatus | None = None
 
@@ -122,25 +133,37 @@ class Placer:
             if self._replicas[META_GROUP].applier.group_list.cluster not in (None, stored.cluster):
                 self._node.send(stored, peer)
         else:
-            self._reports[peer], self._silence[peer] = frame, 0
+            self._reports[peer], self._silence[peer], self._has_news = frame, 0, True
 
     def _own_report(self) -> NodeReport:
         stored, reports = self._node.wal.listed, []
         for group, follower in self._followers.items():
             if isinstance(follower, PlacementFollower):
                 replica, placement = self._replicas[group], self._machines.listed.placement_of(group)
-                report = ReplicaReport(group, replica.size, replica.raft.leader is not None)
+                report = ReplicaReport(
+                    group,
+                    replica.size,
+                    replica.raft.leader is not None,
+                    applied=replica.applied,
+                    leads_in=replica.raft.state.term if replica.raft.leads else 0,
+                    why_not_running=replica.health.why_not_running,
+                    why_not_counted=replica.health.why_not_counted,
+                )
                 if placement is not None and placement.is_moving:
                     report = replace(
                         report,
                         finished=follower.finished,
                         first=replica.raft.state.log.first,
-                        applied=replica.applied,
                         archived=self._archives.needed_after(group) if self._archives.has_space else None,
                     )
                     # An idle leader would take its next step only with its next full heartbeat.
                     replica.context.schedule_full_run()
                 reports.append(report)
+        reports += (
+            ReplicaReport(group, 0, False, leads_in=0, why_not_running="cannot run the state machine")
+            for group in self._machines.failed_replicas
+        )
+        connected = {self._raft.state.node, *self._transport.connected}
         # A node that cannot apply group 0 would never learn of a new replica.
         is_stuck = self._raft.state.unsupported_reason or self._replicas[META_GROUP].apply_queue.stopped
         return NodeReport(
@@ -150,7 +173,28 @@ class Placer:
             free_bytes=self._free_bytes(),
             replicas=tuple(reports),
             knows_archive=self._archives.knows_archive,
+            unreachable=tuple(member.id for member in self._members if member.id not in connected),
         )
+
+    async def _announce_changes(self) -> None:
+        """Report without being asked when this node's leaderships or faults change. An idle placer rarely polls."""
+        announced = None
+        while True:
+            await asyncio.sleep(self._timeout / 1e6)
+            summary = [
+                (group, replica.raft.leads, replica.health.why_not_running)
+                for group, replica in self._replicas.items()
+            ]
+            if (
+                summary != announced
+                and (leader := self._raft.leader) is not None
+                and not self._node.disk.hangs
+            ):
+                announced = summary
+                if self._raft.leads:
+                    self.receive(leader, self._own_report())
+                else:
+                    self._node.send(self._own_report(), leader)
 
     @property
     def _members(self) -> tuple[Member, ...]:
@@ -188,12 +232,21 @@ class Placer:
         nodes = {member.id: self._node_state(member, listed.policy) for member in self._members}
         sizes: dict[GroupId, int] = {}
         led: set[GroupId] = set()
+        leaders: dict[GroupId, tuple[Term, NodeId]] = {}
         for node in nodes.values():
             for replica in self._reports[node.id].replicas if node.health is NodeHealth.UP else ():
                 sizes[replica.group] = max(replica.size, sizes.get(replica.group, 0))
                 if replica.has_leader:
                     led.add(replica.group)
-        return ClusterState(listed, nodes, sizes, frozenset(led))
+                if (placement := listed.placement_of(replica.group)) is None:
+                    continue
+                # An earlier release does not say whether it leads. The preferred leader usually does.
+                is_assumed = replica.leads_in is None and replica.has_leader and placement.leader == node.id
+                if replica.leads_in or is_assumed:
+                    claim = replica.leads_in or 0, node.id
+                    leaders[replica.group] = max(claim, leaders.get(replica.group, claim))
+        leading = {group: node for group, (_, node) in leaders.items()}
+        return self._progress.annotate(ClusterState(listed, nodes, sizes, frozenset(led), leading))
 
     def _node_state(self, member: Member, policy: PlacementPolicy) -> NodeState:
         report, silence = self._reports.get(member.id), self._silence.get(member.id, 0)
@@ -212,17 +265,23 @@ class Placer:
             free_bytes=report.free_bytes,
             sizes={replica.group: replica.size for replica in report.replicas},
             list_changes=report.list_changes,
+            priority=member.priority,
+            unreachable=report.unreachable,
         )
 
     # -- moving replicas
 
     def start_if_needed(self) -> None:
         """Start moving replicas in the background, if this node leads group 0 of a cluster that uses placement."""
+        if self._machines.listed.cluster and not self._is_announcing:
+            self._is_announcing = True
+            self._node.start_background(self._announce_changes())
         if self._machines.listed.cluster and self._raft.leads and not self._is_running:
             self._is_running, self._reports, self._silence = True, {}, {}
             self._node.start_background(self._run())
 
     async def _run(self) -> None:
+        pause: Micros = 0
         try:
             while self._raft.leads:
                 # Without a new member's report, the replicas of the member that it replaces would just be dropped.
@@ -233,7 +292,7 @@ class Placer:
                     meta_replica.transfer.request(None, lambda outcome: None, self._node.clock.monotonic())
                     meta_replica.context.schedule_full_run()
                 with suppress(CallError):
-                    await self._run_round()
+                    await self._run_round(pause)
                 is_busy = (
                     self._status is None
                     or any(move.reason != HELD for move in self._status.moving)
@@ -254,11 +313,14 @@ class Placer:
                 await asyncio.sleep(pause / 1e6)
         finally:
             self._is_running, self._status, self._held = False, None, {}
+            self._progress = ProgressMonitor(self._timeout)
 
     def _is_idle(self) -> bool:
         """Return whether every replica is in place, and every member is responsive and up to date."""
         status = self.status
         if status is None or not status.is_settled or not self._raft.leads or self._node.disk.hangs:
+            return False
+        if self._has_news or not self._progress.is_idle:
             return False
         if any(self._silence.values()) or any(peer.silent for peer in self._raft.role.peers):
             return False
@@ -277,14 +339,19 @@ class Placer:
         # A peer counts as silent in Raft only after it has missed the heartbeats of an election timeout.
         self._silence |= {peer.id: self._timeout for peer in self._raft.role.peers if peer.silent}
 
-    async def _run_round(self) -> None:
-        """Record finished moves, or else start the next moves."""
+    async def _run_round(self, elapsed: Micros) -> None:
+        """Record finished moves, and start the next moves. `elapsed` is the time since the last round's poll."""
         # Only the first round reads group 0, which costs a heartbeat to all voters. A stale list fails to commit.
         listed = (
             await self._machines.changeable_list() if self._status is None else self._machines.refresh_list()
         )
+        self._has_news = False
+        self._progress.advance(elapsed, self._cluster_state(listed), self._reports)
         if finished := self._finished_moves(listed):
             await self._commit(listed, listed.policy, finished)
+            for placement in filter(None, map(listed.placement_of, finished)):
+                for node in placement.incoming:
+                    self._progress.arrived(node)
             listed = self._machines.listed
         cluster, now = self._cluster_state(listed), self._node.clock.monotonic()
         if (responsive := set(filter(cluster.is_up, cluster.nodes))) != self._responsive[0]:
@@ -295,14 +362,38 @@ class Placer:
             and cluster.nodes[node].health is not NodeHealth.DEAD
             for node, report in self._reports.items()
         )
-        # A node that has begun to miss polls has probably failed, and a move to that node would wait for the repair.
-        has_late_node = any(self._silence.get(node, 0) > self._timeout for node in responsive)
-        is_settled = now - self._responsive[1] >= SETTLE_TIMEOUTS * self._timeout and not has_late_node
-        plan, placements = await self._node.offload.run(partial(_decide, cluster, is_settled=is_settled))
-        self._status = placement_status(cluster, plan, self._silence, self._held)
+        plan, schedule, placements = await self._decide_now(cluster)
+        self._status = placement_status(cluster, plan, self._silence, self._held, schedule.waits)
         draining = tuple(node for node in listed.policy.draining if node in cluster.nodes)
-        if placements or draining != listed.policy.draining:
-            await self._commit(listed, replace(listed.policy, draining=draining), placements)
+        if not placements and draining == listed.policy.draining:
+            return
+        await self._commit(listed, replace(listed.policy, draining=draining), placements)
+        for move in schedule.paced:
+            self._last_paced = now, cluster.sizes.get(move.group, 0)
+        for group, stall in cluster.stalls.items():
+            if stall.target is not None and stall.target not in schedule.started.get(group, {stall.target}):
+                self._progress.gave_up(cluster, stall.target)
+                self._on_event(
+                    f"gave up the move of {listed.name_of(group)} to {cluster.name_of(stall.target)} after "
+                    f"{stall.duration / 1e6:,.0f} s without progress: {stall.reason}",
+                    {"group": group},
+                )
+
+    async def _decide_now(
+        self, cluster: ClusterState
+    ) -> tuple[list[Move], Schedule, dict[GroupId, Placement]]:
+        now, policy = self._node.clock.monotonic(), cluster.listed.policy
+        responsive, changed_at = self._responsive
+        # A node that has begun to miss polls has probably failed, and a move to that node would stall.
+        has_late_node = any(self._silence.get(node, 0) > self._timeout for node in responsive)
+        is_settled = now - changed_at >= SETTLE_TIMEOUTS * self._timeout and not has_late_node
+        limit_wait = 0
+        if self._last_paced is not None:
+            started_at, size = self._last_paced
+            limit_wait = max(started_at + policy.interval_after(size) - now, 0)
+        return await self._node.offload.run(
+            partial(_decide, cluster, is_settled=is_settled, limit_wait=limit_wait)
+        )
 
     def _finished_moves(self, listed: GroupList) -> dict[GroupId, Placement]:
         """Return the next placements of the groups whose leaders have confirmed a move, and update `_held`."""
@@ -369,7 +460,7 @@ class Placer:
             raise MachineNotChanged(f"a state machine can have 1 to {MAX_SHARDS:,} shards, not {shards:,}")
         if shards and (problem := why_not_shardable(machine)):
             raise MachineNotChanged(problem)
-        listed = await self._prepare_change()
+        listed = await self._prepare_change(PlacementChange())
         # A concurrent request may clear the reports during the next await.
         cluster = self._cluster_state(listed)
         (template,) = await self._machines.initial_memberships([NewMachine(name, spec, machine)])
@@ -381,7 +472,7 @@ class Placer:
             usable = len(cluster.nodes.keys() - listed.policy.draining)
             initial = replicas or max(min(DEFAULT_REPLICAS, usable), 1)
             replicas = replicas or DEFAULT_REPLICAS
-            _check_capacity(cluster, initial, added=initial * (shards or 1))
+            check_capacity(cluster, initial, added=initial * (shards or 1))
             chosen = await self._node.offload.run(
                 partial(place_new_groups, cluster, name, shards or 1, initial)
             )
@@ -402,54 +493,46 @@ class Placer:
 
         Only the leader of group 0 knows which nodes are dead, so other nodes plan no repairs.
         """
-        listed = await self._prepare_change()
-        policy = PlacementPolicy(
-            paused=listed.policy.paused if change.paused is None else change.paused,
-            repair_after=change.repair_after or listed.policy.repair_after,
-            draining=tuple(sorted({*listed.policy.draining, *change.drain} - set(change.undrain))),
-        )
-        placements = {
-            group.id: replace(group.placement, replicas=change.replicas)
-            for group in listed.groups_of(change.machine)
-            if group.placement is not None
-        }
-        cluster = self._cluster_state(listed.with_placements(placements, policy))
-        if change.machine and not placements:
-            names = ", ".join(dict.fromkeys(group.machine_name for group in listed.groups if group.placement))
-            raise MachineNotChanged(
-                f"the cluster has no placed state machine {change.machine!r}; those that were added with --replicas "
-                f"or --shards are: {names or 'none'}"
-            )
-        if change.machine:
-            _check_capacity(cluster, change.replicas)
-        if change.drain:
-            _check_drain(cluster)
+        listed = await self._prepare_change(change)
+        cluster = self._cluster_state(listed)
+        try:
+            policy, placements = apply_change(cluster, change)
+        except TargetBehind as behind:
+            raise CallFailed("place", Refusal(f"{behind}: try again")) from None
         if (placements or policy != listed.policy) and not change.dry_run:
             await self._commit(listed, policy, placements)
-        plan = await self._node.offload.run(partial(plan_moves, cluster))
-        status = placement_status(cluster, plan, self._silence, self._held)
+            for group, placement in placements.items():
+                for node in set(listed.placements[group].incoming) - set(placement.wanted):
+                    self._progress.gave_up(cluster, node)
+        cluster = replace(cluster, listed=listed.with_placements(placements, policy))
+        plan, schedule, _ = await self._decide_now(cluster)
+        status = placement_status(cluster, plan, self._silence, self._held, schedule.waits)
         if self._status is not None and not change.dry_run:
             self._status = status
         return status
 
-    async def _prepare_change(self) -> GroupList:
+    async def _prepare_change(self, change: PlacementChange) -> GroupList:
         await self._machines.changeable_list()
-        if problem := self._raft.state.membership.versions.why_no_placement():
+        if problem := change.why_unsupported(self._raft.state.membership.versions):
             raise MachineNotChanged(problem)
         await self._collect_reports()
         return self._machines.listed
 
 
-def _decide(cluster: ClusterState, *, is_settled: bool) -> tuple[list[Move], dict[GroupId, Placement]]:
-    """Return the whole plan, and the placements that change now."""
+def _decide(
+    cluster: ClusterState, *, is_settled: bool, limit_wait: Micros
+) -> tuple[list[Move], Schedule, dict[GroupId, Placement]]:
+    """Return the whole plan, the moves that start, and the placements that change now."""
     listed, plan = cluster.listed, plan_moves(cluster)
     if listed.policy.paused:
-        return plan, {}
-    due = [move for move in plan if is_settled or move.reason not in (Reason.ZONES, Reason.BALANCE)]
+        return plan, Schedule({}, dict.fromkeys(plan, "placement is paused"), []), {}
+    schedule = Schedule({}, {}, [])
+    if plan:
+        schedule = start_moves(cluster, plan, is_settled=is_settled, limit_wait=limit_wait)
     current = listed.placements
     changed = {
         group: current[group].moved_to(wanted, listed.changes + 1)
-        for group, wanted in (start_moves(cluster, due) if due else {}).items()
+        for group, wanted in schedule.started.items()
     }
     is_idle = not plan and not any(placement.is_moving for placement in current.values())
     leaders = choose_leaders(
@@ -458,32 +541,4 @@ def _decide(cluster: ClusterState, *, is_settled: bool) -> tuple[list[Move], dic
     for group, leader in leaders.items():
         if leader != current[group].leader:
             changed[group] = replace(changed.get(group, current[group]), leader=leader)
-    return plan, changed
-
-
-def _check_capacity(cluster: ClusterState, replicas: int, added: int = 0) -> None:
-    usable = len(cluster.nodes.keys() - cluster.listed.policy.draining)
-    if not 1 <= replicas <= usable:
-        raise MachineNotChanged(
-            f"the cluster has {usable} nodes that can store replicas, so a state machine cannot have {replicas} "
-            "replicas: choose another number, or add nodes first"
-        )
-    total = added + sum(min(placement.replicas, usable) for placement in cluster.listed.placements.values())
-    if total > MAX_GROUPS * usable:
-        raise MachineNotChanged(
-            f"{total:,} replicas on {usable} nodes are over the limit of {MAX_GROUPS} per node: use fewer shards, or "
-            "add nodes first"
-        )
-
-
-def _check_drain(cluster: ClusterState) -> None:
-    remaining = [node for node in cluster.nodes.values() if node.id not in cluster.listed.policy.draining]
-    dead = sorted(node.name for node in remaining if node.health is NodeHealth.DEAD)
-    usable, note = len(remaining) - len(dead), f" (dead: {', '.join(dead)})" if dead else ""
-    for group in cluster.listed.groups:
-        if group.placement is not None and group.placement.replicas > usable:
-            raise MachineNotChanged(
-                f"{group.machine_name} has {group.placement.replicas} replicas, and only {usable} nodes would remain"
-                f"{note}: add a node first, or lower the number with "
-                f"`raftlog placement replicas {group.machine_name} N`"
-            )
+    return plan, schedule, changed

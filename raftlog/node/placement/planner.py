@@ -8,11 +8,12 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from enum import StrEnum
 from itertools import permutations
+from typing import NamedTuple
 
 import msgspec
 
 from raftlog.core.group_list import GroupList
-from raftlog.core.ids import GroupId, NodeId
+from raftlog.core.ids import GroupId, Micros, NodeId
 from raftlog.core.placement import Placement
 
 MIN_FREE_BYTES = 256 << 20
@@ -41,6 +42,10 @@ class Reason(StrEnum):
     BALANCE = "balance"
 
 
+_URGENT = Reason.CANCEL, Reason.REPAIR
+_AFTER_OWN_MOVE = "the group has an earlier move"
+
+
 class NodeState(msgspec.Struct, frozen=True, kw_only=True):
     """A member of the cluster. `NodeReport` explains the reported fields."""
 
@@ -53,6 +58,27 @@ class NodeState(msgspec.Struct, frozen=True, kw_only=True):
     sizes: Mapping[GroupId, int] = {}
     """The bytes of each replica on this node."""
     list_changes: int = 0
+    priority: int = 0
+    unreachable: Collection[NodeId] = ()
+    backoff: Micros = 0
+    """How long other nodes are still preferred, because a move to this node was given up."""
+
+
+class Fault(msgspec.Struct, frozen=True):
+    """Why a replica on a responsive node counts as missing, and the time until it is rebuilt elsewhere."""
+
+    reason: str
+    repair_in: Micros
+
+
+class Stall(msgspec.Struct, frozen=True):
+    """Why a move makes no progress, and for how long."""
+
+    reason: str
+    duration: Micros
+    target: NodeId | None
+    give_up_in: Micros | None
+    """The time until the move to `target` is given up; None if giving up would not help."""
 
 
 class ClusterState(msgspec.Struct, frozen=True):
@@ -64,6 +90,12 @@ class ClusterState(msgspec.Struct, frozen=True):
     """The bytes of each group's largest replica."""
     led: frozenset[GroupId] = frozenset()
     """The groups that are known to have a leader."""
+    leaders: Mapping[GroupId, NodeId] = {}
+    faults: Mapping[tuple[GroupId, NodeId], Fault] = {}
+    stalls: Mapping[GroupId, Stall] = {}
+
+    def name_of(self, node: NodeId) -> str:
+        return self.nodes[node].name if node in self.nodes else f"{node:016x}"
 
     def is_up(self, node: NodeId) -> bool:
         return node in self.nodes and self.nodes[node].health is NodeHealth.UP
@@ -72,9 +104,37 @@ class ClusterState(msgspec.Struct, frozen=True):
         """Return whether a group has a leader, or a majority of its nodes responds."""
         return group in self.led or 2 * sum(map(self.is_up, placement.nodes)) > len(placement.nodes)
 
-    def available(self, placement: Placement) -> int:
-        """Return how many of a group's replicas are on responsive members."""
-        return sum(map(self.is_up, placement.nodes))
+    def runs(self, group: GroupId, node: NodeId) -> bool:
+        return self.is_up(node) and (group, node) not in self.faults
+
+    def available(self, group: GroupId, placement: Placement) -> int:
+        """Return how many of a group's replicas run."""
+        return sum(self.runs(group, node) for node in placement.nodes)
+
+    def is_lost(self, group: GroupId, node: NodeId) -> bool:
+        """Return whether a replica is due for repair: its node has left or is dead, or it has not run for as long."""
+        if node not in self.nodes or self.nodes[node].health is NodeHealth.DEAD:
+            return True
+        return (fault := self.faults.get((group, node))) is not None and not fault.repair_in
+
+    def must_leave(self, group: GroupId, node: NodeId) -> bool:
+        return self.is_lost(group, node) or node in self.listed.policy.draining
+
+    def why_disconnected(self, group: GroupId, node: NodeId) -> str:
+        """Return a sentence if a node and some responsive node of a group have no connection, or else ""."""
+        placement = self.listed.placement_of(group)
+        for other in () if placement is None else filter(self.is_up, (*placement.nodes, *placement.wanted)):
+            if other in self.nodes[node].unreachable or node in self.nodes[other].unreachable:
+                return f"{self.name_of(node)} and {self.name_of(other)} have no connection"
+        return ""
+
+    def why_avoided(self, group: GroupId, node: NodeId) -> str:
+        """Return why a move to a member would probably stall, or "". Only a repair with no other target goes there."""
+        if backoff := self.nodes[node].backoff:
+            return (
+                f"a move to {self.name_of(node)} was given up; the next may start in {backoff / 1e6:,.0f} s"
+            )
+        return self.why_disconnected(group, node)
 
     def holders_with(self, *healths: NodeHealth) -> list[NodeState]:
         """Return the members with such a health that should store a replica."""
@@ -97,6 +157,17 @@ class Move(msgspec.Struct, frozen=True):
     reason: Reason
 
 
+class Schedule(NamedTuple):
+    """The planned moves that start now, and those that wait."""
+
+    started: dict[GroupId, set[NodeId]]
+    """The new wanted nodes of the groups whose moves start."""
+    waits: dict[Move, str]
+    """Why each other move does not start."""
+    paced: list[Move]
+    """The started moves that count against the policy's limits."""
+
+
 def plan_moves(cluster: ClusterState) -> list[Move]:
     """Return all moves that should follow the moves in progress, the most urgent first."""
     layout = _Layout(cluster)
@@ -112,13 +183,21 @@ def plan_moves(cluster: ClusterState) -> list[Move]:
     return moves
 
 
-def start_moves(cluster: ClusterState, plan: Sequence[Move]) -> dict[GroupId, set[NodeId]]:
-    """Choose the planned moves that can start now, and return the new wanted nodes of their groups.
+def start_moves(
+    cluster: ClusterState, plan: Sequence[Move], *, is_settled: bool = True, limit_wait: Micros = 0
+) -> Schedule:
+    """Choose the planned moves that can start now.
 
     A node receives one replica at a time, except for repairs. Small repairs run concurrently, because their time goes
-    into round trips rather than into copying, and no repair waits for a move that is not a repair.
+    into round trips rather than into copying. No repair waits for a limit, for a stalled move, or for a move that is
+    not a repair.
+
+    Args:
+        is_settled: whether the responsive members have been the same for long enough to balance replicas.
+        limit_wait: the time until the policy's limits allow the next move.
     """
-    layout = _Layout(cluster)
+    layout, policy = _Layout(cluster), cluster.listed.policy
+    schedule = Schedule({}, {}, [])
     receiving: set[NodeId] = set()
     repairs: defaultdict[NodeId, list[int]] = defaultdict(list)
     for group, placement in layout.placements.items():
@@ -126,34 +205,62 @@ def start_moves(cluster: ClusterState, plan: Sequence[Move]) -> dict[GroupId, se
         if cluster.is_available(group, placement):
             for node in placement.incoming:
                 receiving.add(node)
-                if cluster.available(placement) < placement.replicas:
+                if cluster.available(group, placement) < placement.replicas and group not in cluster.stalls:
                     repairs[node].append(cluster.sizes.get(group, 0))
-    started: dict[GroupId, set[NodeId]] = {}
+
+    def why_waiting(move: Move, placement: Placement) -> str:
+        if placement.is_moving and move.reason not in _URGENT:
+            return _AFTER_OWN_MOVE
+        if move.reason in (Reason.ZONES, Reason.BALANCE) and not is_settled:
+            return "a node has just joined, returned or missed a poll"
+        if move.target is not None and move.target not in placement.nodes:
+            if reason := why_not_copied(move, move.target, placement):
+                return reason
+        if move.reason is Reason.BALANCE and not layout.improves_balance(move):
+            return "it depends on an earlier move"
+        return ""
+
+    def why_not_copied(move: Move, target: NodeId, placement: Placement) -> str:
+        name = cluster.name_of(target)
+        # With an older list, the target may still run a replica that it is about to delete.
+        if cluster.nodes[target].list_changes < placement.epoch:
+            return f"{name} has not stored the newest placement yet"
+        if move.reason in _URGENT:
+            sizes = [*repairs[target], cluster.sizes.get(move.group, 0)]
+            is_busy = len(sizes) > MAX_REPAIRS or (len(sizes) > 1 and sum(sizes) > MAX_REPAIR_BYTES)
+            return f"{name} is receiving other repairs" if is_busy else ""
+        if reason := cluster.why_avoided(move.group, target):
+            return reason
+        if limit_wait or (schedule.paced and (policy.moves_per_minute or policy.bytes_per_second)):
+            return "`raftlog placement limit` allows no further move yet"
+        return f"{name} is receiving another replica" if target in receiving else ""
+
     seen: set[GroupId] = set()
     for move in plan:
         placement, is_first = layout.placements[move.group], move.group not in seen
         seen.add(move.group)
-        if not is_first or (placement.is_moving and move.reason not in (Reason.CANCEL, Reason.REPAIR)):
+        if reason := why_waiting(move, placement) if is_first else _AFTER_OWN_MOVE:
+            schedule.waits[move] = reason
             continue
-        if move.reason is Reason.BALANCE and not layout.improves_balance(move):
-            continue  # the move depends on an earlier move that has to wait
         if move.target is not None and move.target not in placement.nodes:
-            # With an older list, the target may still run a replica that it is about to delete.
-            if cluster.nodes[move.target].list_changes < placement.epoch:
-                continue
-            if move.reason in (Reason.CANCEL, Reason.REPAIR):
-                sizes = [*repairs[move.target], cluster.sizes.get(move.group, 0)]
-                if len(sizes) > MAX_REPAIRS or (len(sizes) > 1 and sum(sizes) > MAX_REPAIR_BYTES):
-                    continue
-                repairs[move.target] = sizes
-            elif move.target in receiving:
-                continue
             receiving.add(move.target)
+            if move.reason in _URGENT:
+                repairs[move.target].append(cluster.sizes.get(move.group, 0))
+            else:
+                schedule.paced.append(move)
         layout.apply(move)
         wanted = layout.wanted[move.group]
         # Former members all leave at once: a successor cannot join beside a node with the same address.
-        started[move.group] = wanted & cluster.nodes.keys() if move.reason is Reason.REPAIR else wanted
-    return started
+        schedule.started[move.group] = (
+            wanted & cluster.nodes.keys() if move.reason is Reason.REPAIR else wanted
+        )
+    return schedule
+
+
+def why_no_targets(cluster: ClusterState, group: GroupId, nodes: Sequence[NodeId]) -> list[str]:
+    """Return why each node cannot receive a replica of a group, or "" for a node that can."""
+    layout = _Layout(cluster)
+    return [layout.why_no_target(group, node) for node in nodes]
 
 
 def place_new_groups(
@@ -239,9 +346,15 @@ class _Layout:
         self._without_quorum = {
             group
             for group, placement in self.placements.items()
-            if self._lacks_quorum(placement) and not (placement.is_moving and group in cluster.led)
+            if self._lacks_quorum(group, placement) and not (placement.is_moving and group in cluster.led)
         }
         self._movable = [group for group in self.placements if group not in self._without_quorum]
+        # Moving a working replica of a group that has a faulty replica would risk the majority.
+        self._unbalanced = self._without_quorum.union(
+            (group for group, _ in cluster.faults),
+            (group for group, placement in self.placements.items() if placement.pinned),
+        )
+        self._stalled_targets = {stall.target for stall in cluster.stalls.values()}
 
     def apply(self, move: Move) -> None:
         wanted = self.wanted[move.group]
@@ -258,28 +371,37 @@ class _Layout:
     # -- the phases of a plan
 
     def cancellations(self) -> Iterator[Move]:
-        """Undo each move whose target cannot keep its replica."""
+        """Undo each move whose target cannot keep its replica, or that is given up. A needed move goes elsewhere."""
         for group, placement in self.placements.items():
+            stall = self.cluster.stalls.get(group)
             for node in placement.incoming:
-                if not (self._can_keep(node) and self._can_complete(node, group)):
-                    origin = min(set(placement.nodes) - self.wanted[group], default=None)
+                is_possible = self._can_keep(node) and self._can_complete(node, group)
+                if is_possible and not (stall and (stall.target, stall.give_up_in) == (node, 0)):
+                    continue
+                origins = sorted(set(placement.nodes) - self.wanted[group])
+                usable = [origin for origin in origins if not self.cluster.must_leave(group, origin)]
+                if usable or (not origins and len(self.wanted[group]) > placement.replicas):
+                    yield Move(group, node, min(usable, default=None), Reason.CANCEL)
+                    continue
+                other = self.best_target(group, node)
+                if not is_possible:
                     # An added replica may be a voter already, so replace it if possible.
-                    if origin is None and len(self.wanted[group]) <= placement.replicas:
-                        origin = self.best_target(group, node)
-                    yield Move(group, node, origin, Reason.CANCEL)
+                    yield Move(group, node, min(origins, default=other), Reason.CANCEL)
+                elif other is not None and not self.cluster.why_avoided(group, other):
+                    yield Move(group, node, other, Reason.CANCEL)
 
     def repairs(self) -> Iterator[Move]:
-        """Replace the replicas of former members and dead nodes, and add missing replicas."""
-        dead = {node.id for node in self._nodes.values() if node.health is NodeHealth.DEAD}
-        if self.cluster.has_mass_outage:
-            dead.clear()
+        """Replace the replicas of former members and dead nodes and those that do not run, and add missing replicas."""
+        is_suspended = self.cluster.has_mass_outage
         for group in self._movable:
             wanted, replicas = self.wanted[group], self.placements[group].replicas
-            for node in sorted(node for node in wanted if node in dead or node not in self._nodes):
+            for node in sorted(node for node in wanted if self.cluster.is_lost(group, node)):
+                if (is_member := node in self._nodes) and is_suspended:
+                    continue
                 target = None if len(wanted) > replicas else self.best_target(group, node)
-                # A dead member may return, so it stays until it is replaced.
-                may_drop = (node not in dead or len(wanted) > replicas) and any(
-                    map(self.cluster.is_up, wanted)
+                # A member's replica may return, so it stays until it is replaced.
+                may_drop = (not is_member or len(wanted) > replicas) and any(
+                    self.cluster.runs(group, other) for other in wanted
                 )
                 if target is not None or may_drop:
                     yield Move(group, node, target, Reason.REPAIR)
@@ -301,7 +423,7 @@ class _Layout:
 
     def zone_moves(self) -> Iterator[Move]:
         zones = {self._nodes[node].zone for node in self._targets}
-        for group in self._movable if len(zones) > 1 else ():
+        for group in sorted(self.placements.keys() - self._unbalanced) if len(zones) > 1 else ():
             while crowding := self._crowding(group, source := self._worst_node(group), source):
                 target = self.best_target(group, source)
                 if target is None or self._crowding(group, source, target) >= crowding:
@@ -328,7 +450,7 @@ class _Layout:
                 if (route := (source, self._nodes[target].zone)) not in allowed:
                     allowed[route] = [
                         group
-                        for group in load.groups[machine, source] - self._without_quorum
+                        for group in load.groups[machine, source] - self._unbalanced
                         if self._crowding(group, source, target) <= self._crowding(group, source, source)
                     ]
                 # Prefer a group that does not move otherwise, so that moves can run concurrently.
@@ -354,11 +476,32 @@ class _Layout:
         return self.best_of([node for node in self._targets if self._has_room(node, group)], group, source)
 
     def best_of(self, nodes: Collection[NodeId], group: GroupId, source: NodeId | None) -> NodeId | None:
-        candidates = (node for node in nodes if node not in self.wanted[group])
-        return min(candidates, key=lambda node: self._cost(group, source, node), default=None)
+        def rank(node: NodeId) -> tuple[int, ...]:
+            is_avoided = bool(self.cluster.why_avoided(group, node))
+            return is_avoided, node in self._stalled_targets, *self._cost(group, source, node)
+
+        faults = self.cluster.faults
+        candidates = (
+            node for node in nodes if node not in self.wanted[group] and (group, node) not in faults
+        )
+        return min(candidates, key=rank, default=None)
+
+    def why_no_target(self, group: GroupId, node: NodeId) -> str:
+        name = self.cluster.name_of(node)
+        if not self.cluster.is_up(node):
+            return f"{name} does not respond"
+        if node in self._draining:
+            return f"{name} is drained"
+        if not self._can_keep(node):
+            return f"{name} is still joining, has a full disk, or cannot run a state machine"
+        return "" if self._has_room(node, group) else f"{name} has too little free disk space"
 
     def _worst_node(self, group: GroupId) -> NodeId:
-        return max(sorted(self.wanted[group]), key=lambda node: self._cost(group, node, node))
+        faults = self.cluster.faults
+        return max(
+            sorted(self.wanted[group]),
+            key=lambda node: ((group, node) in faults, self._cost(group, node, node)),
+        )
 
     def _cost(self, group: GroupId, source: NodeId | None, node: NodeId) -> tuple[int, ...]:
         load = self._load.of(self.machines[group], node)
@@ -408,16 +551,29 @@ class _Layout:
         free = self._nodes[node].free_bytes
         return free is None or free >= needed
 
-    def _lacks_quorum(self, placement: Placement) -> bool:
-        """Return whether half of a group's nodes are down. A former member does not report, and may be running."""
+    def _lacks_quorum(self, group: GroupId, placement: Placement) -> bool:
+        """Return whether half of a group's nodes are down, or no replica is left to lead and to be copied.
+
+        A former member does not report, and may be running. A faulty replica may still vote, as a leader proves.
+        """
         down = sum(node in self._nodes and not self.cluster.is_up(node) for node in placement.nodes)
-        return 2 * down >= len(placement.nodes)
+        missing = down + sum((group, node) in self.cluster.faults for node in placement.nodes)
+        without_vote = down if group in self.cluster.led else missing
+        return 2 * without_vote >= len(placement.nodes) or missing == len(placement.nodes)
 
 
 def _choose_leaders(layout: _Layout, balanced: Sequence[str]) -> dict[GroupId, NodeId]:
     """Return every group's preferred leader, evenly spread for the state machines in `balanced`."""
-    alive = {node.id for node in layout.cluster.nodes.values() if node.health is not NodeHealth.DEAD}
-    candidates = {group: sorted(wanted & alive or wanted) for group, wanted in layout.wanted.items()}
+    cluster = layout.cluster
+    alive = {node.id for node in cluster.nodes.values() if node.health is not NodeHealth.DEAD}
+    candidates = {}
+    for group, wanted in layout.wanted.items():
+        # Raft moves leadership to a voter with the highest priority, whichever node the placer prefers.
+        priorities = {
+            node: cluster.nodes[node].priority for node in wanted if not cluster.is_lost(group, node)
+        }
+        highest = max(priorities.values(), default=0)
+        candidates[group] = sorted([node for node in priorities if priorities[node] == highest] or wanted)
     leaders = {
         group: placement.leader
         for group, placement in layout.placements.items()

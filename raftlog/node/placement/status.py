@@ -1,13 +1,14 @@
 """`PlacementStatus`: the nodes and moves as the placer sees them, for `raftlog placement`, metrics and the console."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import zip_longest
 
 import msgspec
 
 from raftlog.core.ids import GroupId, Micros, NodeId
-from raftlog.node.placement.planner import ClusterState, Move, NodeHealth
+from raftlog.core.placement import Placement
+from raftlog.node.placement.planner import ClusterState, Move, NodeHealth, Reason, why_no_targets
 from raftlog.util.text import natural_key
 from raftlog.util.units import format_size
 
@@ -29,7 +30,7 @@ class PlacedNode(msgspec.Struct, frozen=True, kw_only=True):
     draining: bool
     replicas: int
     leaders: int
-    """The number of groups that prefer this node as their leader; 0 while the node does not respond."""
+    """The number of placed groups that this node leads; 0 while the node does not respond."""
     size: int
     """The sum of `ReplicaReport.size`."""
     free_bytes: int | None = None
@@ -47,6 +48,10 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
     copied: int = 0
     reason: str = ""
     """The `Reason` of a planned move, or `HELD`."""
+    waits: str = ""
+    """Why a planned move does not start, or why a running move makes no progress."""
+    stalled_seconds: float = 0.0
+    """How long a running move has made no progress; 0 until that is reported."""
 
     @property
     def percent(self) -> int:
@@ -63,11 +68,13 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ShortGroup(msgspec.Struct, frozen=True):
-    """A group with fewer replicas on responsive nodes than it should have."""
+    """A group with fewer running replicas than it should have."""
 
     name: str
     available: int
     replicas: int
+    reasons: tuple[str, ...] = ()
+    """A sentence about each replica that is missing, such as "n3 has a full disk"."""
 
 
 class PlacementStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,6 +92,10 @@ class PlacementStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Obstacles to moves, and risks to availability, one sentence each."""
     outdated: bool = False
     """Whether the groups or members have changed since the plan was made."""
+    moves_per_minute: int = 0
+    bytes_per_second: int = 0
+    pinned: tuple[str, ...] = ()
+    """The state machines and shards that balancing leaves alone."""
 
     @property
     def is_settled(self) -> bool:
@@ -108,7 +119,8 @@ class PlacementStatus(msgspec.Struct, frozen=True, kw_only=True):
         """Yield a sentence for each of the first running moves, and count the other moves."""
         yield from map(str, self.moving[:_MAX_LISTED])
         if others := len(self.moving[_MAX_LISTED:]) + len(self.planned):
-            yield f"further moves: {others:,}; `raftlog placement` lists them"
+            waits = f" ({self.planned[0].waits})" if not self.moving and self.planned[0].waits else ""
+            yield f"further moves: {others:,}{waits}; `raftlog placement` lists them"
 
     def summary(self) -> str:
         """Return the problems and the running moves in one line, which explains a wait."""
@@ -124,20 +136,24 @@ def placement_status(
     plan: Sequence[Move],
     silence: Mapping[NodeId, Micros],
     held: Mapping[GroupId, Sequence[NodeId]] = {},
+    waits: Mapping[Move, str] = {},
 ) -> PlacementStatus:
-    """Summarize the planner's input and its plan. `held` has the old replicas that stay for an archive."""
+    """Summarize the planner's input and its plan.
+
+    `held` has the old replicas that stay for an archive, and `waits` says why planned moves do not start.
+    """
     listed, placements = cluster.listed, cluster.listed.placements
     sizes: dict[NodeId | None, Mapping[GroupId, int]] = {
         node.id: node.sizes for node in cluster.nodes.values()
     }
     replicas = Counter(holder.node for placement in placements.values() for holder in placement.holders)
-    leaders = Counter(placement.leader for placement in placements.values())
+    leaders = Counter(cluster.leaders.values())
 
     def name_of(node: NodeId | None) -> str:
-        return "" if node is None else cluster.nodes[node].name if node in cluster.nodes else f"{node:016x}"
+        return "" if node is None else cluster.name_of(node)
 
     def describe(
-        group: GroupId, source: NodeId | None, target: NodeId | None, reason: str = ""
+        group: GroupId, source: NodeId | None, target: NodeId | None, reason: str, waits: str
     ) -> MoveStatus:
         return MoveStatus(
             name=listed.name_of(group),
@@ -146,9 +162,19 @@ def placement_status(
             size=0 if target is None else cluster.sizes.get(group, 0),
             copied=min(sizes.get(target, {}).get(group, 0), cluster.sizes.get(group, 0)),
             reason=reason,
+            waits=waits,
         )
 
-    warnings = list(_warnings(cluster, plan, silence))
+    def describe_running(group: GroupId, source: NodeId | None, target: NodeId | None) -> MoveStatus:
+        stall = cluster.stalls.get(group)
+        move = describe(group, source, target, HELD if group in held else "", stall.reason if stall else "")
+        return msgspec.structs.replace(move, stalled_seconds=stall.duration / 1e6) if stall else move
+
+    warnings = [
+        *_warnings(cluster, plan, silence),
+        *_fault_warnings(cluster, plan),
+        *_stall_warnings(cluster, plan),
+    ]
     if waiting := sorted({name_of(node) for nodes in held.values() for node in nodes}):
         warnings.append(
             f"old replicas stay on {', '.join(waiting)} until every archive has their logs: if no archiver runs, "
@@ -174,19 +200,93 @@ def placement_status(
             for node in sorted(cluster.nodes.values(), key=lambda node: natural_key(node.name))
         ),
         moving=tuple(
-            describe(group, source, target, HELD if group in held else "")
+            describe_running(group, source, target)
             for group, placement in placements.items()
             if placement.is_moving
             for source, target in [*zip_longest(placement.outgoing, placement.incoming)] or [(None, None)]
         ),
-        planned=tuple(describe(move.group, move.source, move.target, move.reason.value) for move in plan),
+        planned=tuple(
+            describe(move.group, move.source, move.target, move.reason.value, waits.get(move, ""))
+            for move in plan
+        ),
         short=tuple(
-            ShortGroup(listed.name_of(group), available, placement.replicas)
+            ShortGroup(
+                listed.name_of(group), available, placement.replicas, _why_missing(cluster, group, placement)
+            )
             for group, placement in placements.items()
-            if (available := cluster.available(placement)) < placement.replicas
+            if (available := cluster.available(group, placement)) < placement.replicas
         ),
         warnings=tuple(warnings),
+        moves_per_minute=listed.policy.moves_per_minute,
+        bytes_per_second=listed.policy.bytes_per_second,
+        pinned=tuple(listed.name_of(group) for group, placement in placements.items() if placement.pinned),
     )
+
+
+def _why_missing(cluster: ClusterState, group: GroupId, placement: Placement) -> tuple[str, ...]:
+    def reason(node: NodeId) -> str:
+        if (fault := cluster.faults.get((group, node))) is not None:
+            return fault.reason
+        return "does not respond" if node in cluster.nodes else "is no longer a member"
+
+    return tuple(
+        f"{cluster.name_of(node)} {reason(node)}" for node in placement.nodes if not cluster.runs(group, node)
+    )
+
+
+def _fault_warnings(cluster: ClusterState, plan: Sequence[Move]) -> Iterator[str]:
+    """Yield a sentence about the replicas that do not run, for each node and reason."""
+    planned, placements = {(move.group, move.source) for move in plan}, cluster.listed.placements
+    alike: defaultdict[tuple[NodeId, str], list[GroupId]] = defaultdict(list)
+    for (group, node), fault in cluster.faults.items():
+        alike[node, fault.reason].append(group)
+    for (node, reason), groups in alike.items():
+        staying = [
+            group for group in groups if node in placements[group].wanted and (group, node) not in planned
+        ]
+        if not staying:
+            outlook = "the repair is under way"
+        elif not any(cluster.available(group, placements[group]) for group in staying):
+            outlook = "no replica runs that could be copied; see `raftlog status`"
+        elif delay := min(cluster.faults[group, node].repair_in for group in staying):
+            outlook = f"unless that ends, the repair begins in {delay / 1e6:,.0f} s"
+        else:
+            outlook = f"the repair is not possible, because {_why_stuck(cluster, staying[0])}"
+        names = _abbreviated([cluster.listed.name_of(group) for group in groups])
+        yield f"{cluster.name_of(node)} {reason} ({names}): {outlook}"
+
+
+def _stall_warnings(cluster: ClusterState, plan: Sequence[Move]) -> Iterator[str]:
+    """Yield a sentence about the moves that make no progress or cannot start, for each reason."""
+    name_of, cancelled = cluster.listed.name_of, {move.group for move in plan if move.reason is Reason.CANCEL}
+    stalled: defaultdict[str, list[GroupId]] = defaultdict(list)
+    for group, stall in cluster.stalls.items():
+        stalled[stall.reason].append(group)
+    for reason, groups in stalled.items():
+        stall, outlook = cluster.stalls[groups[0]], ""
+        if stall.give_up_in:
+            outlook = f"; it is given up in {stall.give_up_in / 1e6:,.0f} s"
+        elif stall.give_up_in == 0 and groups[0] not in cancelled:
+            outlook = "; it goes on, because no other node can take the replica"
+        names = _abbreviated([name_of(group) for group in groups])
+        yield f"the move of {names} has made no progress for {stall.duration / 1e6:,.0f} s: {reason}{outlook}"
+    avoided = {
+        move.target: reason
+        for move in plan
+        if move.target is not None and move.reason not in (Reason.CANCEL, Reason.REPAIR)
+        if (reason := cluster.why_avoided(move.group, move.target))
+    }
+    for node, reason in avoided.items():
+        yield f"moves to {cluster.name_of(node)} wait: {reason}"
+
+
+def _why_stuck(cluster: ClusterState, group: GroupId) -> str:
+    """Return why the plan has no move for a replica that should leave its node."""
+    others = sorted(cluster.nodes.keys() - set(cluster.listed.placements[group].wanted))
+    reasons = why_no_targets(cluster, group, others)
+    if not others:
+        return "every node has a replica already: add a node"
+    return _abbreviated(reasons) if all(reasons) else "too few replicas or nodes are running"
 
 
 def _warnings(cluster: ClusterState, plan: Sequence[Move], silence: Mapping[NodeId, Micros]) -> Iterator[str]:
@@ -214,19 +314,18 @@ def _warnings(cluster: ClusterState, plan: Sequence[Move], silence: Mapping[Node
     if silent := [node.name for node in cluster.holders_with(NodeHealth.SILENT) if node.id in awaited]:
         yield f"moves may have to wait until these nodes return or count as dead: {_abbreviated(sorted(silent))}"
     planned = {(move.group, move.source) for move in plan}
-    remaining = Counter(
-        node
-        for group, placement in placements.items()
-        for node in placement.wanted
-        if (group, node) not in planned and group not in lost
-    )
+    remaining: defaultdict[NodeId, list[GroupId]] = defaultdict(list)
+    for group, placement in placements.items():
+        for holder in placement.wanted:
+            if (group, holder) not in planned and group not in lost:
+                remaining[holder].append(group)
     for node in cluster.nodes.values():
         if not remaining[node.id]:
             continue
         if node.id in policy.draining or (node.health is NodeHealth.DEAD and not mass_outage):
             yield (
-                f"{remaining[node.id]} of the replicas on {node.name} cannot move: each needs a majority of its "
-                "group, and another responsive node with free disk space"
+                f"{len(remaining[node.id])} of the replicas on {node.name} cannot move: "
+                f"{_why_stuck(cluster, remaining[node.id][0])}"
             )
         elif node.health is NodeHealth.SILENT and not (mass_outage or policy.paused):
             seconds = max(policy.repair_after - silence.get(node.id, 0), 0) / 1e6

@@ -188,6 +188,12 @@ _PLACEMENT_GAUGES: Sequence[tuple[str, str, tuple[str, ...], Callable[[Placement
         lambda status: {("running",): len(status.moving), ("planned",): len(status.planned)},
     ),
     (
+        "placement_stalled_moves",
+        "Running moves of replicas that make no progress.",
+        (),
+        lambda status: {(): sum(move.stalled_seconds > 0 for move in status.moving)},
+    ),
+    (
         "placement_remaining_bytes",
         "Approximate bytes that the running and planned moves have yet to copy.",
         (),
@@ -195,7 +201,7 @@ _PLACEMENT_GAUGES: Sequence[tuple[str, str, tuple[str, ...], Callable[[Placement
     ),
     (
         "placement_short_groups",
-        "Placed groups with fewer replicas on responsive nodes than they should have.",
+        "Placed groups with fewer running replicas than they should have.",
         (),
         lambda status: {(): len(status.short)},
     ),

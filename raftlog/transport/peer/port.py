@@ -65,6 +65,11 @@ class Transport(Protocol):
         """
         ...
 
+    @property
+    def connected(self) -> frozenset[NodeId]:
+        """The peers to which both streams are open. A peer that has vanished may still count for some seconds."""
+        ...
+
     def announced_address(self, peer: NodeId) -> str:
         """Return the address from a peer's hello, or "" while an outgoing stream to the peer is open."""
         ...

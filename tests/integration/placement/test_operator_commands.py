@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
+from raftlog import shard_of_key
 from raftlog.admin import Operator
 from raftlog.admin.bootstrap import initialise
 from raftlog.client.cluster_file import reserve_ports
@@ -128,3 +129,24 @@ async def test_timers_cover_the_other_shards_while_one_is_down(tmp_path, monkeyp
             assert result.code != 0
             assert json.loads(result.out)["pending"] == len(others)
             assert f"no response from {down}:" in result.out
+
+
+async def test_a_key_is_located_and_its_shard_is_moved_by_hand(tmp_path, monkeypatch):
+    addresses = [f"127.0.0.1:{port}" for port in reserve_ports(3)]
+    monkeypatch.setenv("RAFTLOG_NODES", addresses[0])
+    async with running(tmp_path, addresses):
+        await output_of("machine", "add", "carts=kv", "--shards", 3, "--replicas", 2)
+        await output_of("placement", "--wait", 30)
+        found = await output_of("placement", "locate", "cart/{ada}")
+        shard, nodes = f"carts.{shard_of_key('ada', 3)}", {replica["node"] for replica in found["replicas"]}
+        assert (found["name"], len(nodes), found["leader"] in nodes) == (shard, 2, True)
+        source, [target] = min(nodes), {"n1", "n2", "n3"} - nodes
+        assert (await output_of("placement", "move", shard, source, target))["pinned"] == [shard]
+        await output_of("placement", "--wait", 30)
+        moved = await output_of("placement", "explain", shard)
+        assert ({replica["node"] for replica in moved["replicas"]}, moved["pinned"]) == (
+            {max(nodes), target},
+            True,
+        )
+        assert (await output_of("placement", "limit", "--bytes", "1MiB"))["bytes_per_second"] == 1 << 20
+        assert "name one of carts.0 to carts.2" in await error_of("placement", "explain", "carts")

@@ -132,6 +132,7 @@ class Nemesis:
                 | faults.ChangeTable()
                 | faults.Drain()
                 | faults.PauseMoves()
+                | faults.SteerMoves()
                 | faults.SetReplicas()
                 | faults.MoveScenario()
                 | faults.Maintenance()

@@ -116,7 +116,7 @@ class Nemesis:
                 return self._backups.start(fault)
             case faults.AddGroup() | faults.RemoveGroup():
                 return self._groups.request(fault)
-            case faults.Drain() | faults.PauseMoves() | faults.SetReplicas():
+            case faults.Drain() | faults.PauseMoves() | faults.SteerMoves() | faults.SetReplicas():
                 return self._placement.inject(fault, serial)
             case faults.MoveScenario():
                 scenario = Scenario(self.world, self._placement, self.active_faults, self._inject_step)

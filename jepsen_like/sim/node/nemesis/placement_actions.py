@@ -1,15 +1,17 @@
-"""A simulated operator who drains nodes, pauses moves and changes the number of replicas."""
+"""A simulated operator who drains nodes, pauses and steers moves, and changes the number of replicas."""
 
 from contextlib import suppress
 from functools import partial
+from random import Random
 
-from jepsen_like.faults import Drain, PauseMoves, SetReplicas, Skipped
+from jepsen_like.faults import Drain, PauseMoves, SetReplicas, Skipped, SteerMoves
 from jepsen_like.sim.node.hosts.observed_node import ObservedNode
 from jepsen_like.sim.node.nemesis.active_faults import ActiveFaults
 from jepsen_like.sim.node.placement.decisions import wanted_layout
 from jepsen_like.sim.node.world import World
 from raftlog.core.ids import Micros, NodeId
 from raftlog.core.placement import PlacementChange
+from raftlog.core.versions import STEERS_MOVES
 from raftlog.machine.calls import CallError
 from raftlog.machine.groups import MachineNotChanged
 
@@ -25,12 +27,15 @@ class PlacementOperator:
         self.drains: dict[int, set[NodeId]] = {}
         """The nodes that each active fault drains, by serial number."""
         self._pauses: set[int] = set()
+        self._steering: dict[int, int] = {}
+        """The limit of moves per minute of each active `SteerMoves`, by serial number."""
+        self._random = Random(f"{world.plan.seed}/steering")
         self._replicas: dict[str, int] = {}
         """The numbers of replicas that are yet to be set, by state machine."""
         self._busy: ObservedNode | None = None
         """The node that has yet to answer the last request."""
 
-    def inject(self, fault: Drain | PauseMoves | SetReplicas, serial: int) -> str:
+    def inject(self, fault: Drain | PauseMoves | SteerMoves | SetReplicas, serial: int) -> str:
         if self._world.plan.placement is None:
             raise Skipped("the run has no placement")
         match fault:
@@ -46,6 +51,10 @@ class PlacementOperator:
             case PauseMoves():
                 self._pauses.add(serial)
                 self._active_faults.add(serial, fault.span, partial(self._pauses.remove, serial))
+                return "of all groups"
+            case SteerMoves():
+                self._steering[serial] = fault.moves_per_minute
+                self._active_faults.add(serial, fault.span, partial(self._steering.__delitem__, serial))
                 return "of all groups"
             case SetReplicas():
                 if not self._world.listed.groups_of(fault.name):
@@ -96,6 +105,26 @@ class PlacementOperator:
             differs = group.placement is not None and replicas not in (0, group.placement.replicas)
             if differs and world.claim_replicas(group.machine_name, replicas):
                 return PlacementChange(machine=group.machine_name, replicas=replicas)
+        return self._next_steering() if world.first.membership.versions.level >= STEERS_MOVES else None
+
+    def _next_steering(self) -> PlacementChange | None:
+        """Return the next manual change. Only unpinned groups are steered, so that a new pin marks such a change."""
+        listed, random = self._world.listed, self._random
+        if (limit := max(self._steering.values(), default=0)) != listed.policy.moves_per_minute:
+            return PlacementChange(moves_per_minute=limit)
+        for group, placement in listed.placements.items():
+            name = listed.name_of(group)
+            if placement.pinned:
+                if not self._steering or random.random() < 0.03:
+                    return PlacementChange(unpin=name)
+            elif self._steering and random.random() < 0.2:
+                if placement.is_moving:
+                    return PlacementChange(cancel=name)
+                source, target = (
+                    random.choice(placement.wanted),
+                    random.choice(self._world.first.membership.ids),
+                )
+                return PlacementChange(move=name, source=source, target=target)
         return None
 
     async def _request(self, node: ObservedNode, change: PlacementChange) -> None:

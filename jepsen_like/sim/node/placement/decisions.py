@@ -7,9 +7,10 @@ The rules are stated independently of the planner, so that they do not share its
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 
+from jepsen_like.faults import SteerMoves
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Violation
-from raftlog.core.group_list import GroupList
+from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import GroupId, Micros, NodeId
 from raftlog.core.placement import NodeReport, Placement
 
@@ -33,10 +34,18 @@ class PlacerDecisions:
         self._reports: dict[tuple[NodeId, NodeId], NodeReport] = {}
         self._silence: Counter[NodeId] = Counter()
         """Each node's longest silence since the list has changed."""
+        self._uncounted_since: dict[tuple[NodeId, GroupId, NodeId], Micros] = {}
+        """Since when a replica was reported only as absent or not counting, by placer, group and node."""
+        self._uncounted: Counter[tuple[GroupId, NodeId]] = Counter()
+        """Each replica's longest such time since the list has changed."""
+        self._listed = NO_GROUPS
+        self._now: Micros = 0
+        self._steers = any(isinstance(fault, SteerMoves) for fault in plan.faults)
         self._had_room: set[NodeId] = set()
         """The nodes that were known to have free space since the list has changed."""
 
     def polled(self, placer: NodeId, node: NodeId, now: Micros) -> None:
+        self._now = now
         first, _ = self._unanswered.get((placer, node), (now, now))
         self._unanswered[placer, node] = first, now
         self._silence[node] = max(self._silence[node], now - first)
@@ -46,6 +55,13 @@ class PlacerDecisions:
         self._reports[placer, node] = report
         if report.free_bytes:
             self._had_room.add(node)
+        counted = {row.group for row in report.replicas if not (row.why_not_running or row.why_not_counted)}
+        for group in self._listed.placements:
+            if group in counted:
+                self._uncounted_since.pop((placer, group, node), None)
+            elif self._listed.is_on(group, node):
+                since = self._uncounted_since.setdefault((placer, group, node), self._now)
+                self._uncounted[group, node] = max(self._uncounted[group, node], self._now - since)
 
     def process_started(self, placer: NodeId) -> None:
         self._unanswered = {pair: times for pair, times in self._unanswered.items() if pair[0] != placer}
@@ -58,27 +74,46 @@ class PlacerDecisions:
             for group, new in after.placements.items()
             if (old := before.placement_of(group)) is not None and old.wanted != new.wanted
         }
+        self._listed = after
+        for group in [group for group, (old, new) in started.items() if self._is_manual(before, old, new)]:
+            del started[group]
+            self._count("event/move-for-operator")
         # A node may apply several changes at once, and the lists between them are unknown.
         if started and after.changes == before.changes + 1:
             if before.policy.paused:
                 raise Violation("G9", f"the groups {sorted(started)} begin to move while placement is paused")
-            reasons = [self._reason(before, old, new, removed) for old, new in started.values()]
-            for reason in reasons:
+            reasons = [
+                self._reason(before, group, old, new, removed) for group, (old, new) in started.items()
+            ]
+            for reason, (group, (old, _)) in zip(reasons, started.items(), strict=True):
+                if reason == "balance" and old.pinned:
+                    raise Violation("G9", f"group {group} is pinned, and moves for balance")
                 self._count(f"event/move-for-{reason}")
             if set(reasons) == {"balance"}:
                 self._check_improvement(before, after)
             for reason, (group, (old, new)) in zip(reasons, started.items(), strict=True):
                 is_repair = reason not in ("balance", "drain") or any(
-                    self._may_be_dead(before, node) for node in old.wanted
+                    self._may_be_lost(before, group, node) for node in old.wanted
                 )
                 for target in sorted({*new.incoming} - {*old.incoming}):
                     self._check_target(after, group, target, removed, is_repair=is_repair)
         self._had_room = {node for (_, node), report in self._reports.items() if report.free_bytes}
         self._silence.clear()
+        self._uncounted.clear()
+        for (_, group, node), since in self._uncounted_since.items():
+            self._uncounted[group, node] = max(self._uncounted[group, node], self._now - since)
         for (_, node), (first, last) in self._unanswered.items():
             self._silence[node] = max(self._silence[node], last - first)
 
-    def _reason(self, listed: GroupList, old: Placement, new: Placement, removed: Collection[NodeId]) -> str:
+    def _is_manual(self, listed: GroupList, old: Placement, new: Placement) -> bool:
+        """Return whether the operator has moved a group, which pins it, or has cancelled a move during a pause."""
+        is_withdrawn = listed.policy.paused and not set(old.incoming) <= set(new.wanted)
+        is_undone = listed.policy.paused and new.wanted == old.nodes
+        return self._steers and (new.pinned > old.pinned or is_withdrawn or is_undone)
+
+    def _reason(
+        self, listed: GroupList, group: GroupId, old: Placement, new: Placement, removed: Collection[NodeId]
+    ) -> str:
         sources = {*old.wanted} - {*new.wanted}
         if sources.intersection(old.incoming):
             return "cancellation"
@@ -88,7 +123,12 @@ class PlacerDecisions:
             return "drain"
         if abs(len(new.wanted) - new.replicas) < abs(len(old.wanted) - old.replicas):
             return "replicas"
-        return "repair" if any(self._may_be_dead(listed, node) for node in sources) else "balance"
+        return "repair" if any(self._may_be_lost(listed, group, node) for node in sources) else "balance"
+
+    def _may_be_lost(self, listed: GroupList, group: GroupId, node: NodeId) -> bool:
+        """Return whether a node was silent, or its replica did not run, for the repair delay."""
+        uncounted = self._uncounted[group, node] * 1.25 + 2 * self._timeout
+        return self._may_be_dead(listed, node) or uncounted >= listed.policy.repair_after
 
     def _may_be_dead(self, listed: GroupList, node: NodeId) -> bool:
         """Return whether a node was silent for the repair delay, allowing for fast clocks and the polling interval."""

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from jepsen_like.faults import AddGroup, Crash, Drain, ScenarioName
+from jepsen_like.faults import AddGroup, Crash, Drain, ScenarioName, SteerMoves
 from jepsen_like.mutants.mutant import Mutant
 from jepsen_like.mutants.patching import planted
 from jepsen_like.mutants.table import read_table
@@ -51,6 +51,17 @@ def test_shards_move_away_and_back_but_not_to_a_full_disk() -> None:
     assert result.outcome == "passed", result.problem
     for event in ("run-with-moves", "replica-returned", "move-for-balance", "routed-by-key"):
         assert result.coverage[f"event/{event}"]
+
+
+@pytest.mark.medium
+def test_the_operator_moves_replicas_by_hand_and_unpins_them() -> None:
+    made = plan(
+        AddGroup(at=1, name="p1", shards=2, replicas=2),
+        SteerMoves(at=SECOND, span=4 * SECOND, moves_per_minute=30),
+    )
+    result = run(replace(made, workload=LIGHT, placement=Placing()))
+    assert result.outcome == "passed", result.problem
+    assert result.coverage["event/move-for-operator"]
 
 
 @pytest.mark.slow

@@ -15,10 +15,12 @@ from raftlog.node.placement.planner import (
     MAX_REPAIRS,
     MIN_FREE_BYTES,
     ClusterState,
+    Fault,
     Move,
     NodeHealth,
     NodeState,
     Reason,
+    Stall,
     choose_leaders,
     place_new_groups,
     plan_moves,
@@ -67,7 +69,7 @@ class Model:
         self.listed = self.listed.with_placements({}, PlacementPolicy(draining=nodes))
 
     def start(self):
-        started = start_moves(self.state, plan_moves(self.state))
+        started = start_moves(self.state, plan_moves(self.state)).started
         changed = {
             group: self.listed.placement_of(group).moved_to(nodes, 1) for group, nodes in started.items()
         }
@@ -83,7 +85,9 @@ class Model:
             if not (moving := self.start()):
                 assert not plan_moves(self.state)
                 return copies
-            optional = [moved for moved in moving.values() if self.state.available(moved) >= moved.replicas]
+            optional = [
+                new for group, new in moving.items() if self.state.available(group, new) >= new.replicas
+            ]
             incoming = [node for placement in optional for node in placement.incoming]
             assert len(incoming) == len(set(incoming))
             assert all(len(placement.wanted) >= placement.replicas for placement in moving.values())
@@ -200,3 +204,37 @@ def test_a_repair_does_not_wait_for_a_balancing_move_to_its_target():
     model.sizes = {group: 5 * MAX_REPAIR_BYTES}
     model.update(*(model.nodes.keys() - {5, *placement.nodes}), health=NodeHealth.DEAD)
     assert sum(5 in moved.incoming for moved in model.start().values()) > 1
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_leaders_are_even_among_the_nodes_with_the_highest_priority(seed):
+    model = Model(3, seed=seed)
+    model.update(low := 1 + seed % 3, priority=-1)
+    leaders = Counter(choose_leaders(model.state, balance=True).values())
+    assert leaders == dict.fromkeys(model.nodes.keys() - {low}, 6)
+
+
+@pytest.mark.parametrize(
+    "faulty, has_leader, repair_in, moves",
+    [(1, True, 0, 1), (1, True, 1, 0), (2, True, 0, 2), (2, False, 0, 0), (3, True, 0, 0)],
+)
+def test_a_faulty_replica_is_repaired_after_the_delay_if_its_group_works(
+    faulty, has_leader, repair_in, moves
+):
+    model = Model(6, shards=1)
+    nodes = model.listed.placement_of(1).nodes[:faulty]
+    faults = {(1, node): Fault("is fenced", repair_in) for node in nodes}
+    plan = plan_moves(replace(model.state, faults=faults, led=frozenset([1] if has_leader else [])))
+    assert [(move.source, move.reason) for move in plan] == [(node, Reason.REPAIR) for node in nodes[:moves]]
+    assert not {move.target for move in plan} & set(nodes)
+
+
+@pytest.mark.parametrize("nodes", [4, 5])
+def test_a_repair_is_given_up_only_if_another_node_can_take_it(nodes):
+    model = Model(nodes, shards=1)
+    model.update(model.listed.placement_of(1).nodes[0], health=NodeHealth.DEAD)
+    placement = model.start()[1]
+    [target] = placement.incoming
+    plan = plan_moves(replace(model.state, stalls={1: Stall("", 0, target, give_up_in=0)}))
+    others = model.nodes.keys() - {target, *placement.nodes}
+    assert plan == [Move(1, target, other, Reason.CANCEL) for other in others]
