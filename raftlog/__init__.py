@@ -93,6 +93,7 @@ if TYPE_CHECKING:
         Outcome,
         Subscription,
         SubscriptionRefused,
+        TooManySubscribers,
         disconnected,
     )
     from raftlog.machine.applying.faults import LocalFailure
@@ -144,6 +145,7 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "SqlScript": "raftlog.sqlite.scripts",
             "Subscription": "raftlog.client",
             "SubscriptionRefused": "raftlog.client",
+            "TooManySubscribers": "raftlog.client",
             "TlsFiles": "raftlog.transport.tls",
             "Worker": "raftlog.util.worker",
             "WorkerEnded": "raftlog.util.worker",
@@ -238,6 +240,7 @@ __all__ = [
     "Subscription",
     "SubscriptionRefused",
     "TlsFiles",
+    "TooManySubscribers",
     "Worker",
     "WorkerEnded",
     "check_machine",

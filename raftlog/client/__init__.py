@@ -3,7 +3,7 @@
 - `client`, `methods`, `outcome`, `options`: `Client`, its call methods, their outcomes and its limits.
 - `blocking`, `loop_thread`: `BlockingClient`, and the event loop thread behind it.
 - `pipeline`: commands that are sent concurrently but applied in order.
-- `subscription`: event streams.
+- `subscription`, `merged_shards`, `subscription_errors`: event streams, those of all shards, and why they end.
 - `router`: finds the Raft group of each call.
 - `engine`: sends one group's calls, with sessions, retries and deadlines.
 - `address_picker`, `cluster_file`: which node to dial, and the addresses of a local cluster.
@@ -15,13 +15,12 @@ from raftlog.client.methods import Calls, Proxy
 from raftlog.client.options import ClientLimits
 from raftlog.client.outcome import Failed, Ok, Outcome, Unknown
 from raftlog.client.pipeline import Pipeline
-from raftlog.client.subscription import (
-    Batch,
+from raftlog.client.subscription import Batch, Subscription, disconnected
+from raftlog.client.subscription_errors import (
     Compacted,
     HistoryChanged,
-    Subscription,
     SubscriptionRefused,
-    disconnected,
+    TooManySubscribers,
 )
 from raftlog.transport.client.consistency import Level
 
@@ -43,6 +42,7 @@ __all__ = [
     "Proxy",
     "Subscription",
     "SubscriptionRefused",
+    "TooManySubscribers",
     "Unknown",
     "disconnected",
 ]

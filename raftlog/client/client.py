@@ -289,11 +289,19 @@ class Client(Calls):
         self._subscriptions[next(self._subscription_ids)] = subscription
         return subscription
 
-    async def _emitting_shards(self, router: Router, kinds: Sequence[str]) -> list[ServedMachine]:
-        """Return the shards that a subscription must merge, or nothing if they cannot be found now."""
-        target = await router.current_target(
-            partial(router.emitting_target, self._name, kinds), self._deadline
-        )
+    async def _emitting_shards(
+        self, router: Router, kinds: Sequence[str], first: GroupId
+    ) -> list[ServedMachine]:
+        """Return the shards that a subscription must merge, or nothing if they cannot be found now.
+
+        `first` is the group of shard 0. Group ids are never reused, so any directory that has the group will do, and
+        group 0 needs no leader. Nodes of earlier releases send 0 instead.
+        """
+        if first != META_GROUP:
+            target = await router.find_target(partial(router.target_of_group, first), self._deadline)
+        else:
+            choose = partial(router.emitting_target, self._name, kinds)
+            target = await router.current_target(choose, self._deadline)
         if isinstance(target, Result) or not target.shards or router.directory is None:
             return []
         return router.directory.groups_named(target.name)

@@ -164,7 +164,7 @@ class Router:
         self, name: str, method: Call | None, body: bytes, timeout: float, all_shards: bool
     ) -> Engine | list[Engine] | Result:
         route = name, method.owner if method else ""
-        target = self._sharded.get(route) or await self._find_target(lambda: self.target_of(*route), timeout)
+        target = self._sharded.get(route) or await self.find_target(lambda: self.target_of(*route), timeout)
         if isinstance(target, Result):
             return target
         if not target.shards:
@@ -192,7 +192,7 @@ class Router:
             failed := await self.refresh(Level.LINEARIZABLE, timeout)
         ) is not None and failed is not _NO_NAMES:
             return failed
-        return await self._find_target(choose, timeout)
+        return await self.find_target(choose, timeout)
 
     async def end_of_events(
         self, name: str, kinds: Sequence[str], timeout: float
@@ -207,7 +207,7 @@ class Router:
         """
         deadline = self.first.time + timeout
         while True:
-            target = await self._find_target(
+            target = await self.find_target(
                 lambda: self.emitting_target(name, kinds), deadline - self.first.time
             )
             if isinstance(target, Result):
@@ -236,7 +236,13 @@ class Router:
             return self.target_of(name, "")
         return Target.of(self.directory.groups_emitting(kinds))
 
-    async def _find_target(self, choose: Callable[[], Target], timeout: float) -> Target | Result:
+    def target_of_group(self, group: GroupId) -> Target:
+        """Return the state machine that begins at a group, according to the cached directory. Raises NoSuchMachine."""
+        if self.directory is None or (served := self.directory.of_group(group)) is None:
+            raise NoSuchMachine(f"the cluster has no state machine in group {group}")
+        return Target.of([served])
+
+    async def find_target(self, choose: Callable[[], Target], timeout: float) -> Target | Result:
         """Return the target that `choose` picks from the directory, or a failed result.
 
         A missing state machine may be new. The lookup therefore tries the cached directory, then the connected

@@ -2,7 +2,7 @@
 
 `Client.subscribe` creates a `Subscription`, which has its own link to one node. The subscription tracks its
 position in the event stream, and resumes from there whenever it reconnects. `Until` ends a subscription when the
-awaitable passed as `until=` completes. For a sharded state machine, `_MergedShards` runs one subscription per shard.
+awaitable passed as `until=` completes. For a sharded state machine, `MergedShards` takes over the connections.
 """
 
 import asyncio
@@ -11,8 +11,6 @@ import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
-from itertools import takewhile
 from random import Random
 from types import TracebackType
 from typing import Any, Generic, Protocol, Self, TypeVar
@@ -20,6 +18,11 @@ from typing import Any, Generic, Protocol, Self, TypeVar
 import msgspec
 
 from raftlog.client.address_picker import AddressPicker
+from raftlog.client.merged_shards import SILENCE_TIMEOUT, MergedShards
+from raftlog.client.subscription_errors import Compacted as Compacted
+from raftlog.client.subscription_errors import FailedNodes, NodeFailure
+from raftlog.client.subscription_errors import HistoryChanged as HistoryChanged
+from raftlog.client.subscription_errors import SubscriptionRefused as SubscriptionRefused
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.machine.calls import CallError
 from raftlog.machine.directory import ServedMachine, event_name
@@ -35,61 +38,14 @@ from raftlog.transport.client.frames import (
     encode_rows,
     encode_subscribe_frame,
 )
-from raftlog.transport.client.link import Dialer, Link, LinkBroken, LinkDenied, Purpose
+from raftlog.transport.client.link import Dialer, Link, LinkBroken, Purpose
 from raftlog.transport.fork_safety import check_same_process, fork_count
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
-from raftlog.util.picklable_error import Portable
 
 _POLL_SECONDS = 0.1
 E = TypeVar("E", bound=Event, covariant=True)
-SILENCE_TIMEOUT = 4.0
-"""Seconds of silence after which a subscription tries another node. A live node sends two frames in this time."""
-UNAVAILABLE_SECONDS = 10.0
-"""Seconds without a frame after which a placed group counts as unavailable. This leaves time to fail over."""
-
-
-class Compacted(Portable, Exception):
-    """The subscription's next events have been deleted on every reachable node.
-
-    Read the state again and subscribe from its position (`raftlog docs events`), or resume at `first` and miss the
-    deleted events.
-
-    Example:
-        try:
-            async for sold in client.subscribe(Sold, start=saved):
-                ...
-        except Compacted:
-            stock, saved = await client.call_with_position(Shop.stock)
-    """
-
-    def __init__(self, asked: Position, first: Position) -> None:
-        super().__init__(
-            f"events from {asked} on are not kept any more; the first ones are those at {first}:"
-            " read the state anew, and subscribe from there"
-        )
-        self.first = first
-
-
-class HistoryChanged(Compacted):
-    """The start position predates a restore or belongs to a removed state machine, so its events may be undone.
-
-    Discard everything derived from those events, read the state again and subscribe from its position (`raftlog
-    docs events`). `first` is the oldest retained position of the current history.
-    """
-
-    def __init__(self, asked: Position, first: Position) -> None:
-        super().__init__(asked, first)
-        if asked.history.partition("-")[0] == first.history.partition("-")[0]:
-            origin = "another state machine, such as a removed one of the same name"
-        else:
-            origin = "another cluster, such as the one before a restore"
-        advice = "read the state anew, and subscribe from there"
-        self.args = (f"position {asked} is from {origin}; the events here begin at {first}: {advice}",)
-
-
-class SubscriptionRefused(Exception):
-    """The subscription was rejected permanently, and no other node would serve it. The message says why."""
+_NO_RESPONSE = NodeFailure()
 
 
 class Batch(msgspec.Struct, Generic[E], frozen=True):
@@ -140,7 +96,7 @@ class Subscription(Generic[E]):
         find_end: Callable[[Sequence[str]], Awaitable[tuple[ClusterId, GroupId, Position]]] | None = None,
         until: Awaitable[object] | None = None,
         tasks: asyncio.TaskGroup | None = None,
-        find_shards: Callable[[Sequence[str]], Awaitable[Sequence[ServedMachine]]] | None = None,
+        find_shards: Callable[[Sequence[str], GroupId], Awaitable[Sequence[ServedMachine]]] | None = None,
     ) -> None:
         """Create a subscription. Applications call `Client.subscribe` instead.
 
@@ -149,7 +105,8 @@ class Subscription(Generic[E]):
             abandon: schedules closing a link, from any thread.
             find_end: returns the current end of the event stream. Required for `start=NOW`.
             tasks: the task group in which `until` is awaited, and in which shards are read.
-            find_shards: returns the shards of the state machine. Required if that is sharded.
+            find_shards: returns the shards of the state machine, given the group that a node named as the first.
+                Required if the state machine is sharded.
         """
         if not kinds:
             raise TypeError("name the kinds of events to subscribe to, such as client.subscribe(Sold)")
@@ -180,19 +137,13 @@ class Subscription(Generic[E]):
         self._link: Link | None = None
         self._abandon = abandon
         self._address = ""
-        self._failed: dict[str, Position | None] = {}
-        """The nodes that failed since the last accepted frame.
-
-        The value is the node's oldest retained position if it had deleted the events, and otherwise None.
-        """
+        self._failed = FailedNodes()
         self.closed = False
         self._until = None if until is None or tasks is None else Until(until, tasks, self._end)
-        # A node says whether the state machine is sharded. From then on, `_shards` has all positions and connections.
+        # A node says whether the state machine is sharded. From then on, `_shards` has the connections, and the
+        # fields of the progress describe only the shard whose events are being delivered.
         self._random, self._tasks, self._find_shards = random, tasks, find_shards
-        self._subscribe = partial(
-            Subscription, dialer, kinds=kinds, prefix=prefix, follow=follow, abandon=abandon
-        )
-        self._shards: _MergedShards[E] | None = None
+        self._shards: MergedShards | None = None
 
     @property
     def position(self) -> Position:
@@ -200,12 +151,13 @@ class Subscription(Generic[E]):
 
         The position also advances while no matching events occur.
         """
-        return self._shards.position if self._shards else self._resolved_position(self._position)
+        position = self._resolved_position(self._position)
+        return self._shards.position_with(position) if self._shards else position
 
     @property
     def at(self) -> Position:
         """The position of the last delivered event; in a sharded state machine, within the event's shard."""
-        return self._shards.current.at if self._shards else self._resolved_position(self._at)
+        return self._at if self._shards and self._at.history else self._resolved_position(self._at)
 
     @property
     def unavailable_shards(self) -> tuple[int, ...]:
@@ -260,13 +212,12 @@ class Subscription(Generic[E]):
             Compacted: the next events have been deleted.
             HistoryChanged: the start position belongs to another history.
             SubscriptionRefused: no node will serve the subscription.
+            TooManySubscribers: every node that could serve the subscription is full.
             ValueError: an event does not match the client's version of its class.
             CallFailed: the subscription was not entered, and `start=NOW` could not be resolved.
             Exception: any error that `until` raised.
         """
         while not self._received:
-            if self._shards and self._shards.current._received and not self.closed:
-                return await anext(self._shards.current)
             await self._receive()
         row = self._received.popleft()
         event = self._decoders[row.kind](row.body)
@@ -286,11 +237,6 @@ class Subscription(Generic[E]):
         """
         if not self._received:
             await self._receive()
-        if self._shards:
-            return msgspec.structs.replace(self._shards.current._pop_batch(), position=self.position)
-        return self._pop_batch()
-
-    def _pop_batch(self) -> Batch[E]:
         events = tuple(self._decoders[row.kind](row.body) for row in self._received)
         positions = tuple(row.position.in_history(self._history) for row in self._received)
         self._received.clear()
@@ -306,9 +252,7 @@ class Subscription(Generic[E]):
         finally:
             if self._shards:
                 await self._shards.close()
-            link, self._link = self._link, None
-            if link is not None:
-                await link.close()
+            await self._disconnect()
 
     async def _end(self) -> None:
         """Close the subscription and discard its buffered events, because `until` has completed."""
@@ -340,7 +284,7 @@ class Subscription(Generic[E]):
         await self._resolve_start()
         while not self.closed:
             if self._shards:
-                if await self._shards.receive():
+                if await self._receive_from(self._shards):
                     return
                 continue
             frame = await self._next_frame()
@@ -349,6 +293,20 @@ class Subscription(Generic[E]):
         if self._until is not None and self._until.error is not None:
             raise self._until.error
         raise StopAsyncIteration
+
+    async def _receive_from(self, shards: MergedShards) -> bool:
+        """Buffer the next events of any shard, or advance the position. Return False after `close`."""
+        shards.record_delivery(self._position.in_history(self._history))
+        try:
+            part = await shards.receive()
+        finally:
+            self._at = self._at if self._at.history else self._at.in_history(self._history)
+            self._position, self._history = shards.current_position, shards.current_position.history
+        if part is None:
+            return False
+        self._next = part.next
+        self._received.extend(part.events)
+        return True
 
     async def _next_frame(self) -> EventsFrame | None:
         """Return the next frame, dialing if necessary. Return None if the link failed or could not be opened."""
@@ -366,7 +324,7 @@ class Subscription(Generic[E]):
             self._link = None  # a cancelled `receive` breaks the link: the next wait reconnects and resumes
             await link.close()
             raise
-        await self._fail_over(None)
+        await self._fail_over()
         return None
 
     async def _accept(self, frame: EventsFrame) -> bool:
@@ -380,9 +338,11 @@ class Subscription(Generic[E]):
         if frame.refusal == SHARDED and self._find_shards is not None:
             if self._follows_hints and self._address in frame.members:
                 self._nodes = frozenset(frame.members)
-            await self._fail_over(None)
-            if (shards := await self._find_shards(self._kinds)) and not self.closed:
+            await self._disconnect()
+            if (shards := await self._find_shards(self._kinds, frame.group)) and not self.closed:
                 await self._split(frame.cluster_id, shards)
+            else:
+                await self._fail_over()
             return False
         # A rejection is final, unless this node has deleted the events (`gone`) or another node may serve them
         # (`elsewhere`).
@@ -396,14 +356,12 @@ class Subscription(Generic[E]):
         try:
             rows = decode_events(frame.events)
         except BadFrame:
-            await self._fail_over(None)  # accepting the frame's position would skip its events
+            await self._fail_over()  # accepting the frame's position would skip its events
             return False
         first = rows[0].position if rows else frame.next
         # Fail over if this node rejects the subscription, or if its frame would repeat events.
         if frame.refusal or not self._next <= first <= frame.next:
-            await self._fail_over(
-                frame.next.in_history(history_of(frame.cluster_id, frame.group)) if frame.gone else None
-            )
+            await self._fail_over(NodeFailure.of_refusal(frame, history_of(frame.cluster_id, frame.group)))
             return False
         self._cluster_id, self._group = frame.cluster_id, frame.group  # positions are valid only there
         self._failed.clear()
@@ -415,7 +373,7 @@ class Subscription(Generic[E]):
         return True
 
     async def _split(self, cluster: ClusterId, shards: Sequence[ServedMachine]) -> None:
-        """Continue with one subscription for each shard.
+        """Continue with the merged events of all shards.
 
         Raises:
             HistoryChanged, SubscriptionRefused: the start is no position in all of these shards.
@@ -438,16 +396,19 @@ class Subscription(Generic[E]):
                 "save positions as text, or subscribe to one shard"
             )
         positions = start.shards if start.history == beginning.history else beginning.shards
-        nodes, parts = sorted(self._nodes), list[Subscription[E]]()
-        for shard, position in zip(shards, positions, strict=True):
-            parts.append(
-                self._subscribe(nodes, self._random, start=position, group=shard.group, cluster_id=cluster)
-            )
-            if shard.addresses and shard.addresses[0] in self._nodes:
-                parts[-1]._addresses.set_leader_hint(shard.addresses[0])
-        merged = _MergedShards(parts, self._tasks)
+        merged = MergedShards(
+            self._dialer,
+            self._nodes,
+            self._random,
+            self._tasks,
+            msgspec.structs.replace(self._request(), machine="", emitter_of=(), cluster_id=cluster),
+            list(zip(shards, positions, strict=True)),
+            first_node=self._address,
+            follow=self._follows_hints,
+        )
         if start.history in ("", beginning.history):
-            self._shards = merged
+            self._shards, self._history = merged, histories[0]
+            self._position = self._at = positions[0]
             return
         try:
             first = await merged.first_retained()
@@ -474,9 +435,7 @@ class Subscription(Generic[E]):
         # event.
         self._cluster_id, self._group = frame.cluster_id, frame.group
         requested, self._next = self._next, BEGINNING
-        link, self._link = self._link, None
-        if link is not None:
-            await link.close()
+        await self._disconnect()
         if frame.gone or requested == BEGINNING:
             first = frame.next if frame.gone else BEGINNING
             raise HistoryChanged(self.position, first.in_history(history))
@@ -487,7 +446,18 @@ class Subscription(Generic[E]):
         self._address, pause = self._addresses.next()
         if pause:
             await asyncio.sleep(pause)
-        request = SubscribeFrame(
+        try:
+            async with asyncio.timeout(SILENCE_TIMEOUT):
+                self._link = await self._dialer.dial(self._address, Purpose.EVENTS)
+                await self._link.send(encode_subscribe_frame(self._request()))
+        except (LinkBroken, TimeoutError) as error:
+            await self._fail_over(NodeFailure.of_error(error))
+        if self.closed:
+            await self.close()
+        return self._link
+
+    def _request(self) -> SubscribeFrame:
+        return SubscribeFrame(
             group=META_GROUP if isinstance(self._group, str) else self._group,
             machine=self._group if isinstance(self._group, str) else "",
             emitter_of=self._kinds if self._group == "" else (),
@@ -497,139 +467,18 @@ class Subscription(Generic[E]):
             kinds=encode_rows(tuple(self._decoders)),
             silence_ms=round(SILENCE_TIMEOUT * 1_000),
         )
-        try:
-            async with asyncio.timeout(SILENCE_TIMEOUT):
-                self._link = await self._dialer.dial(self._address, Purpose.EVENTS)
-                await self._link.send(encode_subscribe_frame(request))
-        except (LinkBroken, TimeoutError) as error:
-            await self._fail_over(None)
-            if isinstance(error, LinkDenied) and self._addresses.all_failed:
-                raise SubscriptionRefused(str(error)) from None
-        if self.closed:
-            await self.close()
-        return self._link
 
-    async def _fail_over(self, first: Position | None) -> None:
-        """Drop the current node after a failure. `first` is its oldest retained position, if it deleted the events.
+    async def _fail_over(self, failure: NodeFailure = _NO_RESPONSE) -> None:
+        """Drop the current node after a failure. The errors are those of `FailedNodes.add`."""
+        self._addresses.record_failure(full=bool(failure.limit))
+        await self._disconnect()
+        at, now = self._next.in_history(self._history), asyncio.get_running_loop().time()
+        self._failed.add(self._address, failure, nodes=self._nodes, at=at, now=now)
 
-        Raises:
-            Compacted: every node has failed since the last accepted frame, and at least one has deleted the next
-                events.
-        """
-        self._addresses.record_failure()
+    async def _disconnect(self) -> None:
         link, self._link = self._link, None
         if link is not None:
             await link.close()
-        self._failed[self._address] = first
-        if self._failed.keys() >= self._nodes:
-            oldest_positions = [position for position in self._failed.values() if position is not None]
-            self._failed.clear()
-            if oldest_positions:
-                raise Compacted(self._next.in_history(self._history), min(oldest_positions))
-
-
-class _MergedShards(Generic[E]):
-    """The subscriptions to all shards of a state machine, which take turns in the order in which their frames arrive.
-
-    Invariants: a shard is either being read by a task, in `_arrived`, or in `_idle`, so each shard buffers at most one
-    frame; only `current` delivers events; no task keeps the merged subscription alive.
-    """
-
-    def __init__(self, parts: Sequence[Subscription[E]], tasks: asyncio.TaskGroup) -> None:
-        self._parts = parts
-        self._tasks = tasks
-        self._loop = asyncio.get_running_loop()
-        self._positions = [part.position for part in parts]
-        self._idle = list(range(len(parts)))
-        self._readers: dict[int, asyncio.Task[None]] = {}
-        self._overdue_at: dict[int, float] = {}
-        """For each shard that is being read, the time from which it counts as unavailable, in ascending order."""
-        self._arrived: deque[tuple[int, Exception | None]] = deque()
-        self._changed = asyncio.Event()
-        self._shard = 0
-        self._closed = False
-
-    @property
-    def current(self) -> Subscription[E]:
-        return self._parts[self._shard]
-
-    @property
-    def position(self) -> Position:
-        self._positions[self._shard] = self.current.position
-        return Position.of_shards(self._positions)
-
-    @property
-    def unavailable(self) -> tuple[int, ...]:
-        # Copy first, because a blocking client asks from another thread.
-        now, overdue_at = self._loop.time(), self._overdue_at.copy()
-        return tuple(sorted(takewhile(lambda shard: overdue_at[shard] <= now, overdue_at)))
-
-    async def receive(self) -> bool:
-        """Wait for a frame of any shard, and make that shard `current`. Return False after `close`."""
-        if self.current._received:
-            return True
-        self._positions[self._shard] = self.current.position
-        self._start_readers()
-        while not (self._arrived or self._closed):
-            self._changed.clear()
-            await self._changed.wait()
-        is_compacted = not self._closed and isinstance(self._arrived[0][1], Compacted)
-        first = await self.first_retained() if is_compacted else BEGINNING
-        if self._closed:
-            return False
-        self._positions[self._shard] = self.current.position
-        self._shard, error = self._arrived.popleft()
-        self._idle.append(self._shard)
-        if isinstance(error, Compacted):
-            raise type(error)(self.position, first)
-        if error is not None:
-            raise error
-        return True
-
-    async def first_retained(self) -> Position:
-        """Wait for every available shard's next frame, and return the position that skips only deleted events."""
-        self._start_readers()
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(max(self._overdue_at.values(), default=None)):
-                while self._overdue_at and not self._closed:
-                    self._changed.clear()
-                    await self._changed.wait()
-        gone = {shard: error.first for shard, error in self._arrived if isinstance(error, Compacted)}
-        return Position.of_shards([gone.get(shard, own) for shard, own in enumerate(self._positions)])
-
-    def _start_readers(self) -> None:
-        while self._idle:
-            shard = self._idle.pop()
-            self._overdue_at[shard] = self._loop.time() + UNAVAILABLE_SECONDS
-            self._readers[shard] = self._tasks.create_task(self._read(shard), name="events of a shard")
-
-    async def _read(self, shard: int) -> None:
-        try:
-            await self._parts[shard]._receive()
-        except Exception as error:  # noqa: BLE001 - the subscriber raises it
-            self._arrived.append((shard, error))
-        else:
-            self._arrived.append((shard, None))
-        del self._overdue_at[shard]
-        self._changed.set()
-
-    async def close(self) -> None:
-        self._closed = True
-        self._changed.set()
-        try:
-            # Closing ends a reader. Cancelling the reader first would leave gRPC with an unfinished read.
-            await asyncio.gather(*(part.close() for part in self._parts), return_exceptions=True)
-        finally:
-            self._cancel_readers()
-
-    def abandon(self) -> None:
-        """Schedule the end of the readers, after which the shards' links are collected. Thread-safe."""
-        with suppress(RuntimeError):  # the loop has ended
-            self._loop.call_soon_threadsafe(self._cancel_readers)
-
-    def _cancel_readers(self) -> None:
-        while self._readers:
-            self._readers.popitem()[1].cancel()
 
 
 class Until:

@@ -181,6 +181,7 @@ class SubscribeFrame(_message.Message):
     SILENCE_MS_FIELD_NUMBER: _builtins.int
     MACHINE_FIELD_NUMBER: _builtins.int
     EMITTER_OF_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
     protocol_version: _builtins.int
     group: _builtins.int
     cluster_id: _builtins.int
@@ -201,6 +202,10 @@ class SubscribeFrame(_message.Message):
     """Alternatives to `group`: the state machine's name or, if that is empty, event classes (`module.Class`) that the
     state machine emits.
     """
+    shards: _builtins.bytes
+    """MessagePack: array of [group, [index, ordinal, n]], to stream several shards. Later frames add shards, and their
+    other fields are ignored. A node of an earlier release ignores `shards`, and streams `group`.
+    """
     @_builtins.property
     def emitter_of(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -217,10 +222,11 @@ class SubscribeFrame(_message.Message):
         silence_ms: _builtins.int = ...,
         machine: _builtins.str = ...,
         emitter_of: _abc.Iterable[_builtins.str] | None = ...,
+        shards: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "emitter_of", b"emitter_of", "group", b"group", "index", b"index", "kinds", b"kinds", "machine", b"machine", "n", b"n", "ordinal", b"ordinal", "prefix", b"prefix", "protocol_version", b"protocol_version", "silence_ms", b"silence_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "emitter_of", b"emitter_of", "group", b"group", "index", b"index", "kinds", b"kinds", "machine", b"machine", "n", b"n", "ordinal", b"ordinal", "prefix", b"prefix", "protocol_version", b"protocol_version", "shards", b"shards", "silence_ms", b"silence_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -240,6 +246,8 @@ class EventsFrame(_message.Message):
     ELSEWHERE_FIELD_NUMBER: _builtins.int
     MEMBERS_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
+    FULL_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
     events: _builtins.bytes
     """MessagePack: array of [index, ordinal, n, kind, key, event]. The events of one command are never split across
     frames.
@@ -258,7 +266,14 @@ class EventsFrame(_message.Message):
     elsewhere: _builtins.bool
     """with `refusal`: another node may be able to serve the subscription"""
     group: _builtins.int
-    """the group that emitted the events"""
+    """the group that emitted the events; if a sharded state machine is refused, that of its shard 0"""
+    full: _builtins.bool
+    """with `refusal`: the node has reached its limit of subscribers"""
+    shards: _builtins.bytes
+    """Set in every response to a request with `shards`, instead of all fields except `cluster_id` and `members`.
+    MessagePack: array of [group, [index, ordinal, n], events, refusal, elsewhere, gone, full], one for each shard
+    that has news. A refusal ends only that shard's part of the stream.
+    """
     @_builtins.property
     def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """client addresses of all members, in the first frame of a stream and after each change"""
@@ -276,10 +291,12 @@ class EventsFrame(_message.Message):
         elsewhere: _builtins.bool = ...,
         members: _abc.Iterable[_builtins.str] | None = ...,
         group: _builtins.int = ...,
+        full: _builtins.bool = ...,
+        shards: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "elsewhere", b"elsewhere", "events", b"events", "gone", b"gone", "group", b"group", "index", b"index", "members", b"members", "n", b"n", "ordinal", b"ordinal", "refusal", b"refusal"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "elsewhere", b"elsewhere", "events", b"events", "full", b"full", "gone", b"gone", "group", b"group", "index", b"index", "members", b"members", "n", b"n", "ordinal", b"ordinal", "refusal", b"refusal", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -59,6 +59,17 @@ class EventFilter(msgspec.Struct, frozen=True):
 ALL_EVENTS = EventFilter()
 
 
+class EventWait(msgspec.Struct, frozen=True):
+    """A reader's wait for events from `at` on."""
+
+    woken: asyncio.Future[Position | None]
+    """Completes when matching events may exist."""
+    at: Position
+    prefix: str
+    has_withheld_events: bool
+    """Whether unconfirmed events follow `at`. Those were never checked against the filter."""
+
+
 class _StoredBatch(msgspec.Struct, eq=False):
     """A batch of events in memory, and whether the batch is on disk too."""
 
@@ -221,22 +232,38 @@ class EventStream:
 
         No matching event lies between `at` and that position. Call this right after `read(at)` has returned None.
         """
+        wait = self.begin_wait(at, wanted)
         loop = asyncio.get_running_loop()
-        reader: asyncio.Future[Position | None] = loop.create_future()
-        timer = None if timeout is None else loop.call_later(timeout, self._end_wait, reader)
+        timer = None if timeout is None else loop.call_later(timeout, self._time_out, wait.woken)
+        try:
+            await wait.woken
+            return self.position_after(wait)
+        finally:
+            if timer is not None:
+                timer.cancel()
+            self.end_wait(wait)
+
+    def begin_wait(self, at: Position, wanted: EventFilter) -> EventWait:
+        """Begin a wait that needs no task and no timer, for readers of many streams. `end_wait` must follow.
+
+        Call this right after `read(at)` has returned None.
+        """
+        reader: asyncio.Future[Position | None] = asyncio.get_running_loop().create_future()
         if wanted.prefix not in self._readers:
             self._readers[wanted.prefix] = {}
             self._lengths[len(wanted.prefix)] = self._lengths.get(len(wanted.prefix), 0) + 1
         self._readers[wanted.prefix][reader] = wanted
         self._prefix_kinds.update(wanted.prefix_kinds)
-        has_withheld_events = at < self._end  # these were never checked against the filter
-        try:
-            next_position = await reader
-        finally:
-            if timer is not None:
-                timer.cancel()
-            self._remove_reader(reader, wanted.prefix)
-        return at if next_position is None or has_withheld_events else max(at, next_position)
+        return EventWait(reader, at, wanted.prefix, has_withheld_events=at < self._end)
+
+    def position_after(self, wait: EventWait) -> Position:
+        """Return the position up to which no event has matched since a wait began."""
+        position = wait.woken.result() if wait.woken.done() else self._position_if_certain(self._end)
+        return wait.at if position is None or wait.has_withheld_events else max(wait.at, position)
+
+    def end_wait(self, wait: EventWait) -> None:
+        """Stop checking new events for this wait. Its position is not valid afterwards."""
+        self._remove_reader(wait.woken, wait.prefix)
 
     def _remove_reader(self, reader: asyncio.Future[Position | None], prefix: str) -> None:
         prefix_readers = self._readers.get(prefix, {})
@@ -246,7 +273,7 @@ class EventStream:
             if not self._lengths[len(prefix)]:
                 del self._lengths[len(prefix)]
 
-    def _end_wait(self, reader: asyncio.Future[Position | None]) -> None:
+    def _time_out(self, reader: asyncio.Future[Position | None]) -> None:
         if not reader.done():
             reader.set_result(self._position_if_certain(self._end))
 

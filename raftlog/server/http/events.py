@@ -8,8 +8,9 @@ from functools import partial
 import msgspec
 from aiohttp import web
 
-from raftlog.client import Compacted, SubscriptionRefused
-from raftlog.client.subscription import UNAVAILABLE_SECONDS, Batch
+from raftlog.client import Compacted, SubscriptionRefused, TooManySubscribers
+from raftlog.client.merged_shards import UNAVAILABLE_SECONDS
+from raftlog.client.subscription import Batch
 from raftlog.core.versions import BEGINS_HISTORY
 from raftlog.machine.calls import CallFailed
 from raftlog.machine.event import BEGINNING, NOW, Event, Now, Position, parse_start
@@ -124,6 +125,8 @@ async def stream_events(
         # Read the first chunk before sending headers, so that a failure can still set the HTTP status.
         try:
             text = await next_chunk(_FIRST_CHUNK_SECONDS)
+        except TooManySubscribers as full:
+            raise HttpRefused(503, str(full), type="too_many_subscribers") from None
         except SubscriptionRefused as refused:
             raise HttpRefused(400, str(refused)) from None
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})

@@ -1,32 +1,41 @@
 """Serves event subscriptions: each subscriber gets the events that match its filter, at its own pace.
 
-`EventService` validates a request and resolves its state machine. `_Subscriber` then streams the events.
+`EventService` admits a subscriber and resolves its state machine. `_Subscriber` then streams the events of one group,
+and `_ShardSubscriber` those of many shards. Both read through an `_EventSource` for each group.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
 
 import msgspec
 
-from raftlog.core.ids import META_GROUP
-from raftlog.machine.directory import NoSuchMachine, ShardedMachine
-from raftlog.machine.event import Emitted, Position
+from raftlog.core.group_list import MAX_SHARDS
+from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.machine.directory import NoSuchMachine, ServedMachine
+from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Refusal
 from raftlog.node import Node
-from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventStream
+from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventWait
 from raftlog.server.access import Permit
 from raftlog.server.services.routing import is_placed, name_of
 from raftlog.storage import DiskError
-from raftlog.storage.events import EventPortion
 from raftlog.transport.client.frames import (
+    FULL,
     PROTOCOL_VERSION,
     SHARDED,
     EventsFrame,
+    ShardEvents,
     SubscribeFrame,
     decode_kinds,
+    decode_shard_starts,
     decode_subscribe_frame,
     encode_events_frame,
     encode_rows,
+    encode_shard_events,
 )
 from raftlog.transport.client.link import Link, LinkBroken
 from raftlog.transport.struct_codec import BadFrame
@@ -37,15 +46,21 @@ KEEPALIVE_SECONDS = 2.0
 """The keepalive interval on an idle stream, for subscribers whose timeout is long enough."""
 _ROUNDED_TO_SECONDS = 0.05
 """Position updates are aligned to this grid, so that one wakeup serves many subscribers."""
+_TIMER_SLACK = 0.002
+"""How early an event loop may run a timer, since it rounds to the resolution of its clock."""
 ISOLATED_SECONDS = 3.0
 """Seconds without a leader after which subscribers are redirected, since this node may be missing events."""
 MAX_SUBSCRIBERS = 1_024
-"""Max subscribers per node."""
+"""Max subscribers per node. A stream counts once, however many shards it carries."""
 _MAX_REQUEST_BYTES = 2 << 20
 """Enough for the longest key as a prefix."""
-_UNKNOWN_MACHINE = EventsFrame(
-    refusal="this node does not know that state machine, and has no leader to ask", elsewhere=True
-)
+_FRAME_BYTES = 256 << 10
+"""The bytes of events from which a frame takes no further shard."""
+_CATCH_UP_SECONDS = 1.0
+"""How long a new subscriber waits for group 0 to confirm the list of state machines."""
+_WARNING_SECONDS = 60.0
+"""How long the status reports a rejected subscriber."""
+_UNKNOWN_MACHINE = "this node does not know that state machine, and has no leader to ask"
 
 
 class EventService:
@@ -53,9 +68,22 @@ class EventService:
 
     def __init__(self, node: Node, *, max_subscribers: int = MAX_SUBSCRIBERS) -> None:
         self._node = node
-        self._max_subscribers = max_subscribers
+        self.max_subscribers = max_subscribers
         self.subscribers = 0
-        """The number of open subscriptions."""
+        """The number of open event streams."""
+        self.rejections = 0
+        """The number of streams that were rejected because of `max_subscribers`."""
+        self._warn_until = 0.0
+
+    @property
+    def warning(self) -> str | None:
+        """A warning for operators while the limit is reached, and for a minute after a rejection; otherwise None."""
+        if self.subscribers < self.max_subscribers and self._now() >= self._warn_until:
+            return None
+        return (
+            f"it serves {self.subscribers} of at most {self.max_subscribers} subscribers, and has rejected "
+            f"{self.rejections} attempts to subscribe: close subscriptions, or spread them over more nodes"
+        )
 
     async def serve_link(self, link: Link, permit: Permit | None = None) -> None:
         """Serve one subscriber until it disconnects or is redirected, then close the link.
@@ -68,31 +96,76 @@ class EventService:
         frame = await link.receive()
         if frame is None:
             return
-        if len(frame) > _MAX_REQUEST_BYTES:
-            raise BadFrame(
-                f"{len(frame)} bytes are over the limit of {_MAX_REQUEST_BYTES} for a subscription"
-            )
-        request = decode_subscribe_frame(frame)
-        if request.protocol_version != PROTOCOL_VERSION:
-            raise BadFrame(
-                f"the client speaks protocol version {request.protocol_version}, this node {PROTOCOL_VERSION}:"
-                " use a client of the node's release"
-            )
-        self.subscribers += 1
+        request = _decode_request(frame)
+        has_room = self.subscribers < self.max_subscribers
+        self.subscribers += has_room
         try:
-            try:
-                if not (self._knows_machine(request) or await self._node.machines.catch_up()):
-                    refused: EventsFrame | None = _UNKNOWN_MACHINE
-                else:
-                    request = self._with_group(request)
-                    refused = self._refusal(request)
-            except ShardedMachine:
-                refused = EventsFrame(refusal=SHARDED)
-            except NoSuchMachine as error:
-                refused = EventsFrame(refusal=str(error), elsewhere=not self._node.knows_all_machines)
-            await _Subscriber(self._node, request, link, refused, permit).serve()
+            stream = _Stream(self._node, request, link, permit)
+            if request.shards:
+                await _ShardSubscriber(stream, partial(self._check_shards, request, has_room)).serve()
+            else:
+                await _Subscriber(stream, await self._check_group(request, has_room)).serve()
         finally:
-            self.subscribers -= 1
+            self.subscribers -= has_room
+
+    async def _check_group(self, request: SubscribeFrame, has_room: bool) -> ShardEvents:
+        """Return the group that a request is for, with the refusal if this node does not serve the request."""
+        is_current = self._knows_machine(request) or await self._catch_up()
+        group = request.group
+        if request.machine or request.emitter_of:
+            try:
+                machines = self._find_groups(request)
+            except NoSuchMachine as error:
+                if not is_current:
+                    return _refused(group, _UNKNOWN_MACHINE, elsewhere=True)
+                return _refused(group, str(error), elsewhere=not self._node.knows_all_machines)
+            group = machines[0].group
+            if not (is_current or any(self._may_be_running(machine.group) for machine in machines)):
+                return _refused(group, _UNKNOWN_MACHINE, elsewhere=True)
+            if machines[0].shards and machines[0].name != request.machine.strip().lower():
+                return _refused(group, SHARDED)
+        refusal = self._refusal(request, group, is_current=is_current, has_room=has_room)
+        if refusal is not None and refusal.full:
+            self._count_rejection()
+        return refusal or ShardEvents(group, request.start)
+
+    async def _check_shards(
+        self, request: SubscribeFrame, has_room: bool, groups: Sequence[GroupId]
+    ) -> list[ShardEvents]:
+        """Return a refusal for each of the groups that this node does not stream."""
+        node = self._node
+        is_current = (
+            not all(node.serves(group) or self._is_listed(group) for group in groups)
+            and await self._catch_up()
+        )
+        refusals = [
+            refusal
+            for group in groups
+            if (refusal := self._refusal(request, group, is_current=is_current, has_room=has_room))
+        ]
+        if any(refusal.full for refusal in refusals):
+            self._count_rejection()
+        return refusals
+
+    async def _catch_up(self) -> bool:
+        """Return whether group 0 has confirmed this node's list of state machines in time."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CATCH_UP_SECONDS):
+                return await self._node.machines.catch_up()
+        return False
+
+    def _may_be_running(self, group: GroupId) -> bool:
+        """Return whether a name may stand for this group although group 0 cannot confirm that.
+
+        A node that is cut off may not know that the name now belongs to a new state machine. But the old group then
+        has no leader. If the group is on other nodes, the subscriber is redirected, and those nodes decide.
+        """
+        node = self._node
+        return node.redirect(group) is not None or (node.serves(group) and node.is_group_serving(group))
+
+    def _is_listed(self, group: GroupId) -> bool:
+        listed = self._node.machines.listed
+        return listed.find(group) is not None or listed.was_removed(group)
 
     def _knows_machine(self, request: SubscribeFrame) -> bool:
         """Return whether the local, possibly stale list of state machines can resolve the request.
@@ -102,181 +175,395 @@ class EventService:
         if not (request.machine or request.emitter_of):
             return self._node.serves(request.group)
         try:
-            machine = self._node.machines.directory.of_group(self._with_group(request).group)
+            machine = self._find_groups(request)[0]
         except NoSuchMachine:
             return False
-        return machine is not None and machine.group == META_GROUP and machine.emits(request.emitter_of)
+        return machine.group == META_GROUP and machine.emits(request.emitter_of)
 
-    def _with_group(self, request: SubscribeFrame) -> SubscribeFrame:
-        """Return the request with `group` set to that of the state machine that it names or implies.
+    def _find_groups(self, request: SubscribeFrame) -> list[ServedMachine]:
+        """Return the group or the shards of the state machine that a request names or implies.
 
         Raises:
             NoSuchMachine: no state machine matches, or the cluster is still adding some.
         """
-        if not (request.machine or request.emitter_of):
-            return request
         machines = self._node.machines
         if machines.awaited:
             raise NoSuchMachine("the cluster is still adding state machines")
-        directory = machines.directory
-        machine = (
-            directory.named(request.machine) if request.machine else directory.emitting(request.emitter_of)
-        )
-        return msgspec.structs.replace(request, group=machine.group)
+        if request.machine:
+            return machines.directory.groups_named(request.machine)
+        return machines.directory.groups_emitting(request.emitter_of)
 
-    def _refusal(self, request: SubscribeFrame) -> EventsFrame | None:
+    def _refusal(
+        self, request: SubscribeFrame, group: GroupId, *, is_current: bool, has_room: bool
+    ) -> ShardEvents | None:
         node = self._node
         if request.cluster_id not in (0, node.cluster_id):
-            return EventsFrame(
-                refusal=f"this node belongs to cluster {node.cluster_id:016x}, not to {request.cluster_id:016x}:"
-                " check the client's addresses"
+            return _refused(
+                group,
+                f"this node belongs to cluster {node.cluster_id:016x}, not to {request.cluster_id:016x}:"
+                " check the client's addresses",
             )
-        if not node.serves(request.group) or node.redirect(request.group):
+        if not (is_current or node.serves(group) or self._is_listed(group)):
+            return _refused(group, _UNKNOWN_MACHINE, elsewhere=True)
+        if not node.serves(group) or node.redirect(group):
             rejection = msgspec.msgpack.decode(
-                node.no_group_reply(request.group, expected=not node.serving).body, type=Refusal
+                node.no_group_reply(group, expected=not node.serving).body, type=Refusal
             )
-            return EventsFrame(refusal=rejection.reason, elsewhere=bool(rejection.retry_after))
-        if node.events(request.group) is None:
-            return EventsFrame(
-                refusal="the state machine of this group emits nothing: its class declares no events with "
-                "emits="
+            return _refused(group, rejection.reason, elsewhere=bool(rejection.retry_after))
+        if node.events(group) is None:
+            return _refused(
+                group,
+                "the state machine of this group emits nothing: its class declares no events with emits=",
             )
-        if self.subscribers > self._max_subscribers:
-            return EventsFrame(
-                refusal=f"this node already has {self._max_subscribers} subscribers", elsewhere=True
-            )
+        if not has_room:
+            reason = f"{FULL}{self.max_subscribers} subscribers"
+            return ShardEvents(group, BEGINNING, refusal=reason, elsewhere=True, full=True)
         return None
 
+    def _count_rejection(self) -> None:
+        self.rejections += 1
+        self._warn_until = self._now() + _WARNING_SECONDS
 
-class _Subscriber:
-    """Streams events to one subscriber.
+    @staticmethod
+    def _now() -> float:
+        return asyncio.get_running_loop().time()
 
-    Invariants: all events of one command go into one frame; a frame's `next` is never ahead of the events sent.
-    """
 
-    def __init__(
-        self,
-        node: Node,
-        request: SubscribeFrame,
-        link: Link,
-        refusal: EventsFrame | None,
-        permit: Permit | None,
-    ) -> None:
-        self._node = node
-        self._request = request
-        emits = () if refusal else node.replica(request.group).applier.class_versions.emits
-        prefix_kinds = tuple(kind.__name__ for kind in emits if getattr(kind, "key_is_prefix", None) is True)
-        self._filter = EventFilter(request.prefix, tuple(decode_kinds(request.kinds)), prefix_kinds)
+class _Stream:
+    """A subscriber's request and link."""
+
+    def __init__(self, node: Node, request: SubscribeFrame, link: Link, permit: Permit | None) -> None:
+        self.node = node
+        self.request = request
+        self.link = link
+        self.permit = permit
+        self.kinds = tuple(decode_kinds(request.kinds))
+        self.time = asyncio.get_running_loop().time
         self._keepalive_seconds = (
             KEEPALIVE_SECONDS if request.silence_ms >= 2_000 * KEEPALIVE_SECONDS else POSITION_SECONDS
         )
-        self._link = link
-        self._refusal = refusal
-        self._permit = permit
-        self._machine_name = "" if permit is None else name_of(node, request.group)
-        self._loop = asyncio.get_running_loop()
-        self._sent_at = self._last_serving_at = self._loop.time()
-        self._sent_position = request.start
-        self._caught_up = False
+        self._sent_at = self.time()
         self._members: tuple[str, ...] = ()
         """The member addresses last sent to the subscriber."""
 
-    async def serve(self) -> None:
-        """Send events until either side ends the stream."""
-        async with asyncio.TaskGroup() as tasks:
-            subtasks = tasks.create_task(self._serve_events()), tasks.create_task(self._wait_for_close())
-            await asyncio.wait(subtasks, return_when=asyncio.FIRST_COMPLETED)
-            for task in subtasks:
-                task.cancel()
-        await self._link.close()
-
-    async def _wait_for_close(self) -> None:
-        """Wait until the subscriber closes the link, or sends a second frame, which ends the stream too."""
+    async def run(self, *directions: Coroutine[Any, Any, None]) -> None:
+        """Run the sending and the receiving side until either ends, then close the link. Raises BadFrame."""
         try:
-            await self._link.receive()
-        except LinkBroken:
-            return
+            async with asyncio.TaskGroup() as tasks:
+                subtasks = [tasks.create_task(direction) for direction in directions]
+                await asyncio.wait(subtasks, return_when=asyncio.FIRST_COMPLETED)
+                for task in subtasks:
+                    task.cancel()
+        except* BadFrame as errors:
+            raise errors.exceptions[0] from None
+        await self.link.close()
 
-    async def _serve_events(self) -> None:
-        try:
-            final_frame = self._refusal or await self._send_events()
-            await self._send(final_frame)
-        except LinkBroken:
-            return
-
-    async def _send_events(self) -> EventsFrame:
-        """Stream events from the start position on. Return the final frame, which says why the stream ends."""
-        if not self._node.serves(self._request.group):
-            return EventsFrame(refusal="its state machine was just removed", elsewhere=True)
-        events = self._node.events(self._request.group)
-        assert events is not None, "a machine that emits nothing has no subscribers"
-        position = self._request.start
-        while (refusal := self._reason_to_leave(events)) is None:
-            try:
-                batch = await events.read(position)
-            except DiskError as problem:
-                return EventsFrame(
-                    next=position, refusal=f"events cannot be read here: {problem}", elsewhere=True
-                )
-            if (denial := self._why_forbidden()) is not None:
-                return EventsFrame(next=position, refusal=denial)
-            match batch:
-                case EventsGone(first=first):
-                    return EventsFrame(next=first, gone=True, refusal=f"events before {first} are gone here")
-                case EventPortion():
-                    position = batch.end
-                    await self._send_rows(self._filter.select(batch.rows), position)
-                case None:
-                    # Nothing new. Tell the subscriber at once when it has first caught up, and after that
-                    # periodically.
-                    if (self._position_due(position) or not self._caught_up) and self._may_keep_alive():
-                        self._caught_up = True
-                        await self._send(EventsFrame(next=position))
-                    position = await events.wait_for_events(
-                        position, self._filter, POSITION_SECONDS - self._loop.time() % _ROUNDED_TO_SECONDS
-                    )
-        return EventsFrame(next=position, refusal=refusal, elsewhere=True)
-
-    def _may_keep_alive(self) -> bool:
-        """Return False for a placed group without a leader: silence is how a forwarding node notices the outage."""
-        node, group = self._node, self._request.group
-        return not is_placed(node, group) or (node.serves(group) and node.is_group_serving(group))
-
-    def _why_forbidden(self) -> str | None:
-        if self._permit is None:
-            return None
-        return self._permit.why_events_denied(self._machine_name, self._request.prefix)
-
-    def _reason_to_leave(self, events: EventStream) -> str | None:
-        """Return why the subscriber should switch to another node, or None."""
-        node, group, now = self._node, self._request.group, self._loop.time()
-        if node.is_fenced_or_gone(group):
-            return "this node's copy of the state machine cannot be trusted, or was removed"
-        if node.events(group) is not events or node.redirect(group):
-            return "this node's replica has moved to another node"
-        if node.is_group_serving(group):
-            self._last_serving_at = now
-        elif now - self._last_serving_at > ISOLATED_SECONDS:
-            return "this node has lost contact with the leader"
-        return None
-
-    async def _send_rows(self, rows: Sequence[Emitted], position: Position) -> None:
-        if rows or self._position_due(position):
-            await self._send(EventsFrame(events=encode_rows(rows), next=position))
-        await asyncio.sleep(0)  # many events that are filtered out must not hold up the node
-
-    def _position_due(self, position: Position) -> bool:
+    def is_frame_due(self, *, has_advanced: bool) -> bool:
         """Return whether a position update, or a keepalive for an unchanged position, is due."""
-        interval = self._keepalive_seconds if position == self._sent_position else POSITION_SECONDS
-        return self._loop.time() - self._sent_at >= interval * 0.9
+        interval = POSITION_SECONDS if has_advanced else self._keepalive_seconds
+        return self.time() - self._sent_at >= interval * 0.9
 
-    async def _send(self, frame: EventsFrame) -> None:
-        self._sent_at, self._sent_position = self._loop.time(), frame.next
-        node, group = self._node, self._request.group
+    def seconds_to_next_check(self) -> float:
+        return POSITION_SECONDS - self.time() % _ROUNDED_TO_SECONDS
+
+    async def send(self, frame: EventsFrame) -> None:
+        """Send a frame with the cluster's id, and with the members if those have changed."""
+        self._sent_at = self.time()
+        node, group = self.node, frame.group
         if is_placed(node, group):  # the group may move to any node
             members = node.members(META_GROUP)
         else:
             members = node.members(group) if node.serves(group) else ()
         changed, self._members = members if members != self._members else (), members
-        with_header = msgspec.structs.replace(frame, cluster_id=node.cluster_id, members=changed, group=group)
-        await self._link.send(encode_events_frame(with_header))
+        with_header = msgspec.structs.replace(frame, cluster_id=node.cluster_id, members=changed)
+        await self.link.send(encode_events_frame(with_header))
+
+
+class _EventSource:
+    """One group's events for one subscriber. The node must run the group, and the group must emit events."""
+
+    def __init__(self, stream: _Stream, group: GroupId, start: Position) -> None:
+        node = self._node = stream.node
+        self._stream = stream
+        self.group = group
+        self.position = start
+        """The position up to which all matching events were read."""
+        events = node.events(group)
+        assert events is not None, "a machine that emits nothing has no subscribers"
+        self.events = events
+        emits = node.replica(group).applier.class_versions.emits
+        prefix_kinds = tuple(kind.__name__ for kind in emits if getattr(kind, "key_is_prefix", None) is True)
+        self.filter = EventFilter(stream.request.prefix, stream.kinds, prefix_kinds)
+        self._machine_name = "" if stream.permit is None else name_of(node, group)
+        self._last_serving_at = stream.time()
+
+    async def read(self) -> ShardEvents | None:
+        """Return the next matching events and advance, or return a refusal. Return None if there is nothing new."""
+        if (refusal := self.redirection()) is not None:
+            return refusal
+        try:
+            batch = await self.events.read(self.position)
+        except DiskError as problem:
+            return self._refuse(f"events cannot be read here: {problem}", elsewhere=True)
+        if (refusal := self.denial()) is not None:
+            return refusal
+        if batch is None:
+            return None
+        if isinstance(batch, EventsGone):
+            reason = f"events before {batch.first} are gone here"
+            return ShardEvents(self.group, batch.first, refusal=reason, gone=True)
+        self.position = batch.end
+        return ShardEvents(self.group, batch.end, self.filter.select(batch.rows))
+
+    def may_keep_alive(self) -> bool:
+        """Return False for a placed group without a leader: silence is how a forwarding node notices the outage."""
+        node, group = self._node, self.group
+        return (node.serves(group) and node.is_group_serving(group)) or not is_placed(node, group)
+
+    def denial(self) -> ShardEvents | None:
+        """Return a refusal if the subscriber may not read these events, or None."""
+        if (permit := self._stream.permit) is None:
+            return None
+        reason = permit.why_events_denied(self._machine_name, self.filter.prefix)
+        return None if reason is None else self._refuse(reason, elsewhere=False)
+
+    def redirection(self) -> ShardEvents | None:
+        """Return a refusal if the subscriber should switch to another node, or None."""
+        node, group, now = self._node, self.group, self._stream.time()
+        if node.is_fenced_or_gone(group):
+            reason = "this node's copy of the state machine cannot be trusted, or was removed"
+            return self._refuse(reason, elsewhere=True)
+        if node.events(group) is not self.events or node.redirect(group):
+            return self._refuse("this node's replica has moved to another node", elsewhere=True)
+        if node.is_group_serving(group):
+            self._last_serving_at = now
+        elif now - self._last_serving_at > ISOLATED_SECONDS:
+            return self._refuse("this node has lost contact with the leader", elsewhere=True)
+        return None
+
+    def _refuse(self, reason: str, *, elsewhere: bool) -> ShardEvents:
+        return ShardEvents(self.group, self.position, refusal=reason, elsewhere=elsewhere)
+
+
+class _Subscriber:
+    """Streams the events of one group to one subscriber.
+
+    Invariants: all events of one command go into one frame; a frame's `next` is never ahead of the events sent.
+    """
+
+    def __init__(self, stream: _Stream, start: ShardEvents) -> None:
+        """`start` has the group, and either the start position or the refusal."""
+        self._stream = stream
+        self._start = start
+        self._source = None if start.refusal else _EventSource(stream, start.group, start.next)
+        self._sent_position = start.next
+
+    async def serve(self) -> None:
+        """Send events until either side ends the stream."""
+        await self._stream.run(self._serve_events(), self._wait_for_close())
+
+    async def _wait_for_close(self) -> None:
+        """Wait until the subscriber closes the link, or sends a second frame, which ends the stream too."""
+        with suppress(LinkBroken):
+            await self._stream.link.receive()
+
+    async def _serve_events(self) -> None:
+        with suppress(LinkBroken):
+            await self._send(self._start if self._source is None else await self._send_events(self._source))
+
+    async def _send_events(self, source: _EventSource) -> ShardEvents:
+        """Stream events from the start position on. Return the refusal that ends the stream."""
+        is_caught_up = False
+        while True:
+            part = await source.read()
+            if part is None:
+                # Nothing new. Tell the subscriber at once when it has first caught up, and after that periodically.
+                if (self._position_due(source.position) or not is_caught_up) and source.may_keep_alive():
+                    is_caught_up = True
+                    await self._send(ShardEvents(source.group, source.position))
+                source.position = await source.events.wait_for_events(
+                    source.position, source.filter, self._stream.seconds_to_next_check()
+                )
+            elif part.refusal:
+                return part
+            else:
+                if part.events or self._position_due(part.next):
+                    await self._send(part)
+                await asyncio.sleep(0)  # many events that are filtered out must not hold up the node
+
+    def _position_due(self, position: Position) -> bool:
+        return self._stream.is_frame_due(has_advanced=position != self._sent_position)
+
+    async def _send(self, part: ShardEvents) -> None:
+        self._sent_position = part.next
+        await self._stream.send(
+            EventsFrame(
+                group=part.group,
+                events=encode_rows(part.events),
+                next=part.next,
+                refusal=part.refusal,
+                elsewhere=part.elsewhere,
+                gone=part.gone,
+                full=part.full,
+            )
+        )
+
+
+class _ShardSubscriber:
+    """Streams the events of many shards to one subscriber, with one timer and one keepalive for all of them.
+
+    A shard's first part says that this node serves the shard, and a refusal is its last part. The stream ends when
+    no shard is left.
+
+    Invariants: those of `_Subscriber`, for each shard; each shard in `_sources` is being read, or is in exactly one
+    of `_readable` and `_waits`.
+    """
+
+    def __init__(
+        self, stream: _Stream, check: Callable[[Sequence[GroupId]], Awaitable[list[ShardEvents]]]
+    ) -> None:
+        """`check` returns the refusals among newly requested shards."""
+        self._stream = stream
+        self._check = check
+        self._sources: dict[GroupId, _EventSource] = {}
+        self._readable: deque[_EventSource] = deque()
+        self._waits: dict[GroupId, EventWait] = {}
+        self._sent_positions: dict[GroupId, Position] = {}
+        """The last position of each shard that has had its first part."""
+        self._requests: asyncio.Queue[bytes] = asyncio.Queue(1)
+        self._parts: list[ShardEvents] = []
+        """The parts of the next frame."""
+        self._work = asyncio.Event()
+
+    async def serve(self) -> None:
+        """Send events until either side ends the stream. Raises BadFrame."""
+        self._requests.put_nowait(self._stream.request.shards)
+        try:
+            await self._stream.run(self._send_events(), self._receive_requests())
+        finally:
+            for group, wait in self._waits.items():
+                self._sources[group].events.end_wait(wait)
+            self._waits.clear()  # their callbacks refer to this object, and a cycle that `GcTuner` froze is never freed
+
+    async def _receive_requests(self) -> None:
+        with suppress(LinkBroken):
+            while (frame := await self._stream.link.receive()) is not None:
+                await self._requests.put(_decode_request(frame).shards)
+                self._work.set()
+
+    async def _send_events(self) -> None:
+        stream, loop = self._stream, asyncio.get_running_loop()
+        check_at = stream.time() + stream.seconds_to_next_check()
+        with suppress(LinkBroken):
+            while self._sources or not self._requests.empty():
+                self._work.clear()
+                if not self._requests.empty():
+                    await self._add_shards(self._requests.get_nowait())
+                await self._read_shards()
+                if is_checked := stream.time() >= check_at - _TIMER_SLACK:
+                    check_at = stream.time() + stream.seconds_to_next_check()
+                    self._check_shards()
+                if self._parts or (is_checked and stream.is_frame_due(has_advanced=False)):
+                    parts, self._parts = self._parts, []
+                    await stream.send(EventsFrame(shards=encode_shard_events(parts)))
+                if self._readable or not self._sources or not self._requests.empty():
+                    await asyncio.sleep(0)  # many events that are filtered out must not hold up the node
+                    continue
+                timer = loop.call_at(check_at, self._work.set)
+                try:
+                    await self._work.wait()
+                finally:
+                    timer.cancel()
+
+    async def _add_shards(self, encoded: bytes) -> None:
+        rows = decode_shard_starts(encoded)
+        starts = dict(rows)
+        if len(starts) < len(rows) or not self._sources.keys().isdisjoint(starts):
+            raise BadFrame("a subscription names a shard twice")
+        if not 0 < len(starts) <= MAX_SHARDS - len(self._sources):
+            raise BadFrame(f"a subscription's stream carries 1 to {MAX_SHARDS} shards")
+        if any(min(group, at.index, at.ordinal, at.n) < 0 for group, at in rows):
+            raise BadFrame("a shard's group or position is negative")
+        for refusal in await self._check(list(starts)):
+            self._parts.append(refusal)
+            del starts[refusal.group]
+        for group, start in starts.items():
+            self._sources[group] = _EventSource(self._stream, group, start)
+            self._readable.append(self._sources[group])
+
+    async def _read_shards(self) -> None:
+        """Read each shard that may have news once, in rotation, until the frame is full."""
+        size = 0
+        for _ in range(len(self._readable)):
+            source = self._readable.popleft()
+            part = await source.read()
+            if part is None:
+                self._wait_for(source)
+                if source.group not in self._sent_positions and source.may_keep_alive():
+                    self._add_part(ShardEvents(source.group, source.position))
+            elif part.refusal:
+                self._drop(part)
+            else:
+                self._readable.append(source)
+                if part.events or source.group not in self._sent_positions:
+                    self._add_part(part)
+                if (size := size + _size_of(part.events)) >= _FRAME_BYTES:
+                    return
+
+    def _check_shards(self) -> None:
+        """Drop the waiting shards that this node must not serve any more, and report the positions that advanced."""
+        for group, source in list(self._sources.items()):
+            if (wait := self._waits.get(group)) is not None:
+                if (refusal := source.redirection() or source.denial()) is not None:
+                    self._drop(refusal)
+                    continue
+                source.position = source.events.position_after(wait)
+                if wait.has_withheld_events:
+                    self._make_readable(source)
+            if source.position != self._sent_positions.get(group) and source.may_keep_alive():
+                self._add_part(ShardEvents(group, source.position))
+
+    def _wait_for(self, source: _EventSource) -> None:
+        wait = self._waits[source.group] = source.events.begin_wait(source.position, source.filter)
+        wait.woken.add_done_callback(partial(self._on_woken, source))
+
+    def _on_woken(self, source: _EventSource, woken: object) -> None:
+        if (wait := self._waits.get(source.group)) is not None and wait.woken is woken:
+            source.position = source.events.position_after(wait)
+            self._make_readable(source)
+
+    def _make_readable(self, source: _EventSource) -> None:
+        source.events.end_wait(self._waits.pop(source.group))
+        self._readable.append(source)
+        self._work.set()
+
+    def _add_part(self, part: ShardEvents) -> None:
+        self._sent_positions[part.group] = part.next
+        self._parts.append(part)
+
+    def _drop(self, refusal: ShardEvents) -> None:
+        source = self._sources.pop(refusal.group)
+        if (wait := self._waits.pop(refusal.group, None)) is not None:
+            source.events.end_wait(wait)
+        self._sent_positions.pop(refusal.group, None)
+        self._parts.append(refusal)
+
+
+def _decode_request(frame: bytes) -> SubscribeFrame:
+    if len(frame) > _MAX_REQUEST_BYTES:
+        raise BadFrame(f"{len(frame)} bytes are over the limit of {_MAX_REQUEST_BYTES} for a subscription")
+    request = decode_subscribe_frame(frame)
+    if request.protocol_version != PROTOCOL_VERSION:
+        raise BadFrame(
+            f"the client speaks protocol version {request.protocol_version}, this node {PROTOCOL_VERSION}:"
+            " use a client of the node's release"
+        )
+    return request
+
+
+def _refused(group: GroupId, reason: str, *, elsewhere: bool = False) -> ShardEvents:
+    return ShardEvents(group, BEGINNING, refusal=reason, elsewhere=elsewhere)
+
+
+def _size_of(rows: Sequence[Emitted]) -> int:
+    return sum(len(row.body) + len(row.key) + len(row.kind) for row in rows)

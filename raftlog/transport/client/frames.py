@@ -1,7 +1,7 @@
 """The wire format between clients and nodes: protobuf frames that wrap MessagePack arrays (`raftlog docs protocol`).
 
-A stream of calls carries `ClientFrame`s to the node and `NodeFrame`s back. An event stream carries one
-`SubscribeFrame` to the node and `EventsFrame`s back.
+A stream of calls carries `ClientFrame`s to the node and `NodeFrame`s back. An event stream carries a
+`SubscribeFrame` to the node and `EventsFrame`s back, for one group or for several shards.
 """
 
 from collections.abc import Sequence
@@ -32,6 +32,10 @@ POSITION_ONLY = b"\xc0"
 """The body of a query for the directory whose sender needs only the response's position, and gets an empty result."""
 SHARDED = "the state machine is sharded: subscribe to each shard by its name, such as NAME.0"
 """The refusal of a subscription to a whole sharded state machine. Clients compare the text, so it must never change."""
+FULL = "this node already has "
+"""The start of the refusal at the limit of subscribers. Nodes of earlier releases send only the text, without `full`."""
+NO_REPLICA = "this node has no current replica of "
+"""The start of the refusal of a placed group that is on other nodes. Clients compare the text."""
 
 
 class Routing(IntEnum):
@@ -160,7 +164,7 @@ decode_runs = partial(decode_rows, msgspec.msgpack.Decoder(list[tuple[int, list[
 
 
 class SubscribeFrame(msgspec.Struct, frozen=True, kw_only=True):
-    """A subscription request, which is the only frame that a subscriber sends."""
+    """A subscription request. Only a subscriber that sets `shards` may send further frames, which add shards."""
 
     protocol_version: int = PROTOCOL_VERSION
     group: GroupId = GroupId(0)
@@ -180,6 +184,20 @@ class SubscribeFrame(msgspec.Struct, frozen=True, kw_only=True):
     """The name of the state machine. If set, the name overrides `group`."""
     emitter_of: tuple[str, ...] = ()
     """Event classes that select the state machine which emits them. Used if `machine` is empty; overrides `group`."""
+    shards: bytes = b""
+    """A MessagePack array of groups, each with its start position. Overrides `group`, except in earlier releases."""
+
+
+class ShardEvents(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One shard's part of an `EventsFrame`. The fields mean the same as there, but concern only this shard."""
+
+    group: GroupId
+    next: Position
+    events: Sequence[Emitted] = ()
+    refusal: str = ""
+    elsewhere: bool = False
+    gone: bool = False
+    full: bool = False
 
 
 class EventsFrame(msgspec.Struct, frozen=True, kw_only=True):
@@ -200,7 +218,11 @@ class EventsFrame(msgspec.Struct, frozen=True, kw_only=True):
     members: tuple[str, ...] = ()
     """The client addresses of all members. Sent only in a stream's first frame and after a membership change."""
     group: GroupId = GroupId(0)
-    """The group that emitted the events."""
+    """The group that emitted the events. With the refusal `SHARDED`, the group of shard 0; 0 in earlier releases."""
+    full: bool = False
+    """Whether the node rejects the subscription because of its limit of subscribers."""
+    shards: bytes = b""
+    """A MessagePack array of `ShardEvents`, which may have no rows. Set in every response to a request with `shards`."""
 
 
 _subscribe_frames = StructCodec(SubscribeFrame, pb.SubscribeFrame)
@@ -210,3 +232,10 @@ encode_events_frame, decode_events_frame = _events_frames.encode, _events_frames
 
 decode_kinds = partial(decode_rows, msgspec.msgpack.Decoder(list[str]))
 decode_events = partial(decode_rows, msgspec.msgpack.Decoder(list[Emitted]))
+decode_shard_starts = partial(decode_rows, msgspec.msgpack.Decoder(list[tuple[GroupId, Position]]))
+decode_shard_events = partial(decode_rows, msgspec.msgpack.Decoder(list[ShardEvents]))
+
+
+def encode_shard_events(parts: Sequence[ShardEvents]) -> bytes:
+    """Encode `EventsFrame.shards`. Even no parts are not empty bytes, which mark the frames of a single group."""
+    return _encode(parts)
