@@ -18,15 +18,51 @@ from collections.abc import (
 )
 from contextlib import suppress
 from types import MappingProxyType
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
-from raftlog import BlockingClient, CallError, Client, Compacted, Level, Position
+from raftlog import BlockingClient, CallError, CallForbidden, Client, Compacted, Level, Position
 from statemachines.kv import BulkDeleted, Changed, KeyValue
 from statemachines.kv_watch import load_prefix, store_wide
 
 _CONFIRM_SECONDS = 1.0
 """The interval between the linearizable reads that bound a copy's staleness."""
 _RETRY_SECONDS = 0.5
+
+
+class _LogEnd(NamedTuple):
+    """The outcome of a linearizable read of the store's version."""
+
+    began: float
+    outcome: tuple[int, Position] | CallError
+
+
+class _LogEnds:
+    """Reads the end of the log for copies. Copies of all shards share an instance, because a read asks every shard."""
+
+    def __init__(self, client: Client, clock: Callable[[], float]) -> None:
+        self._client = client.at(Level.LINEARIZABLE)
+        self._clock = clock
+        self._reading = asyncio.Lock()
+        self._latest: _LogEnd | None = None
+
+    async def read(self, prefix: str, *, after: float) -> _LogEnd:
+        """Return the outcome of a read that began later than `after`, or that begins now."""
+        async with self._reading:
+            if self._latest is not None and self._latest.began > after:
+                return self._latest
+            began = self._clock()
+            try:
+                self._latest = _LogEnd(
+                    began, await self._client.call_with_position(KeyValue.store_version, prefix)
+                )
+            except CallForbidden as error:  # concerns only this prefix
+                return _LogEnd(began, error)
+            except CallError as error:
+                self._latest = _LogEnd(began, error)
+            return self._latest
+
+
+_SHARED_LOG_ENDS: weakref.WeakValueDictionary[tuple[object, ...], _LogEnds] = weakref.WeakValueDictionary()
 
 
 class _Copy(Mapping[str, bytes]):
@@ -223,23 +259,26 @@ class _Copy(Mapping[str, bytes]):
 
         A subscription alone proves nothing: its node may be cut off from the majority without knowing it yet.
         """
-        linearizable = client.at(Level.LINEARIZABLE)
+        ends, after = _LogEnds(client, self._clock), self._fresh_at
+        if self._position.shards:
+            key = asyncio.get_running_loop(), client, self._clock, self._position.history
+            ends = _SHARED_LOG_ENDS.setdefault(key, ends)
         while True:
             self._confirm_now.clear()
-            began = self._clock()
-            try:
-                version, position = await linearizable.call_with_position(KeyValue.store_version, self.prefix)
-            except CallError as error:
-                self.error = error
+            after, outcome = await ends.read(self.prefix, after=after)
+            if isinstance(outcome, CallError):
+                self.error = outcome
             else:
+                version, position = outcome
                 if position.history != self._position.history:
                     return
                 self.error = None
-                self._confirmations.append((position, version, began))
+                self._confirmations.append((position, version, after))
                 self._advance(self._position, 0)
             with suppress(TimeoutError):
                 async with asyncio.timeout(_CONFIRM_SECONDS):
                     await self._confirm_now.wait()
+                after = self._clock()
 
     def _advance(self, position: Position, version: int) -> None:
         """Record that the contents have reached a position and a version."""

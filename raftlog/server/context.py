@@ -23,6 +23,7 @@ from raftlog.server.options import ServeOptions
 from raftlog.server.ports import DiskSpace, Ports
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import Gateway
+from raftlog.server.services.subscriptions import EventService
 from raftlog.server.startup_progress import StartupProgress
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.transport.tls_reload import ServerTls
@@ -43,6 +44,8 @@ class ServerContext:
     boot: Boot
     on_event: OnEvent
     ports: Ports
+    events: EventService | None = None
+    """Serves the subscribers; None until the node runs."""
     front_end_connections: int | None = None
     """The number of open front-end connections; None if there is no front-end port."""
     front_end_warnings: dict[str, str] = field(default_factory=dict)

@@ -160,6 +160,8 @@ class HttpApp:
             connected=grpc.transport.connected,
             unsent=grpc.transport.queued_bytes(),
             subscribers=grpc.log.subscribers,
+            max_subscribers=None if context.events is None else context.events.max_subscribers,
+            rejected_subscribers=0 if context.events is None else context.events.rejections,
             front_end_connections=context.front_end_connections,
             front_end_gauges=context.front_end_gauges,
             internal_errors=context.internal_errors.counts,

@@ -196,6 +196,8 @@ def impairments(
             yield not_joined
         return
     yield from node.impairments
+    if context.events is not None and (warning := context.events.warning):
+        yield warning
     yield from filter(None, context.front_end_warnings.values())
     for group in node.groups():
         if reason := node.wal.impairment(group):

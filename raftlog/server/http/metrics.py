@@ -53,6 +53,8 @@ class ServerMetrics:
     unsent: int = 0
     """Bytes queued for sending to peers."""
     subscribers: int = 0
+    max_subscribers: int | None = None
+    rejected_subscribers: int = 0
     front_end_connections: int | None = None
     """The number of open front-end connections; None if there is no front-end port."""
     front_end_gauges: Mapping[str, tuple[str, str, Mapping[str, float]]] = field(default_factory=dict)
@@ -108,6 +110,11 @@ _SERVER_GAUGES: Sequence[tuple[str, str, Callable[[ServerMetrics], float | None]
     ),
     ("disk_size_bytes", "Size of that file system.", lambda server: server.disk_size),
     ("subscribers", "Streams of events that the node serves.", lambda server: server.subscribers),
+    (
+        "subscribers_limit",
+        "Max streams of events; the node rejects any more.",
+        lambda server: server.max_subscribers,
+    ),
     (
         "front_end_connections",
         "Connections to the front-end port, such as those of Kafka clients.",
@@ -223,6 +230,8 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
     yield _counter(
         "internal_errors", text, ("entrance",), {(name,): n for name, n in server.internal_errors.items()}
     )
+    text = "Attempts to subscribe that the node rejected at its limit of subscribers."
+    yield _counter("rejected_subscribers", text, (), {(): server.rejected_subscribers})
     yield _machine_metric(server.node)
     for name, text, label_names, of_placement in _PLACEMENT_GAUGES:
         yield _gauge(name, text, label_names, of_placement(server.placement) if server.placement else {})
