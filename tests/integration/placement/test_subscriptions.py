@@ -174,10 +174,12 @@ def test_a_healthy_shard_serves_new_clients_while_group_0_has_no_majority(shards
             async with client_of(world, f"c{n}", machine=name) as client, asyncio.timeout(10):
                 assert (await anext(client.subscribe(Changed))).key == key
                 assert (await anext(Watch(client, key))).key == key
-        async with client_of(world, "now", machine=one) as client:
-            async with client.subscribe(Changed, start=NOW) as events, asyncio.timeout(10):
-                await client.call(KeyValue.put, key, b"new")
-                assert (await anext(events)).value == b"new"
+        async with (
+            client_of(world, "now", machine=one) as client,
+            client.subscribe(Changed, start=NOW) as events,
+        ):
+            await client.call(KeyValue.put, key, b"new")
+            assert (await asyncio.wait_for(anext(events), 10)).value == b"new"
 
     run_cluster(scenario)
 
