@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from raftlog.client.dial_queue import no_dial, wait_to_dial
 from raftlog.client.subscription_errors import Compacted, FailedNodes, NodeFailure, SubscriptionRefused
 from raftlog.core.ids import GroupId
 from raftlog.machine.directory import ServedMachine
@@ -359,13 +360,16 @@ class MergedShards:
 
     async def _run_stream(self, stream: _Stream, request: bytes) -> None:
         """Read a stream while it has shards. If the stream fails, move its shards to other nodes."""
+        on_response = no_dial
         try:
+            on_response = await wait_to_dial(stream.address)
             async with asyncio.timeout(SILENCE_TIMEOUT):
                 stream.link = await self._dialer.dial(stream.address, Purpose.EVENTS)
                 await stream.link.send(request)
             while stream.shards:
                 async with asyncio.timeout(SILENCE_TIMEOUT):
                     frame = await stream.link.receive()
+                on_response()
                 if frame is None:
                     raise LinkBroken("the node ended the stream")
                 if stream.shards and self._accept(stream, decode_events_frame(frame)) and stream.shards:
@@ -380,6 +384,7 @@ class MergedShards:
             if stream.shards:
                 self._give_up(next(iter(stream.shards.values())), error)
         finally:
+            on_response()
             stream.reader = None  # cancelling would now interrupt the closing
             await _close(stream.link)
 

@@ -18,6 +18,7 @@ from typing import Any, Generic, Protocol, Self, TypeVar
 import msgspec
 
 from raftlog.client.address_picker import AddressPicker
+from raftlog.client.dial_queue import no_dial, wait_to_dial
 from raftlog.client.merged_shards import SILENCE_TIMEOUT, MergedShards
 from raftlog.client.subscription_errors import Compacted as Compacted
 from raftlog.client.subscription_errors import FailedNodes, NodeFailure
@@ -135,6 +136,7 @@ class Subscription(Generic[E]):
         self._received: deque[Emitted] = deque()
         # The current connection.
         self._link: Link | None = None
+        self._on_response: Callable[[], None] = no_dial
         self._abandon = abandon
         self._address = ""
         self._failed = FailedNodes()
@@ -316,13 +318,15 @@ class Subscription(Generic[E]):
         try:
             async with asyncio.timeout(SILENCE_TIMEOUT):
                 frame = await link.receive()
+            self._on_response()
             if frame is not None:
                 return decode_events_frame(frame)
         except (LinkBroken, BadFrame, TimeoutError):
             pass
         except asyncio.CancelledError:
-            self._link = None  # a cancelled `receive` breaks the link: the next wait reconnects and resumes
-            await link.close()
+            await (
+                self._disconnect()
+            )  # a cancelled `receive` breaks the link: the next wait reconnects and resumes
             raise
         await self._fail_over()
         return None
@@ -446,6 +450,7 @@ class Subscription(Generic[E]):
         self._address, pause = self._addresses.next()
         if pause:
             await asyncio.sleep(pause)
+        self._on_response = await wait_to_dial(self._address)
         try:
             async with asyncio.timeout(SILENCE_TIMEOUT):
                 self._link = await self._dialer.dial(self._address, Purpose.EVENTS)
@@ -476,6 +481,7 @@ class Subscription(Generic[E]):
         self._failed.add(self._address, failure, nodes=self._nodes, at=at, now=now)
 
     async def _disconnect(self) -> None:
+        self._on_response()
         link, self._link = self._link, None
         if link is not None:
             await link.close()

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog.core.group_list import MAX_SHARDS
+from raftlog.core.group_list import MAX_SHARDS, without_shard
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.directory import NoSuchMachine, ServedMachine
 from raftlog.machine.event import BEGINNING, Emitted, Position
@@ -58,6 +58,10 @@ _FRAME_BYTES = 256 << 10
 """The bytes of events from which a frame takes no further shard."""
 _CATCH_UP_SECONDS = 1.0
 """How long a new subscriber waits for group 0 to confirm the list of state machines."""
+_MOVE_CHECK_SECONDS = 0.5
+"""How long all subscribers share the answer to whether a replica has moved away. Such a replica only falls behind."""
+_PASSES_PER_STEP = 1
+"""How many subscribers go through their shards in one step of the event loop, which must also send heartbeats."""
 _WARNING_SECONDS = 60.0
 """How long the status reports a rejected subscriber."""
 _UNKNOWN_MACHINE = "this node does not know that state machine, and has no leader to ask"
@@ -74,6 +78,8 @@ class EventService:
         self.rejections = 0
         """The number of streams that were rejected because of `max_subscribers`."""
         self._warn_until = 0.0
+        self._moves = _MovedReplicas(node)
+        self._passes = asyncio.Semaphore(_PASSES_PER_STEP)
 
     @property
     def warning(self) -> str | None:
@@ -100,9 +106,10 @@ class EventService:
         has_room = self.subscribers < self.max_subscribers
         self.subscribers += has_room
         try:
-            stream = _Stream(self._node, request, link, permit)
+            stream = _Stream(self._node, self._moves, request, link, permit)
             if request.shards:
-                await _ShardSubscriber(stream, partial(self._check_shards, request, has_room)).serve()
+                check = partial(self._check_shards, request, has_room)
+                await _ShardSubscriber(stream, check, self._passes).serve()
             else:
                 await _Subscriber(stream, await self._check_group(request, has_room)).serve()
         finally:
@@ -205,7 +212,7 @@ class EventService:
             )
         if not (is_current or node.serves(group) or self._is_listed(group)):
             return _refused(group, _UNKNOWN_MACHINE, elsewhere=True)
-        if not node.serves(group) or node.redirect(group):
+        if not node.serves(group) or (self._moves.has_moved(group) and node.redirect(group)):
             rejection = msgspec.msgpack.decode(
                 node.no_group_reply(group, expected=not node.serving).body, type=Refusal
             )
@@ -229,11 +236,32 @@ class EventService:
         return asyncio.get_running_loop().time()
 
 
+class _MovedReplicas:
+    """Caches `Node.redirect`, which is too slow to call for each shard of each subscriber."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._staying: set[GroupId] = set()
+        self._expires_at = 0.0
+
+    def has_moved(self, group: GroupId) -> bool:
+        """Return whether clients should use another node for a group. A move may be noticed a little late."""
+        if (now := asyncio.get_running_loop().time()) >= self._expires_at:
+            self._staying.clear()
+            self._expires_at = now + _MOVE_CHECK_SECONDS
+        if group not in self._staying and self._node.redirect(group) is None:
+            self._staying.add(group)
+        return group not in self._staying
+
+
 class _Stream:
     """A subscriber's request and link."""
 
-    def __init__(self, node: Node, request: SubscribeFrame, link: Link, permit: Permit | None) -> None:
+    def __init__(
+        self, node: Node, moves: _MovedReplicas, request: SubscribeFrame, link: Link, permit: Permit | None
+    ) -> None:
         self.node = node
+        self.moves = moves
         self.request = request
         self.link = link
         self.permit = permit
@@ -294,7 +322,7 @@ class _EventSource:
         emits = node.replica(group).applier.class_versions.emits
         prefix_kinds = tuple(kind.__name__ for kind in emits if getattr(kind, "key_is_prefix", None) is True)
         self.filter = EventFilter(stream.request.prefix, stream.kinds, prefix_kinds)
-        self._machine_name = "" if stream.permit is None else name_of(node, group)
+        self.machine_name = "" if stream.permit is None else without_shard(name_of(node, group))
         self._last_serving_at = stream.time()
 
     async def read(self) -> ShardEvents | None:
@@ -324,7 +352,7 @@ class _EventSource:
         """Return a refusal if the subscriber may not read these events, or None."""
         if (permit := self._stream.permit) is None:
             return None
-        reason = permit.why_events_denied(self._machine_name, self.filter.prefix)
+        reason = permit.why_events_denied(self.machine_name, self.filter.prefix)
         return None if reason is None else self._refuse(reason, elsewhere=False)
 
     def redirection(self) -> ShardEvents | None:
@@ -333,7 +361,7 @@ class _EventSource:
         if node.is_fenced_or_gone(group):
             reason = "this node's copy of the state machine cannot be trusted, or was removed"
             return self._refuse(reason, elsewhere=True)
-        if node.events(group) is not self.events or node.redirect(group):
+        if node.events(group) is not self.events or self._stream.moves.has_moved(group):
             return self._refuse("this node's replica has moved to another node", elsewhere=True)
         if node.is_group_serving(group):
             self._last_serving_at = now
@@ -420,9 +448,13 @@ class _ShardSubscriber:
     """
 
     def __init__(
-        self, stream: _Stream, check: Callable[[Sequence[GroupId]], Awaitable[list[ShardEvents]]]
+        self,
+        stream: _Stream,
+        check: Callable[[Sequence[GroupId]], Awaitable[list[ShardEvents]]],
+        passes: asyncio.Semaphore,
     ) -> None:
-        """`check` returns the refusals among newly requested shards."""
+        """`check` returns the refusals among newly requested shards. All subscribers of a node share `passes`."""
+        self._passes = passes
         self._stream = stream
         self._check = check
         self._sources: dict[GroupId, _EventSource] = {}
@@ -456,6 +488,9 @@ class _ShardSubscriber:
         check_at = stream.time() + stream.seconds_to_next_check()
         with suppress(LinkBroken):
             while self._sources or not self._requests.empty():
+                # Hundreds of subscribers wake at once. Without a queue, they would delay Raft by seconds.
+                async with self._passes:
+                    await asyncio.sleep(0)
                 self._work.clear()
                 if not self._requests.empty():
                     await self._add_shards(self._requests.get_nowait())
@@ -467,7 +502,6 @@ class _ShardSubscriber:
                     parts, self._parts = self._parts, []
                     await stream.send(EventsFrame(shards=encode_shard_events(parts)))
                 if self._readable or not self._sources or not self._requests.empty():
-                    await asyncio.sleep(0)  # many events that are filtered out must not hold up the node
                     continue
                 timer = loop.call_at(check_at, self._work.set)
                 try:
@@ -512,9 +546,11 @@ class _ShardSubscriber:
 
     def _check_shards(self) -> None:
         """Drop the waiting shards that this node must not serve any more, and report the positions that advanced."""
+        one_per_machine = {source.machine_name: source for source in self._sources.values()}
+        is_denied = any(source.denial() for source in one_per_machine.values())
         for group, source in list(self._sources.items()):
             if (wait := self._waits.get(group)) is not None:
-                if (refusal := source.redirection() or source.denial()) is not None:
+                if (refusal := source.redirection() or (source.denial() if is_denied else None)) is not None:
                     self._drop(refusal)
                     continue
                 source.position = source.events.position_after(wait)

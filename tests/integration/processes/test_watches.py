@@ -125,6 +125,8 @@ async def test_every_watch_gets_every_change_once_although_a_node_is_killed(
                     watching = watch_in_python(clients[n % len(clients)], keys)
                 tasks.append(asyncio.create_task(watching))
             await deliver("all watches have the first value")
+            await write(1)
+            await deliver("all watches are subscribed")
             await write(KEYS)
             await deliver(f"all watches have {KEYS} changes")
             await asyncio.sleep(3)

@@ -1,0 +1,34 @@
+"""Limits how many subscriptions of one event loop connect to a node at a time.
+
+Each subscription has its own connection. If hundreds connected at once, as after another node's failure, they would
+slow each other down until all time out, and then start again.
+"""
+
+import asyncio
+from collections.abc import Callable
+from weakref import WeakValueDictionary
+
+_MAX_DIALS = 16
+_HOLD_SECONDS = 1.0
+"""How long a dial keeps its place at most, so that the subscriptions behind it soon find out that a node is silent."""
+_queues: WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], asyncio.Semaphore] = WeakValueDictionary()
+
+
+async def wait_to_dial(address: str) -> Callable[[], None]:
+    """Wait for a place, and return an idempotent function that frees the place when the node responds or fails."""
+    loop = asyncio.get_running_loop()
+    queue = _queues.setdefault((loop, address), asyncio.Semaphore(_MAX_DIALS))
+    await queue.acquire()
+    held = [queue]
+
+    def free() -> None:
+        if held:
+            held.pop().release()
+            timers.pop().cancel()
+
+    timers = [loop.call_later(_HOLD_SECONDS, free)]
+    return free
+
+
+def no_dial() -> None:
+    """Stand in for the result of `wait_to_dial` before the first dial."""
