@@ -37,6 +37,7 @@ from raftlog.core.ids import ClusterId, NodeId
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, spec_of_class, why_not_importable
 from raftlog.node.membership.removal import EXIT_CODE
 from raftlog.node.results import REPLAY_DIFFERS_TEXT
+from raftlog.storage.directory.identity import nesting_warning
 from raftlog.util.clock import SystemClock
 from raftlog.util.event_loop import require_asyncio
 from raftlog.util.worker import refuse_if_importing
@@ -239,6 +240,8 @@ class LocalCluster:
             if reason := why_not_importable(MachineFlag.parse(flag).spec):
                 raise ClusterFailed(reason)
         cluster_file = self._load_cluster_file()
+        if (warning := nesting_warning(self.directory)) is not None:
+            self._on_event(f"warning: {warning}")
         self._machine = cluster_file.machine
         self._processes = [NodeProcess(self.directory, entry) for entry in cluster_file.nodes]
         async with AsyncExitStack() as stack:

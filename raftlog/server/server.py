@@ -31,6 +31,7 @@ from raftlog.server.options import ServeOptions
 from raftlog.server.ports import Ports
 from raftlog.server.status import NodeStatus, node_status, status_reply
 from raftlog.storage import Wal
+from raftlog.storage.directory.identity import nested_nodes_warning, nesting_warning
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.client.local_link import LocalDialer, ShortcutDialer
 from raftlog.transport.peer.connection_log import OnEvent, ignore
@@ -185,6 +186,9 @@ class Server:
                 on_event=self._on_event,
                 ports=self._ports,
             )
+            if (folder := directory.folder) is not None:
+                for warning in filter(None, (nesting_warning(folder), nested_nodes_warning(folder))):
+                    self._context.log(warning, level="warning")
             # Bind all ports before reading the log, so that a port conflict fails at once.
             self._port = self._create_listener()
             stack.push_async_callback(self._port.close)

@@ -36,7 +36,12 @@ from raftlog.client.cluster_file import ClusterFailed, ClusterFile
 from raftlog.core.group_list import GroupList
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
 from raftlog.storage import DirectoryIdentity, LocalDisk
-from raftlog.storage.directory.identity import INTERRUPTED_RESTORE, RESTORING, directory_contents
+from raftlog.storage.directory.identity import (
+    INTERRUPTED_RESTORE,
+    RESTORING,
+    directory_contents,
+    nesting_warning,
+)
 from raftlog.storage.directory.restored import Share
 from raftlog.util.clock import SystemClock
 
@@ -201,6 +206,8 @@ def _make_nodes(
                 _restore(file, contents, places, shares, read_reporter(bar, "restoring", file))
             )
 
+        for warning in filter(None, map(nesting_warning, filter(None, (data_dir, directory)))):
+            click.echo(f"warning: {warning}", err=True)
         if data_dir is not None:
             _require_empty(data_dir)
             identities = make(places := [data_dir], [share] if share else [])

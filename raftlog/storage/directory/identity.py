@@ -1,10 +1,11 @@
 """The identity file, which records the node, cluster and state machine that a data directory belongs to.
 
 The module also checks that a directory for a new node holds no files of another program. A node runs that check
-when it starts, and `raftlog restore` runs it before writing.
+when it starts, and `raftlog restore` runs it before writing. Both warn about data directories inside each other.
 """
 
 import contextlib
+import os
 import struct
 from pathlib import Path
 from typing import Final
@@ -212,6 +213,8 @@ async def has_log(disk: Disk) -> bool:
 _IGNORED_NAMES: Final = (LOCK, "lost+found")
 """Names that an unused directory may hold: our lock file and the file system's own folder."""
 _MAX_LISTED = 3
+_MAX_SEARCHED = 200
+"""The max subfolders of one folder that are searched for data directories, so that a start stays quick."""
 
 
 def directory_contents(directory: Path) -> list[str]:
@@ -239,8 +242,64 @@ def reject_foreign_files(directory: Path) -> None:
     if any(name in (FILE, RESTORING) or segment_sequence(name) is not None for name in names):
         return
     if others := [name for name in names if name != FILE + TEMPORARY]:
-        listed = ", ".join(others[:_MAX_LISTED]) + (", ..." if len(others) > _MAX_LISTED else "")
+        inner = _data_directories_in(directory)
+        advice = f"name a node's own directory, such as {inner[0]}, or" if inner else "name"
         raise StorageRefused(
-            f"{directory} holds other files ({listed}) and is not a node's data directory: "
-            "name a directory that is empty or missing"
+            f"{directory} holds other files ({_listed(others)}) and is not a node's data directory: "
+            f"{advice} a directory that is empty or missing"
         )
+
+
+def nesting_warning(directory: Path) -> str | None:
+    """Return a warning if a directory, which may be missing, lies inside a node's data directory; otherwise None.
+
+    That is usually a relative path repeated from within the directory. It works, so earlier setups must still start.
+    """
+    real = Path(os.path.realpath(directory))
+    if (outer := next(filter(_is_data_directory, real.parents), None)) is None:
+        return None
+    return (
+        f"{real} is inside {outer}, the data directory of another node, and is lost when that node is wiped or "
+        "cleans up its own folders: if you meant that node, name its directory; otherwise move this one elsewhere"
+    )
+
+
+def nested_nodes_warning(directory: Path) -> str | None:
+    """Return a warning if a node's data directory contains those of other nodes; otherwise None."""
+    if not (inner := _data_directories_in(directory)):
+        return None
+    return (
+        f"{directory} contains the data directories of other nodes ({_listed(list(map(str, inner)))}), which are "
+        "lost when this node is wiped: stop those nodes, and move their directories elsewhere"
+    )
+
+
+def _data_directories_in(directory: Path, depth: int = 2) -> list[Path]:
+    """Return the data directories among the real subfolders. Two levels reach the nodes of a local cluster."""
+    try:
+        with os.scandir(directory) as entries:
+            folders = sorted(Path(entry) for entry in entries if entry.is_dir(follow_symlinks=False))
+    except OSError:
+        return []
+    found = []
+    for folder in folders[:_MAX_SEARCHED]:
+        if _is_data_directory(folder):
+            found.append(folder)
+        elif depth > 1:
+            found += _data_directories_in(folder, depth - 1)
+    return found
+
+
+def _is_data_directory(directory: Path) -> bool:
+    """Return whether a directory has an identity file. Other programs use that name too, so check the content."""
+    try:
+        if not (directory / FILE).is_file():  # opening a pipe would block
+            return False
+        with (directory / FILE).open("rb") as file:
+            return file.read(len(_MAGIC)) == _MAGIC
+    except OSError:
+        return False
+
+
+def _listed(names: list[str]) -> str:
+    return ", ".join(names[:_MAX_LISTED]) + (", ..." if len(names) > _MAX_LISTED else "")
