@@ -1,9 +1,10 @@
 # Three nodes on this host: `docker compose up`, or `docker-compose up`. See docs/docker.md.
 #
 # Environment variables:
-#   RAFTLOG_MACHINE          the state machine, as module:Class; the volumes remember it
-#   RAFTLOG_PORT_1, _2, _3   the ports on the host
-#   RAFTLOG_BASE             the base image; see the Dockerfile
+#   RAFTLOG_MACHINE               the state machine, as module:Class; the volumes remember it
+#   RAFTLOG_PORT_1, _2, _3        the gRPC ports on the host
+#   RAFTLOG_HTTP_PORT_1, _2, _3   the HTTP ports on the host
+#   RAFTLOG_BASE                  the base image; see the Dockerfile
 
 x-raftlog: &raftlog
   image: raftlog # only n1 builds the image; concurrent builds for each service would conflict over its name
@@ -15,12 +16,22 @@ x-node: &node
   restart: unless-stopped
   stop_grace_period: 20s # longer than `--drain` (5 seconds) plus the time to close the log
   healthcheck:
-    # Fails while this node is uninitialised, is cut off or has no leader. Compose does not restart an unhealthy container.
-    test: ["CMD", "raftlog", "status", "127.0.0.1:7001"]
-    interval: 20s
-    timeout: 15s
+    # Healthy while /readyz returns 200. The image has no curl. Compose does not restart an unhealthy container.
+    test:
+      - CMD
+      - python
+      - -c
+      - |
+        import http.client, sys
+        node = http.client.HTTPConnection("127.0.0.1", 7080)
+        node.request("GET", "/readyz")
+        response = node.getresponse()
+        print(response.read().decode())
+        sys.exit(response.status != 200)
+    interval: 5s
+    timeout: 4s
     retries: 3
-    start_period: 30s
+    start_period: 60s
 
 services:
   n1:
@@ -35,9 +46,11 @@ services:
       - --name=n1
       - --listen=0.0.0.0:7001
       - --advertise=n1:7001
+      - --cluster=n1:7001,n2:7001,n3:7001
+      - --http=0.0.0.0:7080
       - --insecure # the network of these containers is trusted, and ports are published on loopback only
       - --machine=${RAFTLOG_MACHINE:-statemachines.kv:KeyValue}
-    ports: ["127.0.0.1:${RAFTLOG_PORT_1:-7001}:7001"]
+    ports: ["127.0.0.1:${RAFTLOG_PORT_1:-7001}:7001", "127.0.0.1:${RAFTLOG_HTTP_PORT_1:-7081}:7080"]
     volumes: ["n1:/data"]
 
   n2:
@@ -48,9 +61,11 @@ services:
       - --name=n2
       - --listen=0.0.0.0:7001
       - --advertise=n2:7001
+      - --cluster=n1:7001,n2:7001,n3:7001
+      - --http=0.0.0.0:7080
       - --insecure
       - --machine=${RAFTLOG_MACHINE:-statemachines.kv:KeyValue}
-    ports: ["127.0.0.1:${RAFTLOG_PORT_2:-7002}:7001"]
+    ports: ["127.0.0.1:${RAFTLOG_PORT_2:-7002}:7001", "127.0.0.1:${RAFTLOG_HTTP_PORT_2:-7082}:7080"]
     volumes: ["n2:/data"]
 
   n3:
@@ -61,17 +76,12 @@ services:
       - --name=n3
       - --listen=0.0.0.0:7001
       - --advertise=n3:7001
+      - --cluster=n1:7001,n2:7001,n3:7001
+      - --http=0.0.0.0:7080
       - --insecure
       - --machine=${RAFTLOG_MACHINE:-statemachines.kv:KeyValue}
-    ports: ["127.0.0.1:${RAFTLOG_PORT_3:-7003}:7001"]
+    ports: ["127.0.0.1:${RAFTLOG_PORT_3:-7003}:7001", "127.0.0.1:${RAFTLOG_HTTP_PORT_3:-7083}:7080"]
     volumes: ["n3:/data"]
-
-  # Forms the cluster at the first `up`, and changes nothing at later ones. If a node has lost its volume, this service
-  # reports that the node is not a member, and exits with code 1.
-  init:
-    <<: *raftlog
-    command: [init, --wait=60, "n1:7001", "n2:7001", "n3:7001"]
-    depends_on: [n1, n2, n3]
 
   # `docker-compose --profile test run --rm test`: clients read and write registers, and their history is checked.
   test:
@@ -80,7 +90,6 @@ services:
     entrypoint: [python, -m, jepsen_like]
     command: [against, --seconds=20, "n1:7001", "n2:7001", "n3:7001"]
     depends_on:
-      init: {condition: service_completed_successfully}
       n1: {condition: service_healthy}
       n2: {condition: service_healthy}
       n3: {condition: service_healthy}

@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: raftlog # names of the pods: raftlog-0.raftlog and so on
+  name: raftlog # names of the pods: raftlog-0.raftlog.NAMESPACE.svc and so on
   labels: {app: raftlog}
 spec:
   clusterIP: None
@@ -17,7 +17,7 @@ kind: PodDisruptionBudget
 metadata:
   name: raftlog
 spec:
-  maxUnavailable: 1 # two of three are a majority
+  maxUnavailable: 1 # a drain waits until the previous pod is ready, which means that it carries its share again
   selector:
     matchLabels: {app: raftlog}
 ---
@@ -28,24 +28,30 @@ metadata:
   labels: {app: raftlog}
 spec:
   serviceName: raftlog
-  replicas: 3 # more nodes join with `raftlog member add`; see `raftlog docs membership` before removing some
-  podManagementPolicy: Parallel # a new cluster forms once all its nodes are up; updates are still rolling
+  replicas: 3 # further pods join by themselves; remove a member before you scale down
+  podManagementPolicy: Parallel # no pod is ready before a majority runs; updates are still rolling
   minReadySeconds: 10
   selector:
     matchLabels: {app: raftlog}
   template:
     metadata:
       labels: {app: raftlog}
-      annotations: {prometheus.io/scrape: "true", prometheus.io/port: "7080", prometheus.io/scheme: https}
     spec:
-      terminationGracePeriodSeconds: 30 # time to transfer leadership and finish the requests in progress
+      terminationGracePeriodSeconds: 90 # the preStop hook, plus time to transfer leadership and finish the requests
+      automountServiceAccountToken: false
+      enableServiceLinks: false # their variables could be mistaken for raftlog's own
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app: raftlog}
-      securityContext: {runAsNonRoot: true, runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
       containers:
         - name: raftlog
           image: raftlog # built from the Dockerfile, with your state machine
@@ -54,14 +60,19 @@ spec:
             - --data-dir=/data/node
             - --name=$(POD)
             - --listen=0.0.0.0:7001
-            - --advertise=$(POD).raftlog:7001
-            - --initial-cluster=raftlog-0.raftlog:7001,raftlog-1.raftlog:7001,raftlog-2.raftlog:7001
+            - --advertise=$(POD).$(DOMAIN):7001
+            # The first three pods form the cluster. Later pods find it there, so this list never changes.
+            - --cluster=raftlog-0.$(DOMAIN):7001,raftlog-1.$(DOMAIN):7001,raftlog-2.$(DOMAIN):7001
             - --http=0.0.0.0:7080
             - --tls-mutual
             - --machine=statemachines.kv:KeyValue
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - {name: DOMAIN, value: raftlog.$(NAMESPACE).svc}
+            - {name: RAFTLOG_NODES, value: "localhost:7001"} # for the hook, and for `kubectl exec`
             - {name: RAFTLOG_TLS_CA, value: /tls/ca.pem}
             - {name: RAFTLOG_TLS_CERT, value: /tls/raftlog.pem}
             - {name: RAFTLOG_TLS_KEY, value: /tls/raftlog.key}
@@ -78,6 +89,9 @@ spec:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 2
+          lifecycle:
+            preStop: # a rolling update does not notice that a pod with a lower number is down
+              exec: {command: [sh, -c, 'raftlog may-stop "$POD" --wait 60 || true']}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -18,13 +18,13 @@ def test_the_flags_of_the_kubernetes_pods_exist() -> None:
     documents = {each["kind"]: each for each in yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())}
     pods: dict[str, Any] = documents["StatefulSet"]["spec"]
     (container,) = pods["template"]["spec"]["containers"]
-    _, *flags = (argument.replace("$(POD)", "raftlog-0") for argument in container["args"])
+    variables = {"POD": "raftlog-0", "DOMAIN": "raftlog.shop.svc"}
+    _, *flags = (re.sub(r"\$\((\w+)\)", lambda name: variables[name[1]], word) for word in container["args"])
     messages = parse_options(command, *flags)
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     assert (messages["listen"].port, messages["http"].port) == (ports["grpc"], ports["http"])
-    (initial,) = messages["initial"]
-    nodes = [f"raftlog-{n}.{pods['serviceName']}:{ports['grpc']}" for n in range(pods["replicas"])]
-    assert initial.split(",") == nodes
+    nodes = [f"raftlog-{n}.{pods['serviceName']}.shop.svc:{ports['grpc']}" for n in range(pods["replicas"])]
+    assert f"--cluster={','.join(nodes)}" in flags
     assert str(messages["advertise"]) in nodes
     paths = {route.path for route in probe_routes(lambda: None)}
     assert {container[probe]["httpGet"]["path"] for probe in ("livenessProbe", "readinessProbe")} <= paths

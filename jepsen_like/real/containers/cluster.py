@@ -85,9 +85,13 @@ class ContainerCluster(RaftlogCluster[Container]):
         self._file = file
         self._directory = directory
         self._project = f"{PROJECT_PREFIX}{os.getpid()}-{random.randrange(1 << 16):04x}"
-        ports = reserve_ports(len(NODES))
+        reserved = reserve_ports(2 * len(NODES))
+        ports, http_ports = reserved[: len(NODES)], reserved[len(NODES) :]
         self._environment = {"RAFTLOG_MACHINE": machine}
         self._environment |= {f"RAFTLOG_PORT_{number}": str(port) for number, port in enumerate(ports, 1)}
+        self._environment |= {
+            f"RAFTLOG_HTTP_PORT_{number}": str(port) for number, port in enumerate(http_ports, 1)
+        }
         self._compose: Sequence[str] = ()
         self.hosts = {
             name: Container(name, f"127.0.0.1:{port}", directory / name, self._create)

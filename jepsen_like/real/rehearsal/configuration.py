@@ -55,7 +55,7 @@ def node_config(name: str, ports: Mapping[Port, int], cluster: Sequence[str], *,
         "data-dir": name,
         "listen": f"{HOST}:{ports['grpc']}",
         "http": f"{HOST}:{ports['http']}",
-        "initial-cluster": cluster,
+        "cluster": cluster,
         "tls-ca": "certs/ca.pem",
         "tls-cert": f"certs/{name}.pem",
         "tls-key": f"certs/{name}.key",
@@ -68,6 +68,8 @@ def node_config(name: str, ports: Mapping[Port, int], cluster: Sequence[str], *,
         "snapshot-entries": 1000,
         "keep-entries": 500,
     }
+    if len(cluster) == 1:  # a single address alone only finds a running cluster
+        settings["initial-size"] = 1
     if not tls:
         settings = {key: value for key, value in settings.items() if not key.startswith(("tls-", "access"))}
     return "".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items())

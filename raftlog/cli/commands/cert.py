@@ -15,6 +15,7 @@ from raftlog.cli.parameters import DIRECTORY, WholeDuration
 from raftlog.server import Address, BadOptions, check_name
 
 _PORT = 7001
+_WILDCARD = "*."
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,9 +72,10 @@ def command(
 ) -> None:
     """Create certificates in DIR for a cluster's nodes and clients, and the authority that signs them.
 
-    A node's certificate is valid for the node's name, its HOSTs and localhost. Run the command again to renew
-    certificates with the same keys, or with new names to add certificates. Anyone who has DIR/ca.key can issue
-    certificates, so keep that file away from the nodes.
+    A node's certificate is valid for the node's name, its HOSTs and localhost. A HOST such as *.db.example.com lets
+    all nodes of that domain share the certificate. Run the command again to renew certificates with the same keys, or
+    with new names to add certificates. Anyone who has DIR/ca.key can issue certificates, so keep that file away from
+    the nodes.
     """
     try:
         names = [node.name for node in nodes] + [_check_file_name(client) for client in clients]
@@ -103,6 +105,12 @@ def command(
 
 
 def _check_host(host: str) -> None:
+    if host.startswith(_WILDCARD):
+        host = host.removeprefix(_WILDCARD)
+        if "." not in host or host.rpartition(".")[2].isdigit() or ":" in host:
+            raise BadOptions(
+                f"TLS accepts a wildcard only before a domain with a dot, as in *.example.com, not *.{host}"
+            )
     Address.parse(str(Address(host, _PORT)))
     if ":" in host:
         ip_address(host)
@@ -132,7 +140,11 @@ def _next_steps(
     """
     files = {certificate.name: certificate for certificate in issued if not certificate.renewed}
     steps: list[str] = []
-    started = [node for node in nodes if node.name in files]
+    # A wildcard is no address to listen on or to join.
+    started = [
+        node for node in nodes if node.name in files and not "".join(node.hosts[:1]).startswith(_WILDCARD)
+    ]
+    members = {name: host for name, host in members.items() if not host.startswith(_WILDCARD)}
     hosts = [*members.values(), *(node.hosts[0] if node.hosts else "127.0.0.1" for node in started)]
     # Nodes that share a host get consecutive ports.
     known = [str(Address(host, _PORT + hosts[:position].count(host))) for position, host in enumerate(hosts)]

@@ -7,8 +7,8 @@ import pytest
 import yaml
 
 from jepsen_like.cli.against import against
-from raftlog.cli.commands import init, serve, status
-from raftlog.server import Address, ServeOptions, load_machine
+from raftlog.cli.commands import serve
+from raftlog.server import ServeOptions, load_machine
 from tests.support import ROOT
 from tests.support.processes import parse_options
 
@@ -72,7 +72,10 @@ def test_each_node_has_a_volume_of_its_own_that_outlives_its_container(
 
 def test_ports_are_published_on_loopback_only_and_differ() -> None:
     published = [port for name in NODES for port in COMPOSE["services"][name]["ports"]]
-    assert published == [f"127.0.0.1:700{number}:7001" for number in (1, 2, 3)]
+    assert published == [
+        port for n in (1, 2, 3) for port in (f"127.0.0.1:700{n}:7001", f"127.0.0.1:708{n}:7080")
+    ]
+    assert {served(COMPOSE["services"][name])["http"].port for name in NODES} == {7080}
     assert {served(COMPOSE["services"][name])["listen"].port for name in NODES} == {7001}
 
 
@@ -86,24 +89,19 @@ def test_the_grace_period_covers_the_drain_and_signals_reach_the_node(
     assert "STOPSIGNAL SIGTERM" in DOCKERFILE
 
 
-def test_the_health_check_uses_the_status_of_the_node(node: tuple[str, dict[str, Any]]) -> None:
+def test_the_health_check_asks_the_node_whether_it_is_ready(node: tuple[str, dict[str, Any]]) -> None:
     _, service = node
     check = service["healthcheck"]
-    kind, program, word, *flags = check["test"]
-    assert (kind, program, word) == ("CMD", "raftlog", "status")
-    assert parse_options(status.command, *flags)["nodes"] == (Address("127.0.0.1", 7001),)
+    *command, program = check["test"]
+    assert command == ["CMD", "python", "-c"]
+    compile(program, "health check", "exec")
+    assert f'("127.0.0.1", {served(service)["http"].port})' in program
+    assert '"/readyz"' in program
     assert seconds(check["timeout"]) < seconds(check["interval"])
 
 
-def test_the_init_service_initialises_all_nodes_once() -> None:
-    service = COMPOSE["services"]["init"]
-    word, *flags = service["command"]
-    arguments = parse_options(init.command, *flags)
-    assert word == "init"
-    assert [str(each) for each in arguments["nodes"]] == [f"{name}:7001" for name in NODES]
-    assert arguments["wait"] > 0
-    assert "restart" not in service
-    assert tuple(service["depends_on"]) == NODES
+def test_every_node_looks_for_the_cluster_at_all_nodes(node: tuple[str, dict[str, Any]]) -> None:
+    assert f"--cluster={','.join(f'{name}:7001' for name in NODES)}" in node[1]["command"]
 
 
 def test_the_runner_is_not_part_of_up_and_begins_with_a_healthy_cluster() -> None:
@@ -114,7 +112,7 @@ def test_the_runner_is_not_part_of_up_and_begins_with_a_healthy_cluster() -> Non
     assert word == against.name
     assert parse_options(against, *flags)["addresses"] == tuple(f"{name}:7001" for name in NODES)
     conditions = {name: wanted["condition"] for name, wanted in service["depends_on"].items()}
-    assert conditions == {"init": "service_completed_successfully"} | dict.fromkeys(NODES, "service_healthy")
+    assert conditions == dict.fromkeys(NODES, "service_healthy")
 
 
 def test_one_image_is_built_once_and_by_the_first_service() -> None:

@@ -40,8 +40,10 @@ class Containers:
 
     def __init__(self) -> None:
         self._compose = [*compose_command(), "--project-name", f"raftlogtest{os.getpid()}"]
-        ports = reserve_ports(3)
+        reserved = reserve_ports(6)
+        ports = reserved[:3]
         self._environ = os.environ | {f"RAFTLOG_PORT_{n}": str(port) for n, port in enumerate(ports, 1)}
+        self._environ |= {f"RAFTLOG_HTTP_PORT_{n}": str(port) for n, port in enumerate(reserved[3:], 1)}
         self._environ["RAFTLOG_NODES"] = ",".join(f"127.0.0.1:{port}" for port in ports)
 
     def compose(self, *words: str, fails: bool = False) -> str:
@@ -72,12 +74,6 @@ class Containers:
             assert not logs, f"{what}: the roles are {seen}; {logs}"
             time.sleep(0.5)
 
-    def init_said(self) -> str:
-        """The last line that the init service printed, after it has ended."""
-        identity = self.compose("ps", "--all", "--quiet", "init").split()[-1]
-        subprocess.run(["docker", "wait", identity], capture_output=True, check=True)
-        return self.compose("logs", "--no-color", "--tail", "1", "init")
-
 
 @pytest.fixture
 def containers() -> Iterator[Containers]:
@@ -93,14 +89,12 @@ def test_a_cluster_in_containers_keeps_its_data(containers: Containers) -> None:
     whole = ("leader", "follower", "follower")
     containers.compose("up", "--detach")
     containers.until("the first start", *whole)
-    assert "initialised cluster" in containers.init_said()
     assert containers.raftlog("kv", "put", "greeting", "hello")[0] == 0
 
     containers.compose("kill", "n1")
     assert containers.raftlog("kv", "put", "greeting", "hello again", "--timeout", "60")[0] == 0
     containers.compose("up", "--detach")
     containers.until("after a kill", *whole)
-    assert "nothing was changed" in containers.init_said()
 
     containers.compose("up", "--detach", "--force-recreate", "--no-deps", "n2")
     containers.until("after a container was replaced", *whole)
@@ -113,7 +107,7 @@ def test_a_cluster_in_containers_keeps_its_data(containers: Containers) -> None:
     assert "kv: valid" in containers.compose("--profile", "test", "run", "--rm", "test")
 
 
-def test_a_container_without_its_volume_is_a_non_member_until_it_replaces_the_old_one(
+def test_a_container_without_its_volume_replaces_its_former_self(
     containers: Containers,
 ) -> None:
     containers.compose("up", "--detach")
@@ -122,13 +116,8 @@ def test_a_container_without_its_volume_is_a_non_member_until_it_replaces_the_ol
     volume = f"{containers._compose[-1]}_n3"
     subprocess.run(["docker", "volume", "rm", volume], capture_output=True, check=True)
     containers.compose("up", "--detach")
-    containers.until("after a volume was lost", "leader", "follower", "waiting")
-    assert "is not a member of that cluster; nothing was changed" in containers.init_said()
+    containers.until("after a volume was lost", "leader", "follower", "follower")
     assert containers.raftlog("kv", "put", "greeting", "hello")[0] == 0
-    containers.compose(
-        "exec", "-T", "n1", "raftlog", "member", "replace", "n3", "n3:7001", "--node", "n1:7001"
-    )
-    containers.until("after it was replaced", "leader", "follower", "follower")
 
 
 def test_a_container_stops_cleanly_within_its_grace_period(containers: Containers) -> None:

@@ -1,14 +1,15 @@
 # Prometheus alert rules for raftlog. See `raftlog docs metrics`.
 #
-# The rules expect one scrape job per cluster, with "raftlog" in its name. One fault fires one alert, because the
-# rules suppress its consequences. Faults that together leave no quorum fire RaftlogNoLeader too.
+# The rules expect one scrape job per cluster, with "raftlog" in its name or the label app="raftlog" on its targets.
+# One fault fires one alert, because the rules suppress its consequences.
+# Faults that together leave no quorum fire RaftlogNoLeader too.
 groups:
   - name: raftlog
     rules:
       # -- the cluster
 
       - alert: RaftlogNoLeader
-        expr: count by (job) (up{job=~".*raftlog.*"}) unless count by (job) (raftlog_leader == 1)
+        expr: count by (job) (up{job=~".*raftlog.*"} or up{app="raftlog"}) unless count by (job) (raftlog_leader == 1)
         for: 30s
         labels:
           severity: critical
@@ -77,7 +78,7 @@ groups:
       # -- a node
 
       - alert: RaftlogNodeDown
-        expr: up{job=~".*raftlog.*"} == 0
+        expr: (up{job=~".*raftlog.*"} or up{app="raftlog"}) == 0
         for: 1m
         labels:
           severity: warning

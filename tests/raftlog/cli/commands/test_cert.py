@@ -66,3 +66,11 @@ def test_an_authority_without_its_key_is_not_replaced(tmp_path):
 def test_names_that_make_no_certificate_are_refused(tmp_path, node):
     assert raftlog("cert", tmp_path / "made", node).code == 2
     assert not (tmp_path / "made").exists()
+
+
+def test_a_wildcard_needs_a_domain_that_tls_accepts(tmp_path) -> None:
+    done = raftlog("cert", tmp_path, "all=*.db.example.com")
+    assert (done.code, "*.db.example.com" in done.out, "--listen" in done.out) == (0, True, False)
+    for host in ("*.db", "*.0.0.1"):
+        assert "wildcard" in raftlog("cert", tmp_path, f"all={host}").err
+    assert raftlog("cert", tmp_path, "all=*.*.example.com").code == 2

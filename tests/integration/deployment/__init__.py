@@ -1,0 +1,1 @@
+"""The Compose file and the Kubernetes manifest, run as processes in network namespaces."""
