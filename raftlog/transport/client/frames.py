@@ -33,7 +33,7 @@ POSITION_ONLY = b"\xc0"
 SHARDED = "the state machine is sharded: subscribe to each shard by its name, such as NAME.0"
 """The refusal of a subscription to a whole sharded state machine. Clients compare the text, so it must never change."""
 FULL = "this node already has "
-"""The start of the refusal at the limit of subscribers. Nodes of earlier releases send only the text, without `full`."""
+"""The start of the refusal at the limit of subscribers. Earlier releases send only the text, without `full`."""
 NO_REPLICA = "this node has no current replica of "
 """The start of the refusal of a placed group that is on other nodes. Clients compare the text."""
 
@@ -222,7 +222,7 @@ class EventsFrame(msgspec.Struct, frozen=True, kw_only=True):
     full: bool = False
     """Whether the node rejects the subscription because of its limit of subscribers."""
     shards: bytes = b""
-    """A MessagePack array of `ShardEvents`, which may have no rows. Set in every response to a request with `shards`."""
+    """A MessagePack array of `ShardEvents`, perhaps without rows. Set in every response to a request with `shards`."""
 
 
 _subscribe_frames = StructCodec(SubscribeFrame, pb.SubscribeFrame)

@@ -1,3 +1,5 @@
+"""The fixture `sandbox`."""
+
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

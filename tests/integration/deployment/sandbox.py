@@ -23,7 +23,8 @@ root=$1 home=$2 shared=$3; shift 3
 mount -t tmpfs none "$root"
 for path in /*; do
   case $path in /data|/tls) continue;; esac
-  if [ -L "$path" ]; then cp -P "$path" "$root"; elif [ -d "$path" ]; then mkdir "$root$path"; mount --rbind "$path" "$root$path"; fi
+  if [ -L "$path" ]; then cp -P "$path" "$root"
+  elif [ -d "$path" ]; then mkdir "$root$path"; mount --rbind "$path" "$root$path"; fi
 done
 mkdir "$root/data" "$root/tls"
 mount --bind "$home" "$root/data"
@@ -51,7 +52,7 @@ class Sandbox:
             pytest.skip("creating network and mount namespaces needs root")
         self.directory, self._stack, self._numbers = directory, stack, count(2)
         self._namespaces: dict[str, subprocess.Popen[bytes]] = {}
-        self._names: dict[str, Sequence[str]] = {}
+        self._names: dict[str, dict[str, str]] = {}
         self.ips: dict[str, str] = {}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         for name in ("root", "tls"):
@@ -59,18 +60,22 @@ class Sandbox:
         (directory / "resolv.conf").write_text("nameserver 127.0.0.1\n")
         self._write_hosts()
         self._create_namespace("")
-        self._ip("", "link add switch type bridge", "addr add 10.99.0.1/24 dev switch", "link set switch up")
+        self._ip("", "link add switch type bridge", "addr add 10.99.0.1/16 dev switch", "link set switch up")
 
     def start(self, host: str, names: Sequence[str], command: Sequence[str], env: Mapping[str, str]) -> None:
-        """Start a container with a new IP address, under which its DNS `names` resolve."""
+        """Start a container with a new IP address for each of its DNS `names`.
+
+        gRPC's resolver would treat the names on one line of a hosts file as aliases, also for other lines' addresses.
+        """
         number, pid = next(self._numbers), self._create_namespace(host)
-        self.ips[host], self._names[host] = f"10.99.0.{number}", names
+        self.ips[host] = f"10.99.0.{number}"
+        self._names[host] = {f"10.99.{n}.{number}": name for n, name in enumerate(names)}
         self._ip(
             "",
             f"link add v{number} type veth peer name eth0 netns {pid}",
             f"link set v{number} master switch up",
         )
-        self._ip(host, f"addr add {self.ips[host]}/24 dev eth0", "link set eth0 up")
+        self._ip(host, *(f"addr add {ip}/16 dev eth0" for ip in self._names[host]), "link set eth0 up")
         self._write_hosts()
         self.processes[host] = self.spawn(host, command, env)
 
@@ -135,7 +140,7 @@ class Sandbox:
         )
 
     def _write_hosts(self) -> None:
-        lines = [f"{ip} {' '.join(self._names[host])}\n" for host, ip in self.ips.items()]
+        lines = [f"{ip} {name}\n" for host in self.ips for ip, name in self._names[host].items()]
         (self.directory / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
 
 

@@ -39,6 +39,11 @@ def services(monkeypatch) -> list[EventService]:
     return found
 
 
+async def next_within(events, seconds: float):
+    async with asyncio.timeout(seconds):
+        return await anext(events)
+
+
 @pytest.mark.parametrize("replicas, streams", [(3, 1), (1, 3)])
 def test_a_subscription_has_one_stream_per_node_that_it_needs(services, replicas, streams):
     async def scenario(world):
@@ -124,7 +129,7 @@ def test_a_subscriber_that_all_nodes_reject_gets_an_error_and_can_continue(servi
             for service in services:
                 service.max_subscribers = 0
             with pytest.raises(TooManySubscribers, match=r"already has 0 subscribers.*close other"):
-                await asyncio.wait_for(anext(events), 10)
+                await next_within(events, 10)
             assert any(service.rejections for service in services)
             for service in services:
                 service.max_subscribers = 1
@@ -144,14 +149,14 @@ def test_a_subscriber_waits_a_while_for_a_node_that_may_have_room(services, shar
             await world.hosts[0].crash()
             for service in services:
                 service.max_subscribers = 0
-            waiting = asyncio.ensure_future(anext(events))
+            waiting = asyncio.create_task(next_within(events, 55))
             await asyncio.sleep(15)
             if returns:
                 await world.hosts[0].start()
                 assert (await waiting).key == "k"
             else:
                 with pytest.raises(TooManySubscribers, match="is unavailable"):
-                    await asyncio.wait_for(waiting, 40)
+                    await waiting
 
     run_cluster(scenario)
 
@@ -179,7 +184,7 @@ def test_a_healthy_shard_serves_new_clients_while_group_0_has_no_majority(shards
             client.subscribe(Changed, start=NOW) as events,
         ):
             await client.call(KeyValue.put, key, b"new")
-            assert (await asyncio.wait_for(anext(events), 10)).value == b"new"
+            assert (await next_within(events, 10)).value == b"new"
 
     run_cluster(scenario)
 

@@ -24,6 +24,10 @@ pytestmark = [pytest.mark.accept, pytest.mark.real, pytest.mark.linux]
 WATCHES, SHARDS, KEYS, IDLE_SECONDS = 500, 48, 100, 10
 
 
+def report(text: str) -> None:
+    print(text)  # noqa: T201 - a measurement for the manual
+
+
 async def watch_in_python(client: Client, seen: Counter[str]) -> None:
     async for change in Watch(client.machine("store")):
         seen[change.key] += 1
@@ -109,11 +113,11 @@ async def test_every_watch_gets_every_change_once_although_a_node_is_killed(
         async def deliver(what: str) -> None:
             began = time.monotonic()
             await until(have_all, 240, interval=0.05, what=what)
-            print(f"{what}: {time.monotonic() - began:.1f} s")
+            report(f"{what}: {time.monotonic() - began:.1f} s")
 
         await write(1)
         await asyncio.sleep(IDLE_SECONDS)
-        print(f"\n{through}; n1, n2, n3 and the test without watches: {await idle_cost(pids)}")
+        report(f"\n{through}; n1, n2, n3 and the test without watches: {await idle_cost(pids)}")
         clients = [writer]
         if through == "many clients":
             clients = [await stack.enter_async_context(Client(cluster.addresses, deadline=120)) for _ in seen]
@@ -130,9 +134,9 @@ async def test_every_watch_gets_every_change_once_although_a_node_is_killed(
             await write(KEYS)
             await deliver(f"all watches have {KEYS} changes")
             await asyncio.sleep(3)
-            print(f"with idle watches: {await idle_cost(pids)}")
+            report(f"with idle watches: {await idle_cost(pids)}")
             streams = [await count_subscribers(session, url) for url in urls]
-            print(f"streams: {streams}")
+            report(f"streams: {streams}")
             assert WATCHES <= sum(streams) <= 3 * WATCHES
 
             await write(KEYS)
