@@ -6,10 +6,9 @@ import json
 import pytest
 
 from raftlog import Archive
-from raftlog.admin import Refused
+from raftlog.admin import Forbidden
 from raftlog.admin.values import ArchiveReport
 from raftlog.node.placement.status import HELD
-from raftlog.server.services import Code
 from tests.integration.groups.machines import remove_machine
 from tests.integration.placement.test_moves import increment
 from tests.raftlog.archive.sim_archivers import Archiver, archiving, damage_in, now
@@ -177,8 +176,7 @@ async def test_earlier_releases_are_kept_out_once_the_cluster_uses_placement(wor
     await add_placed(world, "t", Tally, replicas=1)
     await run_once(world, tmp_path)
     assert (before["format"], json.loads(identity.read_text())) == (1, before | {"format": 2})
-    with pytest.raises(Refused, match="upgrade the archiver") as rejected:
+    with pytest.raises(Forbidden, match="upgrade the archiver"):
         await nodes.report_archive("h1:2", earlier, 1)
-    assert rejected.value.__context__.code is Code.PERMISSION_DENIED
     identity.unlink()  # as if the archiver had died while it replaced the file
     assert Archive(tmp_path).history.files.identity.id == before["id"]
