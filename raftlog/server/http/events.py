@@ -126,7 +126,7 @@ async def stream_events(
         try:
             text = await next_chunk(_FIRST_CHUNK_SECONDS)
         except TooManySubscribers as full:
-            raise HttpRefused(503, str(full), type="too_many_subscribers") from None
+            raise _no_room(full) from None
         except SubscriptionRefused as refused:
             raise HttpRefused(400, str(refused)) from None
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
@@ -145,8 +145,20 @@ async def stream_events(
                 elif clock() - serving_at > ISOLATED_SECONDS:
                     break
                 await response.write(text)
-                text = await next_chunk(UNAVAILABLE_SECONDS)
+                try:
+                    text = await next_chunk(UNAVAILABLE_SECONDS)
+                except (
+                    TooManySubscribers
+                ) as full:  # a browser never sees the reason for a failed reconnection
+                    await response.write(
+                        b"event: rejected\ndata: %b\n\n" % msgspec.json.encode(_no_room(full).body)
+                    )
+                    break
     return response
+
+
+def _no_room(full: TooManySubscribers) -> HttpRefused:
+    return HttpRefused(503, str(full), type="too_many_subscribers")
 
 
 def _format(

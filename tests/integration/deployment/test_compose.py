@@ -56,6 +56,6 @@ def test_each_container_in_turn_loses_its_volume(sandbox: Sandbox) -> None:
     sandbox.run("n1", "raftlog may-stop n3 --wait --node n1:7001")
     fetch = "import sys, urllib.request as r; print(r.urlopen(sys.argv[1]).read().decode())"
     assert (
-        json.loads(sandbox.run("", ["python", "-c", fetch, "http://n2:7080/status"]).stdout)["name"] == "n2"
+        json.loads(sandbox.run("", ["python", "-c", fetch, "http://n2:7080/status"]).stdout)["node"] == "n2"
     )
     assert [sandbox.stop(name) for name in NODES] == [0, 0, 0]

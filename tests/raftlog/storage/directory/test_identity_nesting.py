@@ -63,7 +63,7 @@ async def test_a_local_cluster_and_a_restore_warn(tmp_path: Path) -> None:
     outer, notes, backup = make_node(tmp_path / "outer"), [], tmp_path / "backup"
     async with LocalCluster(outer / "cluster", nodes=1, on_event=notes.append) as cluster:
         await cluster.until_serving()
-        taken = await asyncio.to_thread(raftlog, "backup", "take", backup, "--dir", cluster.directory)
+        taken = await asyncio.to_thread(raftlog, "backup", "take", "--to", backup, "--dir", cluster.directory)
         assert taken.code == 0, taken.err
     assert "is inside" in notes[0]
     for flag in ("--data-dir", "--dir"):
