@@ -14,7 +14,7 @@ _HOLD_SECONDS = 1.0
 _queues: WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], asyncio.Semaphore] = WeakValueDictionary()
 
 
-async def wait_to_dial(address: str) -> Callable[[], None]:
+async def wait_to_dial(address: str, *, hold_seconds: float = _HOLD_SECONDS) -> Callable[[], None]:
     """Wait for a place, and return an idempotent function that frees the place when the node responds or fails."""
     loop = asyncio.get_running_loop()
     queue = _queues.setdefault((loop, address), asyncio.Semaphore(_MAX_DIALS))
@@ -26,7 +26,7 @@ async def wait_to_dial(address: str) -> Callable[[], None]:
             held.pop().release()
             timers.pop().cancel()
 
-    timers = [loop.call_later(_HOLD_SECONDS, free)]
+    timers = [loop.call_later(hold_seconds, free)]
     return free
 
 

@@ -9,6 +9,7 @@ import msgspec
 from aiohttp import web
 
 from raftlog.client import Compacted, SubscriptionRefused, TooManySubscribers
+from raftlog.client.dial_queue import no_dial, wait_to_dial
 from raftlog.client.merged_shards import UNAVAILABLE_SECONDS
 from raftlog.client.subscription import Batch
 from raftlog.core.versions import BEGINS_HISTORY
@@ -34,6 +35,8 @@ from raftlog.server.services.subscriptions import ISOLATED_SECONDS
 from raftlog.util.event_loop import thread_if_large
 
 _FIRST_CHUNK_SECONDS = 15.0
+_START_SECONDS = 5.0
+"""How long a starting stream of all shards holds up the streams that wait behind it."""
 _STREAM_ENDS = (StopAsyncIteration, Compacted, CallFailed, SubscriptionRefused)
 
 
@@ -122,6 +125,10 @@ async def stream_events(
 
     async with aclosing(chunks):
         check_role()
+        # A stream often begins with a read of every shard. Hundreds of those at once would stall the node.
+        on_response = no_dial
+        if machine.shards:
+            on_response = await wait_to_dial(f"shards of {machine.name}", hold_seconds=_START_SECONDS)
         # Read the first chunk before sending headers, so that a failure can still set the HTTP status.
         try:
             text = await next_chunk(_FIRST_CHUNK_SECONDS)
@@ -129,6 +136,8 @@ async def stream_events(
             raise _no_room(full) from None
         except SubscriptionRefused as refused:
             raise HttpRefused(400, str(refused)) from None
+        finally:
+            on_response()
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         if TYPED_ERRORS in request:
             response.headers["X-Accel-Buffering"] = "no"  # else nginx holds events back

@@ -21,7 +21,7 @@ from tests.support.processes import process
 
 pytestmark = [pytest.mark.accept, pytest.mark.real, pytest.mark.linux]
 
-WATCHES, SHARDS, KEYS, IDLE_SECONDS = 500, 48, 100, 10
+WATCHES, SHARDS, CLIENTS, KEYS, IDLE_SECONDS = 500, 48, 25, 100, 10
 
 
 def report(text: str) -> None:
@@ -120,7 +120,10 @@ async def test_every_watch_gets_every_change_once_although_a_node_is_killed(
         report(f"\n{through}; n1, n2, n3 and the test without watches: {await idle_cost(pids)}")
         clients = [writer]
         if through == "many clients":
-            clients = [await stack.enter_async_context(Client(cluster.addresses, deadline=120)) for _ in seen]
+            clients = [
+                await stack.enter_async_context(Client(cluster.addresses, deadline=120))
+                for _ in range(CLIENTS)
+            ]
         try:
             for n, keys in enumerate(seen):
                 if through == "HTTP":
