@@ -40,12 +40,13 @@ class PlacerDecisions:
         """Each replica's longest such time since the list has changed."""
         self._listed = NO_GROUPS
         self._now: Micros = 0
+        self._polled_at: dict[NodeId, Micros] = {}
         self._steers = any(isinstance(fault, SteerMoves) for fault in plan.faults)
         self._had_room: set[NodeId] = set()
         """The nodes that were known to have free space since the list has changed."""
 
     def polled(self, placer: NodeId, node: NodeId, now: Micros) -> None:
-        self._now = now
+        self._now = self._polled_at[placer] = now
         first, _ = self._unanswered.get((placer, node), (now, now))
         self._unanswered[placer, node] = first, now
         self._silence[node] = max(self._silence[node], now - first)
@@ -57,9 +58,9 @@ class PlacerDecisions:
             self._had_room.add(node)
         counted = {row.group for row in report.replicas if not (row.why_not_running or row.why_not_counted)}
         for group in self._listed.placements:
-            if group in counted:
+            if group in counted or not self._listed.is_on(group, node):
                 self._uncounted_since.pop((placer, group, node), None)
-            elif self._listed.is_on(group, node):
+            else:
                 since = self._uncounted_since.setdefault((placer, group, node), self._now)
                 self._uncounted[group, node] = max(self._uncounted[group, node], self._now - since)
 
@@ -100,8 +101,10 @@ class PlacerDecisions:
         self._had_room = {node for (_, node), report in self._reports.items() if report.free_bytes}
         self._silence.clear()
         self._uncounted.clear()
-        for (_, group, node), since in self._uncounted_since.items():
-            self._uncounted[group, node] = max(self._uncounted[group, node], self._now - since)
+        # A node that has stopped polling decides nothing, so its last reports justify no move.
+        for (placer, group, node), since in self._uncounted_since.items():
+            if self._now - self._polled_at.get(placer, 0) <= 2 * self._timeout:
+                self._uncounted[group, node] = max(self._uncounted[group, node], self._now - since)
         for (_, node), (first, last) in self._unanswered.items():
             self._silence[node] = max(self._silence[node], last - first)
 

@@ -81,3 +81,19 @@ def test_a_scenario_finds_its_planted_bug(mutant: Mutant) -> None:
     with planted(mutant):
         result = run(scenario(mutant.focus.scenario))
     assert mutant.is_killed_by(result.oracle, result.problem), f"{result.oracle}: {result.problem}"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "name, fault",
+    [
+        ("many_replicas_into_one_node", Drain(at=3 * SECOND, node="n1", span=3 * SECOND)),
+        ("pin_is_ignored", SteerMoves(at=SECOND, span=10 * SECOND)),
+    ],
+)
+def test_a_planted_bug_of_the_schedule_is_found(name: str, fault: Drain | SteerMoves) -> None:
+    [mutant] = (mutant for mutant in MUTANTS if mutant.name == name)
+    made = plan(AddGroup(at=1, name="p1", shards=6, replicas=2), fault, span=12 * SECOND)
+    with planted(mutant):
+        result = run(replace(made, workload=LIGHT, placement=Placing()))
+    assert mutant.is_killed_by(result.oracle, result.problem), f"{result.oracle}: {result.problem}"
