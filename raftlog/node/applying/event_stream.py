@@ -190,6 +190,11 @@ class EventStream:
             on_disk if on_disk is not None and end is not None and end >= in_memory > on_disk else in_memory
         )
 
+    @property
+    def end(self) -> Position:
+        """The position after the last applied entry."""
+        return self._end
+
     async def read(self, at: Position) -> EventPortion | EventsGone | None:
         """Return the next batch of events from `at` on, or None if there are none yet.
 

@@ -125,9 +125,9 @@ async def stream_events(
 
     async with aclosing(chunks):
         check_role()
-        # A stream often begins with a read of every shard. Hundreds of those at once would stall the node.
+        # A new stream often begins with a read of every shard. Hundreds of those at once would stall the node.
         on_response = no_dial
-        if machine.shards:
+        if machine.shards and "Last-Event-ID" not in request.headers:
             on_response = await wait_to_dial(f"shards of {machine.name}", hold_seconds=_START_SECONDS)
         # Read the first chunk before sending headers, so that a failure can still set the HTTP status.
         try:

@@ -6,7 +6,7 @@ and `_ShardSubscriber` those of many shards. Both read through an `_EventSource`
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -58,8 +58,8 @@ _FRAME_BYTES = 256 << 10
 """The bytes of events from which a frame takes no further shard."""
 _CATCH_UP_SECONDS = 1.0
 """How long a new subscriber waits for group 0 to confirm the list of state machines."""
-_MOVE_CHECK_SECONDS = 0.5
-"""How long all subscribers share the answer to whether a replica has moved away. Such a replica only falls behind."""
+_CACHE_SECONDS = 0.5
+"""How long all subscribers share what is known of a replica. Whether it is fenced is checked before every read."""
 _PASSES_PER_STEP = 1
 """How many subscribers go through their shards in one step of the event loop, which must also send heartbeats."""
 _WARNING_SECONDS = 60.0
@@ -78,7 +78,7 @@ class EventService:
         self.rejections = 0
         """The number of streams that were rejected because of `max_subscribers`."""
         self._warn_until = 0.0
-        self._moves = _MovedReplicas(node)
+        self._replicas = _Replicas(node)
         self._passes = asyncio.Semaphore(_PASSES_PER_STEP)
 
     @property
@@ -106,7 +106,7 @@ class EventService:
         has_room = self.subscribers < self.max_subscribers
         self.subscribers += has_room
         try:
-            stream = _Stream(self._node, self._moves, request, link, permit)
+            stream = _Stream(self._node, self._replicas, request, link, permit)
             if request.shards:
                 check = partial(self._check_shards, request, has_room)
                 await _ShardSubscriber(stream, check, self._passes).serve()
@@ -212,7 +212,7 @@ class EventService:
             )
         if not (is_current or node.serves(group) or self._is_listed(group)):
             return _refused(group, _UNKNOWN_MACHINE, elsewhere=True)
-        if not node.serves(group) or (self._moves.has_moved(group) and node.redirect(group)):
+        if not node.serves(group) or (self._replicas.has_moved(group) and node.redirect(group)):
             rejection = msgspec.msgpack.decode(
                 node.no_group_reply(group, expected=not node.serving).body, type=Refusal
             )
@@ -236,32 +236,48 @@ class EventService:
         return asyncio.get_running_loop().time()
 
 
-class _MovedReplicas:
-    """Caches `Node.redirect`, which is too slow to call for each shard of each subscriber."""
+class _Replicas:
+    """Briefly caches the state of the node's replicas, which is too slow to ask for each shard of each subscriber."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._staying: set[GroupId] = set()
+        self._ends: dict[GroupId, Position | None] = {}
         self._expires_at = 0.0
 
     def has_moved(self, group: GroupId) -> bool:
         """Return whether clients should use another node for a group. A move may be noticed a little late."""
-        if (now := asyncio.get_running_loop().time()) >= self._expires_at:
-            self._staying.clear()
-            self._expires_at = now + _MOVE_CHECK_SECONDS
+        self._expire()
         if group not in self._staying and self._node.redirect(group) is None:
             self._staying.add(group)
         return group not in self._staying
+
+    def ends(self, groups: Set[GroupId]) -> Mapping[GroupId, Position | None]:
+        """Return where each group's events ended a moment ago, or None for a replica that did not serve."""
+        self._expire()
+        node = self._node
+        for group in sorted(groups - self._ends.keys()):
+            serves = not (node.is_fenced_or_gone(group) or node.redirect(group)) and node.is_group_serving(
+                group
+            )
+            events = node.events(group) if serves else None
+            self._ends[group] = None if events is None else events.end
+        return self._ends
+
+    def _expire(self) -> None:
+        if (now := asyncio.get_running_loop().time()) >= self._expires_at:
+            self._staying, self._ends = set(), {}  # a caller may still use the former `_ends`
+            self._expires_at = now + _CACHE_SECONDS
 
 
 class _Stream:
     """A subscriber's request and link."""
 
     def __init__(
-        self, node: Node, moves: _MovedReplicas, request: SubscribeFrame, link: Link, permit: Permit | None
+        self, node: Node, replicas: _Replicas, request: SubscribeFrame, link: Link, permit: Permit | None
     ) -> None:
         self.node = node
-        self.moves = moves
+        self.replicas = replicas
         self.request = request
         self.link = link
         self.permit = permit
@@ -323,7 +339,7 @@ class _EventSource:
         prefix_kinds = tuple(kind.__name__ for kind in emits if getattr(kind, "key_is_prefix", None) is True)
         self.filter = EventFilter(stream.request.prefix, stream.kinds, prefix_kinds)
         self.machine_name = "" if stream.permit is None else without_shard(name_of(node, group))
-        self._last_serving_at = stream.time()
+        self.last_serving_at = stream.time()
 
     async def read(self) -> ShardEvents | None:
         """Return the next matching events and advance, or return a refusal. Return None if there is nothing new."""
@@ -361,11 +377,11 @@ class _EventSource:
         if node.is_fenced_or_gone(group):
             reason = "this node's copy of the state machine cannot be trusted, or was removed"
             return self._refuse(reason, elsewhere=True)
-        if node.events(group) is not self.events or self._stream.moves.has_moved(group):
+        if node.events(group) is not self.events or self._stream.replicas.has_moved(group):
             return self._refuse("this node's replica has moved to another node", elsewhere=True)
         if node.is_group_serving(group):
-            self._last_serving_at = now
-        elif now - self._last_serving_at > ISOLATED_SECONDS:
+            self.last_serving_at = now
+        elif now - self.last_serving_at > ISOLATED_SECONDS:
             return self._refuse("this node has lost contact with the leader", elsewhere=True)
         return None
 
@@ -488,9 +504,7 @@ class _ShardSubscriber:
         check_at = stream.time() + stream.seconds_to_next_check()
         with suppress(LinkBroken):
             while self._sources or not self._requests.empty():
-                # Hundreds of subscribers wake at once. Without a queue, they would delay Raft by seconds.
-                async with self._passes:
-                    await asyncio.sleep(0)
+                await self._wait_for_pass()
                 self._work.clear()
                 if not self._requests.empty():
                     await self._add_shards(self._requests.get_nowait())
@@ -508,6 +522,28 @@ class _ShardSubscriber:
                     await self._work.wait()
                 finally:
                     timer.cancel()
+
+    async def _wait_for_pass(self) -> None:
+        """Wait in the node's queue. Hundreds of subscribers wake at once, and would delay Raft by seconds.
+
+        Keepalives continue meanwhile, or the subscribers of a busy node would add to its load by reconnecting.
+        """
+
+        async def wait() -> None:
+            async with self._passes:
+                await asyncio.sleep(0)
+
+        if not self._passes.locked():
+            await wait()
+            return
+        waiting = asyncio.create_task(wait(), name="turn of a subscriber")
+        try:
+            while not waiting.done():
+                await asyncio.wait([waiting], timeout=POSITION_SECONDS / 2)
+                if not waiting.done() and self._stream.is_frame_due(has_advanced=False):
+                    await self._stream.send(EventsFrame(shards=encode_shard_events(())))
+        finally:
+            waiting.cancel()
 
     async def _add_shards(self, encoded: bytes) -> None:
         rows = decode_shard_starts(encoded)
@@ -548,7 +584,13 @@ class _ShardSubscriber:
         """Drop the waiting shards that this node must not serve any more, and report the positions that advanced."""
         one_per_machine = {source.machine_name: source for source in self._sources.values()}
         is_denied = any(source.denial() for source in one_per_machine.values())
+        ends, now = self._stream.replicas.ends(self._sources.keys()), self._stream.time()
         for group, source in list(self._sources.items()):
+            # An idle shard must cost next to nothing. `is` also fails for a replaced replica's former `events`.
+            if (end := ends[group]) is not None and end is source.events.end and not is_denied:
+                source.last_serving_at = now
+                if end == self._sent_positions.get(group):
+                    continue
             if (wait := self._waits.get(group)) is not None:
                 if (refusal := source.redirection() or (source.denial() if is_denied else None)) is not None:
                     self._drop(refusal)
