@@ -414,7 +414,9 @@ class Node:
             self.reflected_before_move[group] = max(reflected, self.reflected_before_move.get(group, 0))
             await replica.end("its replica has moved to another node", self.settings.heartbeat)
             return
-        ended_at = max(self.clock.wall(), self._replicas[META_GROUP].applier.log_time)
+        # Each group has its own log time, and a gap that ends here must cover the group's last entry.
+        log_time = max(replica.applier.log_time, self._replicas[META_GROUP].applier.log_time)
+        ended_at = max(self.clock.wall(), log_time)
         await replica.end()
         await self.ended_logs.keep(replica, self.archived(group), ended_at)
 

@@ -82,6 +82,7 @@ async def run_archiver(
         files=files,
         options=options,
         members=members,
+        given_addresses=tuple(addresses),
         offload=offload,
         on_event=on_event,
         on_removed=on_removed,
@@ -287,6 +288,7 @@ class Reporter:
     def __init__(self, context: ArchiverContext, report: Callable[[], ArchiveReport]) -> None:
         self._context = context
         self._report = report
+        self._has_had_response = False
         self._membership_index = self._group_changes = -1
         """The versions of the newest membership and the newest group list seen so far."""
         self.groups: frozenset[GroupId] = frozenset()
@@ -316,6 +318,12 @@ class Reporter:
         report = self._report()
         members = self._context.members
         replies = await asyncio.gather(*(self._send_report(address, report) for address in members))
+        # All known addresses may be outdated, as when the members that answered in the middle of a readdressing
+        # have died. The first report gets no second chance, so that wrong addresses end the start with an error.
+        if self._has_had_response and all(isinstance(reply, Unreachable) for reply in replies):
+            others = [address for address in self._context.given_addresses if address not in members]
+            replies += await asyncio.gather(*(self._send_report(address, report) for address in others))
+            members = (*members, *others)
         responses = [reply for reply in replies if isinstance(reply, ArchiveResponse)]
         self._context.responses = responses
         if all(isinstance(reply, Forbidden) for reply in replies):
@@ -338,6 +346,7 @@ class Reporter:
                 if isinstance(located, ArchiveResponse):
                     self._adopt_groups(located)
         if responses:
+            self._has_had_response = True
             self.is_chosen = 2 * sum(response.chosen == report.archiver for response in responses) >= len(
                 responses
             )

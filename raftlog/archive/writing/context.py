@@ -70,6 +70,8 @@ class ArchiverContext:
     options: ArchiverOptions
     members: tuple[str, ...]
     """The addresses of the known members."""
+    given_addresses: tuple[str, ...] = ()
+    """The addresses with which the archiver was started."""
     offload: Callable[..., Awaitable[Any]] = asyncio.to_thread
     """Runs a blocking function without blocking the event loop."""
     on_event: Callable[[str], None] = lambda text: None

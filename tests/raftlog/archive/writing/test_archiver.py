@@ -3,9 +3,11 @@
 import asyncio
 from random import Random
 
+import msgspec
 import pytest
 
 from raftlog import Archive, ArchiveError
+from raftlog.admin import Operator
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.values import ArchivedGroup, ArchiveReport
 from raftlog.archive import NotArchived
@@ -319,3 +321,22 @@ def test_nodes_keep_the_log_for_an_archiver_that_has_not_reported_progress_yet()
     for runs, groups, needed in ((False, (), None), (True, (), 0), (True, (ArchivedGroup(0, 9),), 8)):
         archives.record_report(ArchiveReport(cluster=1, archive=7, archiver=1, runs=runs, groups=groups))
         assert archives.needed_after(0) == needed
+
+
+@cluster_test()
+async def test_an_archiver_whose_members_have_moved_asks_at_its_given_addresses(
+    world: SimulatedCluster, tmp_path, monkeypatch
+) -> None:
+    report_archive, loop = Operator.report_archive, world.loop
+    moved_at = loop.time() + 0.5
+
+    async def report_outdated_members(operator, address, report, timeout):
+        response = await report_archive(operator, address, report, timeout)
+        if loop.time() < moved_at:
+            return msgspec.structs.replace(response, members=("h1:9", "h2:9", "h3:9"), membership_index=1)
+        return msgspec.structs.replace(response, membership_index=2)
+
+    monkeypatch.setattr(Operator, "report_archive", report_outdated_members)
+    async with archiving(world, tmp_path):
+        await count(world, 3)
+    assert counted(Archive(tmp_path), "latest") == 3
