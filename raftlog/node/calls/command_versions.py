@@ -1,11 +1,12 @@
 """`CommandVersions`: rejects commands that some members could not apply, for example during a rolling upgrade."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from operator import attrgetter
 
 import msgspec
 
 from raftlog.core.entry import Command
+from raftlog.core.ids import Micros
 from raftlog.core.membership import Membership
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
@@ -17,6 +18,7 @@ from raftlog.node.calls.batches import CommandQueue
 from raftlog.node.calls.error_replies import ErrorReplies
 
 _version = attrgetter("machine_version")
+_MIGRATION_RETRY: Micros = 50_000
 
 
 class CommandVersions:
@@ -53,6 +55,8 @@ class CommandVersions:
         """Return error replies for the commands that must not enter the log now, keyed by position."""
         self._read_membership()
         error_replies = self._applier.checks.rejections(commands)
+        if self._applier.versions.command_version < self._version:
+            error_replies |= self._awaiting_migration(commands, error_replies)
         if self._calls is None and self._version >= self._applier.class_versions.version:
             return error_replies
         for position, command in enumerate(commands):
@@ -61,6 +65,24 @@ class CommandVersions:
                     command.machine_version, self._version, unknown, self._known_calls(command)
                 )
         return error_replies
+
+    def _awaiting_migration(
+        self, commands: Sequence[Command], rejected: Collection[int]
+    ) -> dict[int, Result]:
+        """Return temporary rejections for the commands that the outgoing class does not accept.
+
+        The version rises when its entry is appended, but commands are checked by the class that runs. That is the
+        predecessor until the entry is applied, and it would mark the new class's commands as malformed.
+        """
+        applier = self._applier
+        if type(applier.machine) is applier.class_versions.newest:
+            return {}
+        reason = f"the state machine is being migrated to version {self._version}"
+        return {
+            position: self._errors.rejected(reason, _MIGRATION_RETRY)
+            for position in (*rejected, *applier.checks.find_malformed(commands, applier.versions.level))
+            if commands[position].machine == MACHINE
+        }
 
     def _unknown_part(self, command: Command) -> str | None:
         """Describe the part of a command that some members do not know, or return None if all know the command."""

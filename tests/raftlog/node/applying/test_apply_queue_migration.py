@@ -11,13 +11,22 @@ from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.calls import encode_call
+from raftlog.machine.result import Kind
 from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 from raftlog.node.applying import apply_queue as applying_module
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.applying.machine_thread import ThreadRunner
 from raftlog.util.clock import SystemClock
-from tests.support.cluster import SimulatedCluster, cluster_test, node_of, submit, wait_for_leader
+from tests.support.cluster import (
+    SimulatedCluster,
+    client_of,
+    cluster_test,
+    current_leader,
+    node_of,
+    submit,
+    wait_for_leader,
+)
 from tests.support.logs import Log, opening
 
 BEGUN, MAY_END = threading.Event(), threading.Event()
@@ -111,3 +120,39 @@ async def test_failures_without_a_caller_are_reported_to_operators(world: Simula
         assert node.measures().problems["migration_failed"]
         assert node.serving
     assert any("'level': 'error'" in line and "Guests.migrate raised" in line for line in world.log)
+
+
+class Plain(Machine):
+    name = "Growing"
+
+
+class Extended(Machine, predecessor=Plain):
+    name = "Growing"
+    version = 2
+
+    def migrate(self, old: Plain) -> None:
+        pass
+
+    @command
+    def greet(self) -> str:
+        return "hello"
+
+
+@cluster_test(machine=Plain)
+async def test_a_new_command_is_not_malformed_before_the_new_class_runs(world: SimulatedCluster) -> None:
+    world.machine = Extended
+    greeting = [Command(0, 0, 0, 1, 2, encode_call(Extended.greet))]
+    for host in world.hosts:
+        await host.stop()
+        await host.start()
+    # Poll more often than an entry takes to commit, so that a command arrives between the append and the apply.
+    while True:
+        if (leader := current_leader(world)) is not None:
+            node = node_of(leader)
+            if node.status().membership.versions.command_version == 2:
+                break
+        await asyncio.sleep(0.00005)
+    assert isinstance(node.replica(META_GROUP).applier.machine, Plain)
+    assert node.rejections(META_GROUP, greeting)[0].kind is Kind.FAILED, "the client must retry"
+    async with client_of(world, "app") as client:
+        assert await client.call(Extended.greet) == "hello"
