@@ -1,0 +1,114 @@
+"""`Redundancy` against a model that tries every majority, and its sentences."""
+
+from itertools import combinations
+from random import Random
+
+import pytest
+
+from raftlog.admin import GroupStatus, StatusReply, Unreachable
+from raftlog.admin.redundancy import NoSuchNode, Redundancy
+from raftlog.pb.admin_pb2 import ListedMachine, Member, PeerProgress
+
+NODES = range(1, 6)
+
+
+def member(node):
+    return Member(id=node, name=f"n{node}", client_address=f"host:{node}")
+
+
+def answers_of(groups, *, down=(), uncounted={}, silent=()):  # noqa: B006
+    """`groups` has the voters and the outgoing voters of each group. The first voter that is up leads."""
+    nodes = sorted({*groups[0][0], *groups[0][1]})
+    machines = [
+        ListedMachine(group=group, name=f"g{group}", replicas=len(voters) if group else 0, nodes=voters)
+        for group, (voters, _) in enumerate(groups)
+    ]
+    answers = {}
+    for node in nodes:
+        reply = StatusReply(node_id=node, cluster_id=7, name=f"n{node}", machines=machines)
+        for group, (voters, outgoing) in enumerate(groups):
+            if node in (ids := sorted({*voters, *outgoing})):
+                leader = next((voter for voter in voters if voter not in down), 0)
+                peers = [PeerProgress(id=id, silent=(group, id) in silent) for id in ids if id != node]
+                status = GroupStatus(
+                    group=group,
+                    role="leader" if node == leader else "follower",
+                    term=1,
+                    leader=leader,
+                    voters=voters,
+                    outgoing=outgoing,
+                    members=map(member, ids),
+                    peers=peers if node == leader else (),
+                    why_not_counted=uncounted.get((group, node), ""),
+                )
+                reply.groups.append(status)
+        answers[f"host:{node}"] = Unreachable(f"host:{node}", "refused") if node in down else reply
+    return answers
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_node_may_stop_exactly_if_each_of_its_groups_keeps_every_majority(seed):
+    random = Random(seed)
+    for _ in range(100):
+        groups = [(list(NODES), [])] + [
+            (
+                random.sample(NODES, random.choice((1, 3, 3, 4, 5))),
+                random.sample(NODES, random.choice((0, 0, 3))),
+            )
+            for _ in range(random.randint(0, 3))
+        ]
+        down = random.sample(NODES, random.choice((0, 0, 1, 2)))
+        lagging = {(random.randrange(len(groups)), random.choice(NODES)): "is catching up"}
+        redundancy = Redundancy(answers_of(groups, down=down, uncounted=lagging))
+        for stopped in (*combinations(NODES, 1), *combinations(NODES, 2)):
+            expected = {
+                f"g{group}"
+                for group, sets in enumerate(groups)
+                if {*sets[0], *sets[1]} & {*stopped}
+                for voters in filter(None, sets)
+                if 2 * sum(v not in (*down, *stopped) and (group, v) not in lagging for v in voters)
+                <= len(voters)
+            }
+            verdict = redundancy.may_stop(*(f"n{node}" for node in stopped))
+            assert set(verdict.at_risk) == expected, (groups, down, lagging, stopped)
+            assert verdict.may_stop == (not expected)
+        assert redundancy.may_stop().may_stop == all(redundancy.verdicts_by_name().values())
+
+
+THREE = [([1, 2, 3], []), ([1, 2, 3], [])]
+
+
+@pytest.mark.parametrize(
+    "faults, reason",
+    [
+        ({"down": [3]}, "n3 does not respond (all state machines)"),
+        ({"uncounted": {(1, 3): "is fenced"}}, "n3 is fenced (state machine g1)"),
+        ({"silent": [(1, 3)]}, "n3 has no contact with the leader (state machine g1)"),
+    ],
+)
+def test_the_verdict_names_the_replica_that_is_missing(faults, reason):
+    redundancy = Redundancy(answers_of(THREE, **faults))
+    assert str(redundancy.may_stop("n2")) == f"do not stop n2 now: no majority would be left, since {reason}"
+    assert str(redundancy.may_stop()) == f"do not stop n1, n2 now: no majority would be left, since {reason}"
+    assert not redundancy.may_stop("n2").is_permanent
+    assert redundancy.may_stop("n3").may_stop
+    assert (redundancy.spare, redundancy.why_incomplete()) == (0, reason)
+
+
+def test_an_empty_node_does_not_stand_in_for_the_member_of_its_name():
+    answers = answers_of(THREE)
+    answers["host:3"] = StatusReply(node_id=9, name="n3", client_address="host:3")
+    assert "the former n3 is not replaced yet" in Redundancy(answers).may_stop("host:2").reason
+    assert Redundancy(answers).may_stop("n3").may_stop
+
+
+def test_waiting_does_not_help_a_group_of_two():
+    verdict = Redundancy(answers_of([([1, 2, 3], []), ([1, 2], [])])).may_stop("n1")
+    assert verdict.is_permanent
+    assert verdict.at_risk == {"g1": "no majority would be left, only 1 of 2 voters"}
+
+
+def test_nothing_may_stop_without_a_response_and_unknown_names_are_rejected():
+    assert "none of the nodes responds" in Redundancy(answers_of(THREE, down=NODES)).may_stop("n1").reason
+    with pytest.raises(NoSuchNode, match="name one of n1, n2, n3"):
+        Redundancy(answers_of(THREE)).may_stop("n4")
