@@ -121,9 +121,9 @@ async def test_each_node_in_turn_is_wiped_as_soon_as_the_signal_allows(tmp_path,
                     assert (await cluster.get((n + 1) % 3, signal))[0] == 503
                 cluster.start(n)
                 await cluster.until_ok(n if signal == "/readyz" else (n + 1) % 3, signal)
-                print(f"n{n} was replaced in {time.monotonic() - began:.1f} s")
+                print(f"n{n} was replaced in {time.monotonic() - began:.1f} s")  # noqa: T201
             is_done = True
-        print(f"{len(waits):,} calls; the longest took {max(waits):.2f} s")
+        print(f"{len(waits):,} calls; the longest took {max(waits):.2f} s")  # noqa: T201
         values = await client.call_many(KeyValue.increment, [(f"k{key}", 0) for key in range(500)])
         assert sum(outcome.value for outcome in values) == len(acknowledged)
         answer = await cluster.raftlog("may-stop", "n1", "--wait", "120")
