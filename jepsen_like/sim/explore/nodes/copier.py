@@ -153,7 +153,8 @@ PLANS: Final[dict[type, CopyPlan]] = {
         CopyPlan(Raft, "_installing leadership leads", state=_PART, role=_PART, _writes=_DEQUE),
         CopyPlan(
             State,
-            "_unwritten_base _was_member _written applied applying calls chosen_leader committed digest fetching"
+            "_unwritten_base _was_member _written announced applied applying calls chosen_leader committed cut_off"
+            " digest fetching"
             " floor group hole impaired installing unsupported_reason leaving log_time may_lead "
             "node now origin removed restoring settings"
             " skipped_digest_index skipped_entries slot snapshot state_digest synced term versions "
