@@ -12,7 +12,8 @@ import msgspec
 from raftlog.admin import Invitation, Joining, Unreachable
 from raftlog.admin.bootstrap import BootstrapPlan, InitialCluster, form_cluster
 from raftlog.admin.members import CannotJoin, Members, Unled, join
-from raftlog.admin.members.discovery import Discovery, Succession
+from raftlog.admin.members.discovery import Discovery
+from raftlog.admin.members.succession import Succession
 from raftlog.core.ids import META_GROUP, ClusterId
 from raftlog.core.membership import Member, Membership
 from raftlog.machine.command_catalog import is_catalog

@@ -64,7 +64,7 @@ class RaftlogCluster(NodeCluster[N]):
 
     @property
     def members(self) -> tuple[N, ...]:
-        """The nodes that have not been wiped. A wiped node restarts as a new node outside the cluster."""
+        """The nodes that have not been wiped. A wiped node restarts as a new node, which no check relies on."""
         return tuple(host for host in self.hosts.values() if not host.wiped)
 
     async def statuses(self) -> dict[str, StatusReply]:

@@ -5,7 +5,7 @@
 - `commands`: the idempotent operations behind `raftlog member` and `raftlog transfer`.
 - `placement`: draining members, and the other operations behind `raftlog placement`.
 - `joining`: the steps that a new node takes to join.
-- `discovery`: how a node with `--cluster` decides whether to form, join or replace.
+- `discovery`, `succession`: how a node with `--cluster` decides whether to form, join or replace.
 """
 
 from raftlog.admin.members.changes import ChangeNotDone, ChangeUnknown, Members, is_done

@@ -8,6 +8,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from tests.support.polling import wait_until
 from tests.support.processes import initialise_cluster, raftlog, running_node
 
 pytestmark = pytest.mark.real
@@ -38,7 +39,11 @@ def test_probes_status_metrics_and_calls(tmp_path):
         assert b"raftlog_serving 0.0" in fetch(f"{url}/metrics")[1]
 
         initialise_cluster(server)
-        assert fetch(f"{url}/readyz")[0] == 200
+        wait_until(lambda: fetch(f"{url}/readyz")[0] == 200)
+        status, verdict = fetch(f"{url}/may-stop")
+        assert (status, json.loads(verdict)["nodes"]) == (503, ["n1"])
+        assert "only 0 of 1 voters" in json.loads(verdict)["reason"]
+        assert fetch(f"{url}/may-stop?node=n2")[0] == 404
         assert fetch(f"{url}/call/put", ["a", "MQ=="])[0] == 200
         assert json.loads(fetch(f"{url}/call/get", ["a"])[1])[0] == "MQ=="
         (row,) = json.loads(raftlog("status", str(server.event("listening")["address"]), "--json").out)[
@@ -50,6 +55,8 @@ def test_probes_status_metrics_and_calls(tmp_path):
 
         metrics = fetch(f"{url}/metrics")[1]
         assert b'raftlog_calls_total{call="command",outcome="ok"} ' in metrics
+        for sample in (b"ready 1.0", b"spare_voters 0.0", b"missing_replicas 0.0"):
+            assert b"raftlog_" + sample in metrics
         if promtool := shutil.which("promtool"):
             subprocess.run([promtool, "check", "metrics"], input=metrics, check=True)
 

@@ -16,7 +16,7 @@ from jepsen_like.sim.node.nemesis.maintenance_checks import MaintenanceChecks
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from raftlog.admin import StatusReply
-from raftlog.admin.members.discovery import ALIVE_TIMEOUTS, GONE_TIMEOUTS
+from raftlog.admin.members.succession import ALIVE_TIMEOUTS, GONE_TIMEOUTS
 from raftlog.admin.redundancy import NoSuchNode, Redundancy, wait_for_verdict
 from raftlog.testing.network import NetworkConditions
 

@@ -7,7 +7,8 @@ import pytest
 from raftlog.admin import Joining
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.admin.members import commands
-from raftlog.admin.members.discovery import GONE_TIMEOUTS, MajorityWiped
+from raftlog.admin.members.discovery import MajorityWiped
+from raftlog.admin.members.succession import GONE_TIMEOUTS
 from raftlog.admin.status import cluster_problem, cluster_statuses, cluster_warnings
 from raftlog.core.ids import META_GROUP
 from tests.support.healing import FIRST_THREE, LISTED, HealingCluster, healing_test

@@ -18,6 +18,7 @@ from tests.raftlog.server.fuzz.values import MOMENTS, Values
 
 _METHODS = ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "CONNECT", "TRACE", "get"]
 _PAGES = [
+    "/may-stop",
     "/", "/livez", "/readyz", "/status", "/metrics", "/openapi.json", "/v1/openapi.json", "/v1", "/v1/", "/nodes",
     "/console/state", "/console.js", "/db/backup", "*", "//", "/%", "/%ff", "/machines", "/machines/", "/call/",
 ]  # fmt: skip

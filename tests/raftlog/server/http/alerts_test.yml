@@ -206,3 +206,15 @@ tests:
         eval_time: 16m
         exp_samples:
           - {labels: '{alertname="RaftlogShortOfReplicas"}', value: 1}
+
+  - name: a replica never catches up in one cluster, and a node is down in another
+    interval: 1m
+    input_series:
+      - {series: 'raftlog_missing_replicas{job="raftlog-a", instance="n1"}', values: '1x20'}
+      - {series: 'raftlog_missing_replicas{job="raftlog-b", instance="n1"}', values: '1x20'}
+      - {series: 'up{job="raftlog-b", instance="n2"}', values: '0x20'}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertstate="firing", alertname="RaftlogReplicasMissing"})
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{job="raftlog-a"}', value: 1}
