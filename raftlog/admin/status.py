@@ -63,12 +63,10 @@ def cluster_problem(answers: NodeStatuses) -> str | None:
             return str(denied)
         return f"none of the nodes responds: {', '.join(answers)}"
     if all(not reply.cluster_id for reply in replies):
-        if wiped := next((reply for reply in replies if reply.sought_by), None):
-            return (
-                f"{wiped.name} has lost the data of a member of cluster {wiped.sought_by:016x}: ask another node, "
-                "and see `raftlog member replace`"
-            )
-        return "the nodes wait to be initialised: run `raftlog init` with all their addresses"
+        return (
+            why_no_cluster(replies)
+            or "the nodes wait to be initialised: run `raftlog init` with all their addresses"
+        )
     if len({reply.cluster_id for reply in replies if reply.cluster_id}) > 1:
         return "the nodes belong to different clusters"
     if (copied := _copied_node(answers)) is not None:
@@ -82,6 +80,17 @@ def cluster_problem(answers: NodeStatuses) -> str | None:
         suffix = machines_suffix(leaderless, len(views) or 1)
         return f"no leader is followed by a majority of the nodes that respond{suffix}"
     return None
+
+
+def why_no_cluster(waiting: Sequence[StatusReply]) -> str:
+    """Say what nodes without a cluster wait for, or return "" if they need `raftlog init`."""
+    if wiped := next((reply for reply in waiting if reply.sought_by), None):
+        return (
+            f"{wiped.name} has lost the data of a member of cluster {wiped.sought_by:016x}: ask another node, "
+            "and see `raftlog member replace`"
+        )
+    trying = next((reply for reply in waiting if reply.waits_for), None)
+    return "" if trying is None else f"{trying.name} belongs to no cluster yet: {trying.waits_for}"
 
 
 def _copied_node(answers: NodeStatuses) -> str | None:

@@ -59,7 +59,7 @@ class Readiness:
         for group in listed.groups:
             placement = group.placement
             if placement is not None and self.is_new and self._awaits_repair(placement, cluster):
-                yield f"{group.name} is short of a replica, which is being rebuilt: see `raftlog placement`"
+                yield f"{group.name} is short of a replica: `raftlog placement` shows its repair, or what prevents it"
             if placement is not None and not (
                 self._node in placement.nodes and self._node in placement.wanted
             ):

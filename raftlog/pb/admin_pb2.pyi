@@ -1190,6 +1190,7 @@ class StatusReply(_message.Message):
     WHY_NOT_READY_FIELD_NUMBER: _builtins.int
     FORMING_FIELD_NUMBER: _builtins.int
     SOUGHT_BY_FIELD_NUMBER: _builtins.int
+    WAITS_FOR_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     boot: _builtins.int
     cluster_id: _builtins.int
@@ -1214,6 +1215,8 @@ class StatusReply(_message.Message):
     """From a waiting node with `--cluster`: the id of the cluster that it would form with the nodes that it has found."""
     sought_by: _builtins.int
     """From a waiting node: a cluster that looks for one of its members at this node's address, so the node was wiped."""
+    waits_for: _builtins.str
+    """from a waiting node that tries to form or join a cluster by itself: why it has not yet"""
     @_builtins.property
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupStatus]: ...
     @_builtins.property
@@ -1293,10 +1296,11 @@ class StatusReply(_message.Message):
         why_not_ready: _builtins.str | None = ...,
         forming: _builtins.int = ...,
         sought_by: _builtins.int = ...,
+        waits_for: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "can", b"can", "direct", b"direct", "load", b"load", "placement", b"placement", "restored", b"restored", "retention", b"retention", "start", b"start", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "forming", b"forming", "groups", b"groups", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "start", b"start", "version", b"version", "why_not_ready", b"why_not_ready"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "forming", b"forming", "groups", b"groups", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "start", b"start", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__why_not_ready: _TypeAlias = _typing.Literal["why_not_ready"]  # noqa: Y015
     _WhichOneofArgType__why_not_ready: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready"]  # noqa: Y015

@@ -389,9 +389,8 @@ def _why_still_needed(node: Node, changes: Sequence[Change]) -> str:
         nodes = () if group.placement is None else group.placement.nodes
         if leaving.intersection(nodes) and 2 * len(staying.intersection(nodes)) <= len(nodes):
             return (
-                f"{group.name} would lose the majority of its replicas: first empty the leaving nodes with "
-                "`raftlog placement drain`. Start any of its nodes that are down, or see `raftlog docs lost-quorum` "
-                "if those nodes are lost"
+                f"{group.name} would lose the majority of its replicas. If the leaving nodes still have their data, "
+                "run them and empty them with `raftlog placement drain`; otherwise see `raftlog docs lost-quorum`"
             )
     return ""
 

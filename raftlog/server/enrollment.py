@@ -80,6 +80,22 @@ class Enrollment:
         callers = self._callers() if self._context.directory.waiting else ()
         return next((hello.cluster for hello in callers if hello.to != self._member.id), ClusterId(0))
 
+    def why_not_initialisable(self, membership: Membership) -> str:
+        """Return why `raftlog init` must not make a node with `--cluster` begin a cluster of these voters, or ""."""
+        configured = self._context.options.cluster
+        if configured is None or not self._context.directory.waiting:
+            return ""
+        if self.sought_by:
+            reason = f"cluster {self.sought_by:016x} still looks for a member at its address"
+        elif len(membership.voters) < configured.size:
+            reason = f"its --cluster has {configured.size} nodes, and one that is missing may have the data"
+        else:
+            return ""
+        return (
+            f"{self._context.node_label} was not initialised, because {reason}. Start the missing nodes, or see "
+            "`raftlog docs lost-quorum`"
+        )
+
     async def initialise(self, cluster: ClusterId, membership: Membership) -> None:
         """Make the node a voter of a new cluster. The work completes even if the caller is cancelled.
 
@@ -156,6 +172,7 @@ class Enrollment:
 
     def find_cluster(self, cluster: InitialCluster) -> None:
         """Start a background task that forms, joins or rejoins a cluster. A permanent rejection stops the server."""
+        self.problem = "is looking for its cluster"
         self._discovery = Discovery(
             cluster,
             self._member,

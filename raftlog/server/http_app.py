@@ -215,9 +215,13 @@ def may_stop_route(poller: StatusPoller, own: NodeId) -> Route:
     """Return the route `GET /may-stop`: 200 if this node, or those named with `node=`, may stop now, or else 503."""
 
     async def answer(request: web.Request) -> web.Response:
+        # A misspelled parameter must not turn the question into one about this node.
+        if unknown := sorted(set(request.query) - {"node"}):
+            raise HttpRefused(400, f"unknown parameter {unknown[0]!r}: name nodes with node=NAME")
+        names = ",".join(request.query.getall("node", [f"{own:016x}"])).split(",")
         redundancy = Redundancy(await poller.statuses(fresh=True))
         try:
-            verdict = redundancy.may_stop(*request.query.getall("node", [f"{own:016x}"]))
+            verdict = redundancy.may_stop(*map(str.strip, names))
         except NoSuchNode as error:
             raise HttpRefused(404, str(error)) from None
         value = {**verdict.as_json(), "spare_voters": redundancy.spare}

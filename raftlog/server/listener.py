@@ -3,14 +3,16 @@
 The adapters are `raftlog.server.grpc.port.GrpcPort` and `raftlog.testing.server.SimListener`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
 from raftlog.core.ids import ClusterId
 from raftlog.server.address import Address
+from raftlog.server.options import ServeOptions
 from raftlog.server.services import EventService, Service
 from raftlog.server.status import DirectLinks
+from raftlog.transport.address import host_of
 from raftlog.transport.peer.bulk import Bulk
 from raftlog.transport.peer.handshake import Admission
 from raftlog.transport.peer.port import Transport
@@ -88,3 +90,12 @@ class Listener(Protocol):
     async def close(self) -> None:
         """Abort the remaining requests, and release the address."""
         ...
+
+
+def node_hosts(options: ServeOptions, advertised: str, peers: Collection[str]) -> Collection[str]:
+    """Return the hosts whose certificates identify nodes: the peers', or else the configured cluster's.
+
+    The node's own host counts too, because the node asks itself for its status like any other member.
+    """
+    configured = options.initial or options.cluster
+    return {*(peers or (configured.hosts if configured else ())), host_of(advertised)}

@@ -163,7 +163,7 @@ class ServeOptions:
             self.single_node or self.join is not None or self.initial is not None
         ):
             raise BadOptions(
-                "--cluster forms or joins a cluster as needed: leave out --join, --initial-cluster and single_node"
+                "--cluster forms or joins a cluster as needed: it cannot be combined with --join or --initial-cluster"
             )
         if self.front_end is not None:
             self._check_front_end(self.front_end)

@@ -324,13 +324,15 @@ class Server:
         """Make the waiting node a voter of a new cluster, and return the node's id. Idempotent.
 
         Raises:
-            AlreadyInitialised: the node belongs to a different cluster or membership, or is a member that is still
-                starting.
+            AlreadyInitialised: the node belongs to a different cluster or membership, is a member that is still
+                starting, or has `ServeOptions.cluster` and might begin a second cluster.
             ValueError: this node is not among the voters, or cannot run with the membership's versions.
             DiskError: a write failed; the node is still waiting to be initialised.
         """
         if not self.waiting and self.node is None:
             raise AlreadyInitialised(f"{self.why_waiting}: it belongs to a cluster already")
+        if reason := self._enrollment.why_not_initialisable(membership):
+            raise AlreadyInitialised(reason)
         await self._enrollment.initialise(cluster_id, membership)
         return self.node_id
 

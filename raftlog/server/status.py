@@ -92,6 +92,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     direct: DirectLinks | None = None
     forming: ClusterId = NO_CLUSTER
     sought_by: ClusterId = NO_CLUSTER
+    waits_for: str = ""
+    """Why a waiting node has not formed or joined a cluster by itself; empty if it has not tried."""
     listed: GroupList = NO_GROUPS
     placement: PlacementStatus | None = None
 
@@ -153,6 +155,7 @@ def node_status(
         direct=direct,
         forming=forming,
         sought_by=sought_by,
+        waits_for=not_joined if directory.waiting else "",
         listed=NO_GROUPS if node is None else node.machines.listed,
         placement=None if node is None else node.placer.status,
     )
@@ -164,7 +167,7 @@ def _why_not_ready(node: Node | None, start: StartProgress | None) -> str:
     if start is not None:
         return f"the node is starting, and {start}"
     if node is None:
-        return "the node waits to be initialised, or to join a cluster"
+        return "the node waits to be initialised, or to join a cluster: see `raftlog status`"
     return node.why_not_ready()
 
 

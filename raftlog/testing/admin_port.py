@@ -8,6 +8,7 @@ from typing import Any, TypeAlias
 from raftlog.admin.methods import AdminMethod
 from raftlog.admin.port import Refused, Unreachable
 from raftlog.testing.network import SimNetwork, host_of
+from raftlog.util.failpoints import FailpointCrash
 
 Outcome: TypeAlias = bytes | Unreachable | Refused
 OnRequest: TypeAlias = Callable[[AdminMethod[Any, Any], bytes, str], Awaitable[Outcome]]
@@ -84,6 +85,8 @@ class SimAdminServer:
             outcome: Outcome = Unreachable(self._address, "the connection was lost")
             try:
                 outcome = await self._on_request(method, request, caller)
+            except FailpointCrash:
+                pass  # the host has lost power, and the caller its connection
             finally:
                 reply(outcome)
 

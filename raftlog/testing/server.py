@@ -25,7 +25,7 @@ from raftlog.server.address import Address
 from raftlog.server.admin_service import Administration, OperatorService, answer_operator
 from raftlog.server.context import ServerContext
 from raftlog.server.grpc.log_service import LOG, status_for_error
-from raftlog.server.listener import Listener
+from raftlog.server.listener import Listener, node_hosts
 from raftlog.server.options import ServeOptions
 from raftlog.server.ports import DiskSpace, Ports, Space
 from raftlog.server.server import Server
@@ -178,7 +178,7 @@ class SimListener:
         self.transport = ports.transport(identity, self.advertised)
         self.admission = self.transport.admission
         self.bulk = ports.bulk(self.admission, self.advertised)
-        context.access.nodes = lambda: self.transport.hosts
+        context.access.nodes = lambda: node_hosts(options, self.advertised, self.transport.hosts)
         self._operators = OperatorService(server, self.bulk.read_piece)
         self._admin: SimAdminServer | None = None
         self._services: dict[Purpose, Service | EventService] = {}

@@ -10,6 +10,7 @@ from typing import TypeVar
 from raftlog.admin import Forbidden, LeaderAt, Operator, Refused, StatusReply, Unreachable
 from raftlog.admin.group_view import GroupView, description_of, group_views, merge_messages
 from raftlog.admin.members.view import MembersView, Unled
+from raftlog.admin.status import why_no_cluster
 from raftlog.admin.values import MembershipResponse
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.core.membership import Membership
@@ -367,6 +368,8 @@ def _no_leader_error(answers: dict[str, StatusReply | Unreachable | Refused]) ->
         silence = next((answer for answer in answers.values() if isinstance(answer, Unreachable)), None)
         return silence or Unled("; ".join(map(str, answers.values())))
     if not any(reply.cluster_id for reply in replies.values()):
+        if reason := why_no_cluster(list(replies.values())):
+            return _NoCluster(reason)
         state = (
             "waits for `raftlog init` and belongs"
             if len(replies) == 1

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Protocol
 
-from raftlog.admin import GroupStatus, Operator, StatusReply
+from raftlog.admin import Forbidden, GroupStatus, Operator, StatusReply
 from raftlog.admin.bootstrap import (
     BootstrapPlan,
     CannotInitialise,
@@ -130,6 +130,13 @@ class Discovery:
         silent = [
             str(answer) for answer in (answers | further).values() if not isinstance(answer, StatusReply)
         ]
+        if not self._known and (
+            denied := [answer for answer in answers.values() if isinstance(answer, Forbidden)]
+        ):
+            self.forming = 0
+            raise NotReady(
+                f"{denied[0]}. List this node under [admin] in the members' access lists until it has joined"
+            )
         if not (self._known or self._callers()):
             return self._plan_formation(replies, [failure] if failure else silent)
         self.forming = 0

@@ -24,15 +24,14 @@ _QUIET_SECONDS = 2.0
 @click.argument("names", metavar="[NODE]...", nargs=-1)
 @click.option(
     "--wait",
-    type=TIMEOUT,
     is_flag=False,
-    flag_value=_DEFAULT_WAIT,
+    flag_value=str(_DEFAULT_WAIT),
     default=None,
     metavar="[SECONDS]",
-    help=f"Wait until the answer is yes, by default for up to {_DEFAULT_WAIT:g} s. Name the nodes before this flag.",
+    help=f"Wait until the answer is yes, by default for up to {_DEFAULT_WAIT:g} s.",
 )
 @click.pass_obj
-def command(invocation: Invocation, names: tuple[str, ...], wait: float | None) -> None:
+def command(invocation: Invocation, names: tuple[str, ...], wait: str | None) -> None:
     """Check that every state machine and shard keeps a majority if NODE stops now.
 
     Only replicas that run and have caught up count. Name a node by name, id or address. Several nodes are checked
@@ -45,7 +44,12 @@ def command(invocation: Invocation, names: tuple[str, ...], wait: float | None) 
     Example:
         raftlog may-stop n2 --wait && ssh n2 systemctl restart raftlog
     """
-    verdict, answers = invocation.run(lambda operator, addresses: _ask(operator, addresses, names, wait or 0))
+    seconds = 0.0
+    if wait is not None and wait[:1].isalpha():  # `--wait n2` has taken the node for its value
+        names, seconds = (*names, wait), _DEFAULT_WAIT
+    elif wait is not None:
+        seconds = TIMEOUT.convert(wait, None, None)
+    verdict, answers = invocation.run(lambda operator, addresses: _ask(operator, addresses, names, seconds))
     failed = None
     if not verdict.may_stop:
         is_silent = not any(isinstance(answer, StatusReply | Forbidden) for answer in answers.values())

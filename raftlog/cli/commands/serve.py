@@ -296,6 +296,11 @@ def command(
 
     See `raftlog docs deployment`.
     """
+    if cluster and (learner or replace):
+        raise click.UsageError(
+            "--learner and --replace need --join instead of --cluster. Once the node has joined, you can return to "
+            "--cluster, which keeps a learner a learner"
+        )
     try:
         refuse_optimised()
         (name, first), *further = find_machines(machine).items()

@@ -5,7 +5,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import TypeVar
@@ -26,6 +26,7 @@ from raftlog.server.admin_service import CALLS, Administration, OperatorService,
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.log_service import LOG, LogService, answer_unary
+from raftlog.server.listener import node_hosts
 from raftlog.server.services import EventService, Service
 from raftlog.server.status import DirectLinks
 from raftlog.transport.direct import DirectPort
@@ -79,7 +80,7 @@ class GrpcPort:
         )
         self.direct: DirectPort | None = None
         self._guard = GrpcGuard(context.access)
-        context.access.nodes = self._node_hosts
+        context.access.nodes = lambda: node_hosts(context.options, self.advertised, self.transport.hosts)
         if context.access.path is not None:
             context.files.add("roles", (context.access.path,), self._reload_access)
         report = context.internal_errors.report
@@ -182,11 +183,6 @@ class GrpcPort:
 
     async def end_streams(self) -> None:
         await self.log.close()
-
-    def _node_hosts(self) -> Collection[str]:
-        """Return the hosts whose certificates identify peers: the members', or else the initial cluster's."""
-        initial = self._options.initial or self._options.cluster
-        return self.transport.hosts or (initial.hosts if initial else ())
 
     def _reload_access(self) -> None:
         access = self._context.access

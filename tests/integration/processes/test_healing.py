@@ -18,20 +18,23 @@ from statemachines.kv import KeyValue
 from tests.support.polling import until
 from tests.support.processes import TIMEOUT, process, running_node
 
-pytestmark = [pytest.mark.real]
+pytestmark = [pytest.mark.real, pytest.mark.linux]
 
 
 class Cluster:
     def __init__(self, folder, stack, web):
         self.folder, self._stack, self._web = folder, stack, web
         ports = reserve_ports(8)
-        self.addresses = [f"127.0.0.1:{port}" for port in ports[:4]]
-        self._http = [f"127.0.0.1:{port}" for port in ports[4:]]
+        # Each node has a host and a certificate of its own, as in production.
+        hosts = [f"127.0.0.{n + 2}" for n in range(4)]
+        self.addresses = [f"{host}:{port}" for host, port in zip(hosts, ports[:4], strict=True)]
+        self._http = [f"{host}:{port}" for host, port in zip(hosts, ports[4:], strict=True)]
         self.nodes = {}
         authority = Authority(folder)
-        authority.certify_node("node", (), days=30)
+        for n, host in enumerate(hosts):
+            authority.certify_node(f"n{n}", (host,), days=30)
         authority.certify_client("ops", days=30)
-        (folder / "access.toml").write_text('[admin]\nnames = ["ops"]\n')
+        (folder / "access.toml").write_text('[admin]\nnames = ["ops", "n3"]\n')
         self.tls = TlsFiles(folder / "ca.pem", folder / "ops.pem", folder / "ops.key")
 
     def _tls_flags(self, name):
@@ -43,7 +46,7 @@ class Cluster:
     def start(self, n, name=""):
         flags = ["--name", name or f"n{n}", "--listen", self.addresses[n], "--http", self._http[n]]
         flags += ["--cluster", ",".join(self.addresses[:3]), "--machine", "locks", "--tls-mutual"]
-        flags += [*self._tls_flags("node"), f"--access={self.folder / 'access.toml'}"]
+        flags += [*self._tls_flags(f"n{n}"), f"--access={self.folder / 'access.toml'}"]
         self.nodes[n] = self._stack.enter_context(running_node(self.folder / f"n{n}", *flags))
 
     async def wipe(self, n):

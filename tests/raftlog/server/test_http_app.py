@@ -43,7 +43,8 @@ def test_probes_status_metrics_and_calls(tmp_path):
         status, verdict = fetch(f"{url}/may-stop")
         assert (status, json.loads(verdict)["nodes"]) == (503, ["n1"])
         assert "only 0 of 1 voters" in json.loads(verdict)["reason"]
-        assert fetch(f"{url}/may-stop?node=n2")[0] == 404
+        assert fetch(f"{url}/may-stop?node=n1,n2")[0] == 404
+        assert fetch(f"{url}/may-stop?nodes=n2")[0] == 400
         assert fetch(f"{url}/call/put", ["a", "MQ=="])[0] == 200
         assert json.loads(fetch(f"{url}/call/get", ["a"])[1])[0] == "MQ=="
         (row,) = json.loads(raftlog("status", str(server.event("listening")["address"]), "--json").out)[

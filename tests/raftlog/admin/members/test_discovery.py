@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from raftlog.admin import Joining
-from raftlog.admin.bootstrap import InitialCluster
+from raftlog.admin.bootstrap import HalfInitialised, InitialCluster, initialise
 from raftlog.admin.members import commands
 from raftlog.admin.members.discovery import MajorityWiped
 from raftlog.admin.members.succession import GONE_TIMEOUTS
@@ -200,3 +200,15 @@ async def test_a_wiped_node_without_the_setting_is_never_told_to_initialise(worl
     for message in (cluster_problem(await world.operator.statuses(["c:1"])), world.servers["c"].why_waiting):
         assert "raftlog member replace" in message
         assert "raftlog init" not in message
+
+
+@healing_test()
+async def test_init_is_neither_advised_nor_accepted_while_a_listed_node_may_have_the_data(
+    world: HealingCluster,
+):
+    await world.start("a", "b")
+    await asyncio.sleep(5)
+    assert "raftlog init" not in cluster_problem(await world.operator.statuses(world.addresses))
+    with pytest.raises(HalfInitialised, match="one that is missing may have the data"):
+        await initialise(world.operator, world.addresses, 7)
+    assert not clusters(world)
