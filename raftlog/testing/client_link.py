@@ -280,8 +280,9 @@ class SimLinkServer:
         tasks = list(self._links.values())
         if tasks:
             await asyncio.wait(tasks, timeout=grace)
-        for link in list(self._links):
+        for link, task in list(self._links.items()):
             link.reset(f"{host_of(self._address)} has closed")
+            task.cancel()  # as the gRPC port does: a handler may wait for a result that never comes
 
     def serves(self, purpose: Purpose) -> bool:
         """Return whether the server accepts links of this purpose."""

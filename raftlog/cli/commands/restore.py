@@ -214,7 +214,8 @@ def _make_nodes(
             runs = "" if name == find_machine().name else f" --machine MODULE:{shlex.quote(name)}"
             next_step = (
                 f"start it with `{typed_command()} serve --data-dir {shlex.quote(str(data_dir))}{runs}` and the flags "
-                f"of its address, the others too; then `{typed_command()} init` with all their addresses"
+                f"of its address, the others too; then `{typed_command()} init` with all their addresses, unless "
+                "they have --cluster"
                 f"{_multi_machine_advice(contents.listed, name)}"
             )
         else:

@@ -187,7 +187,7 @@ class AdminRequests:
                 return str(self._member.folder / values.pick("archive", "é\n", "x" * 600))
             case "spec":
                 return values.pick(*_SPECS[:4], values.pick(*_SPECS))
-            case "name" | "machine" | "replaces":
+            case "name" | "machine" | "replaces" | "move" | "cancel" | "unpin":
                 return values.pick(values.pick(*_NAMES), values.text())
             case "trouble":
                 return values.text()

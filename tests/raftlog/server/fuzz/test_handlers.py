@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from raftlog.server.data_directory import DataDirectory
+from raftlog.server.ports import Ports
 from tests.raftlog.server.fuzz.admin import fuzz_admin
 from tests.raftlog.server.fuzz.frames import FrameRequests
 from tests.raftlog.server.fuzz.harness import fuzz_clients
@@ -35,7 +35,7 @@ SECONDS = 600
 @pytest.mark.parametrize("fuzzer", FUZZERS)
 async def test_a_short_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fuzzer: str, seed: int) -> None:
     # A process for each group's snapshot would take most of the time.
-    monkeypatch.setattr(DataDirectory, "snapshot_builder", lambda self: None)
+    monkeypatch.setattr(Ports, "snapshot_builder", lambda self, folder, clock: None)
     await FUZZERS[fuzzer](tmp_path, seed, SHORT_RUN_REQUESTS[fuzzer])
 
 
