@@ -9,6 +9,7 @@ for anything else.
 """
 
 from collections.abc import Mapping
+from functools import cache
 from typing import Any, TypeAlias
 
 import msgspec
@@ -27,6 +28,7 @@ _TAGS: set[str] = set()
 """The names of the tag fields of all tagged structs seen in this process. Shapes do not include tag fields."""
 
 
+@cache
 def encode_catalog(machine: type[StateMachine]) -> bytes:
     """Return the encoded catalog of a class's commands; empty for a class that takes raw bytes."""
     if not issubclass(machine, Machine):
