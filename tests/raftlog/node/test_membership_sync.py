@@ -33,3 +33,23 @@ def test_a_removed_leader_asks_another_voter_after_a_refusal() -> None:
     for second in range(3):
         follower.follow(second * 1_000_000)
     assert asked == [4, 1, 4]
+
+
+def test_a_removed_leader_skips_a_voter_whose_removal_is_uncommitted() -> None:
+    """Nodes 2 and 4 never learn that their removal is committed, and must not hand the group back and forth."""
+    asked = []
+    raft = Stub(
+        leads=True,
+        set_leaving=lambda is_leaving: None,
+        state=Stub(membership=membership(1, 2, 4)),
+        role=Stub(peers=[Stub(id=each, match=9, silent=False) for each in (1, 4)]),
+    )
+    replica = Stub(
+        raft=raft,
+        transfer=Stub(request=lambda target, done, now: asked.append(target)),
+        context=Stub(schedule_full_run=lambda: None),
+    )
+    state = Stub(node=2, is_member=False, membership=membership(1), announced=None, committed=5)
+    state.membership_at = lambda index: MembershipAt(5, membership(1, 2, 4))
+    MembershipFollower(replica, Stub(raft=Stub(state=state))).follow(0)
+    assert asked == [1]

@@ -47,3 +47,17 @@ async def test_few_commands_are_proposed_at_once(world: SimulatedCluster) -> Non
         await asyncio.sleep(0.03)  # longer than a write takes
         assert node.status().last == before + n
     await asyncio.sleep(2)
+
+
+@cluster_test()
+async def test_commands_wait_only_a_heartbeat_for_a_hanging_write(world: SimulatedCluster) -> None:
+    leader = await wait_for_leader(world)
+    node = node_of(leader)
+    before = node.status().last
+    leader.disk.hold("sync")
+    for _ in range(2):
+        submit(node, additions())
+        await asyncio.sleep(1.5 * world.settings.heartbeat / 1e6)
+    assert leader.disk.hanging_operations("sync")
+    leader.disk.release("sync")
+    assert node.status().last == before + 2

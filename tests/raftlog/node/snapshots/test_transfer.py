@@ -17,6 +17,7 @@ from raftlog.transport.peer.bulk import (
     MAX_PIECE,
     ManifestWanted,
     PeerUnreachable,
+    PieceWanted,
     SnapshotNotFound,
     SnapshotRequest,
 )
@@ -234,3 +235,32 @@ async def test_incomplete_snapshot_is_removed() -> None:
     fetching.remove_incomplete(2 * HOLD_TIME)
     await works.pop()
     assert await disk.names() == []
+
+
+async def seconds_lost_to_a_silent_follower(ignored: type[SnapshotRequest]) -> float:
+    """Return the duration of a fetch in which the first follower never responds to one type of request."""
+
+    class FirstIsSilent(Peers):
+        async def fetch(self, peer: NodeId, wanted: SnapshotRequest) -> bytes:
+            if peer == FIRST and isinstance(wanted, ignored):
+                await asyncio.sleep(10)
+                raise PeerUnreachable
+            return await super().fetch(peer, wanted)
+
+    there, manifest = await take_snapshot(1)
+    here, loop = await open_snapshots(9), asyncio.get_running_loop()
+    peers = FirstIsSilent(dict.fromkeys((FIRST, SECOND), (there, manifest, PARTS)))
+    fetching, works = make_fetcher(here, peers, LEADER)
+    begun = loop.time()
+    fetching.begin(Fetch(LEADER, AT))
+    await works.pop()
+    assert here.newest(G0) == manifest
+    return loop.time() - begun
+
+
+async def test_follower_that_sends_no_manifest_is_skipped() -> None:
+    assert 0 < await seconds_lost_to_a_silent_follower(ManifestWanted) < 1
+
+
+async def test_follower_that_sends_no_piece_is_abandoned() -> None:
+    assert 0 < await seconds_lost_to_a_silent_follower(PieceWanted) < 7

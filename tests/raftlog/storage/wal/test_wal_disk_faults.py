@@ -2,11 +2,12 @@
 
 import asyncio
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
 from raftlog.core.ids import Index
-from raftlog.storage import DiskError, GroupWrite
+from raftlog.storage import DiskError, GroupWrite, Wal
 from raftlog.storage.disk import SECTOR
 from raftlog.storage.segments.format import segment_name
 from raftlog.testing.disk import SimDisk
@@ -223,3 +224,13 @@ async def test_w10_a_hung_disk_delays_only_appends() -> None:
     with pytest.raises(DiskError):
         await append
     await wal.close()
+
+
+async def test_a_log_that_fails_to_open_leaves_no_task_behind() -> None:
+    """Nobody closes such a log, so a task would go on writing to a directory that the next start owns."""
+    storage = TrackedStorage(1)
+    await storage.bootstrap()
+    tasks = asyncio.all_tasks()
+    with patch.object(Wal, "purge", side_effect=DiskError("Input/output error")), pytest.raises(DiskError):
+        await storage.open()
+    assert asyncio.all_tasks() == tasks
