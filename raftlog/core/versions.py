@@ -23,7 +23,7 @@ LEVEL = 9
   `FILLS_DEFAULTS`, `BEGINS_HISTORY`, `REPORTS_CLOCK`, `SETS_SQL_HEADER`, `TYPES_OF_RETURNING`,
   `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS`, `KNOWS_CALLERS` and `PLACES_GROUPS`.
 - Level 8: `SHARES_KEYS`, `RECORDS_RESULTS` and `MARKS_BACKUPS`.
-- Level 9: `ANNOUNCES_MEMBERS` and `STEERS_MOVES`.
+- Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES` and `FINDS_TABLE_COPIES`. SQL commits validate the order of rows.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -79,6 +79,8 @@ ANNOUNCES_MEMBERS = 9
 """The first level at which members send the cluster's membership to removed nodes."""
 STEERS_MOVES = 9
 """The first level at which operators may pin a placed group to its nodes, and limit the rate of moves."""
+FINDS_TABLE_COPIES = 9
+"""The first level at which `Sql` runs no foreign key actions when it drops a table that has a copy."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

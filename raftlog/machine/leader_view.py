@@ -29,6 +29,8 @@ class LeaderView:
         # The node sets these fields.
         self.seconds_since_failover: Callable[[], float | None] = lambda: math.inf
         """Returns how long ago this node took over from a leader, or None unless it leads and has caught up."""
+        self.feature_level: Callable[[], int | None] = lambda: None
+        """Returns the feature level of the last applied entry, which may be above the last command's."""
         self.queued: deque[QueuedCommands] = deque()
         """New commands in log order, while `on_change` is set. The state machine removes them."""
         self.propose_now: Callable[[], object] = lambda: None

@@ -96,6 +96,8 @@ class Database(Transactions):
         self._class_functions: Sequence[SqlFunction] = ()
         self._schema_cookie = 0
         """SQLite's counter of schema changes, as a pooled reader last saw it."""
+        self._schema_loads = 0
+        """How often the main connection has reloaded its schema. A pooled reader has the count that it last saw."""
         self._folder: Final = folder
         self._pins: list[weakref.ref[PinnedDatabase]] = []
         self._idle_readers: list[Database] = []
@@ -168,6 +170,10 @@ class Database(Transactions):
     def _set_level(self, level: int) -> None:
         super()._set_level(level)
         self._use_functions(self._class_functions)
+
+    def _reload_schema(self) -> None:
+        super()._reload_schema()
+        self._schema_loads += self._rules.changes_schema
 
     def _use_functions(self, functions: Sequence[SqlFunction]) -> None:
         self._class_functions = functions
@@ -329,6 +335,11 @@ class Database(Transactions):
             )
             reader._execute_own("commit")
         reader._use_functions(self._class_functions)
+        if reader._schema_loads != self._schema_loads:
+            # SQLite misses another connection's `analyze`. With other statistics, the reader could return rows in
+            # another order than the commit does.
+            reader._schema_loads = self._schema_loads
+            reader._execute_anew("pragma writable_schema = reset")
         reader._execute_own("begin")
         reader._execute_own("select 1 from sqlite_schema").fetchone()
         if (cookie := reader._execute_own("pragma schema_version").fetchone()[0]) != reader._schema_cookie:

@@ -43,6 +43,18 @@ def spans(script: str, begin: int = 0) -> Iterator[tuple[int, int]]:
         yield start, len(script)
 
 
+def verb_after_with(statement: str) -> str:
+    """Return the first word after the common table expressions of a statement, in lower case."""
+    depth, previous = 0, ""
+    for token in _tokenize(statement):
+        word = token[0].lower()
+        if depth == 0 and previous == ")" and word not in ("as", ","):
+            return word
+        depth += (word == "(") - (word == ")")
+        previous = word
+    return ""
+
+
 def normalise(statement: str) -> str:
     """Return the statement with `null` in place of its parameters and literals."""
     return _VALUE.sub(lambda match: match[1] or "null", statement)

@@ -326,6 +326,12 @@ class Statements:
         match = _FIRST_WORD.match(statement)
         return match[1].lower() if match else ""
 
+    @classmethod
+    def main_verb(cls, statement: str) -> str:
+        """Return the `verb` of a statement, skipping its `with` clause."""
+        verb = cls.verb(statement)
+        return sql_text.verb_after_with(statement) if verb == "with" else verb
+
     def column_types(self, select: str) -> list[str]:
         """Return the declared types of the columns of a SELECT or of a RETURNING clause.
 

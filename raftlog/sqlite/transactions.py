@@ -17,7 +17,7 @@ from random import Random
 from typing import Final, NamedTuple, TypeVar
 
 from raftlog.core.ids import Micros
-from raftlog.core.versions import SQL_TRANSACTION_OPTIONS
+from raftlog.core.versions import FINDS_TABLE_COPIES, SQL_TRANSACTION_OPTIONS
 from raftlog.machine.state_machine import Context
 from raftlog.sqlite.authorizer import STEPS_PER_CHECK
 from raftlog.sqlite.command_limits import MAX_FACTOR, UNLIMITED_PAGES
@@ -25,7 +25,8 @@ from raftlog.sqlite.deferred_keys import DeferredKeyProbe
 from raftlog.sqlite.errors import NeedsOwnTransaction, NotReplicable, WholeUndone
 from raftlog.sqlite.scripts import foreign_key_pragmas, words
 from raftlog.sqlite.sql_text import quoted
-from raftlog.sqlite.statements import UNCOUNTED_STEPS, Statements
+from raftlog.sqlite.statements import UNCOUNTED_STEPS, Cursor, Statements, Value
+from raftlog.sqlite.table_copies import TableCopy, find_copy
 
 Run = Callable[[str], sqlite3.Cursor]
 
@@ -89,6 +90,8 @@ class Transactions(Statements):
         """Whether the current command runs with foreign keys off."""
         self._may_cascade = self._cascades = False
         """Whether the present command may fall back to foreign key actions, and whether it has (`allow_cascade`)."""
+        self._copies: dict[str, TableCopy] | None = None
+        """The copies of the tables that the current command has dropped; None without `watch_for_copies`."""
         self._recounting = False
         """Whether the current command is running again so that its steps are counted exactly."""
         self._broken_before: BrokenReferences | None = None
@@ -202,10 +205,39 @@ class Transactions(Statements):
         self._may_cascade = (
             bool(pragmas.dropped) and not pragmas.off and bool(pragmas.dropped & self._referenced_tables())
         )
+        self.watch_for_copies()
         return self._cascades
 
+    def watch_for_copies(self) -> None:
+        """Treat this command's drop of a table that has a copy as one step of a rebuild, from feature level 9 on.
+
+        Foreign keys must be suspended. If the copy can take the table's place, the references to the table stay
+        broken until a later command renames the copy. Otherwise the command fails with advice.
+        """
+        if self.level >= FINDS_TABLE_COPIES:
+            self._copies = {}
+
+    def _execute(self, sql: str, parameters: Sequence[Value] | dict[str, Value]) -> Cursor:
+        if self._copies is not None and self._without_foreign_keys and self.verb(sql) == "drop":
+            self._copies |= self._copies_of_dropped(sql)
+        return super()._execute(sql, parameters)
+
+    def _copies_of_dropped(self, statement: str) -> dict[str, TableCopy]:
+        try:
+            return {
+                table: copy
+                for table in foreign_key_pragmas([statement]).dropped
+                if (copy := find_copy(self._execute_anew, table, self._rules.shadow_tables))
+            }
+        except sqlite3.Error as error:
+            raise self.explained(error) from error
+
     def rebuilds_parent(self, before: Sequence[str], statement: str) -> bool:
-        """Return whether `statement` completes a referenced table's rebuild that the statements `before` it began."""
+        """Return whether `statement` is part of a referenced table's rebuild, given the statements `before` it."""
+        if self.drops_parent(statement):
+            self._raise_limits(migration=True)
+            if self._copies_of_dropped(statement):
+                return True
         pragmas = foreign_key_pragmas([*before, statement])
         return pragmas.off and (
             not pragmas.dropped.isdisjoint(self._referenced_tables()) or self.drops_parent(statement)
@@ -265,6 +297,7 @@ class Transactions(Statements):
             raise
         finally:
             self._in_command = self._cascades = False
+            self._copies = None
 
     def _prepare_for_commands(self) -> None:
         """Set up the temporary objects and the limits of a new connection, or of another feature level."""
@@ -408,8 +441,19 @@ class Transactions(Statements):
             NeedsOwnTransaction: the command must run again, because it was rolled back to find the references that
                 were already broken, or to retry with foreign keys on (`allow_cascade`).
         """
+        tables = self._table_names() if self._copies else set()
+        copies = {
+            table: copy
+            for table, copy in (self._copies or {}).items()
+            if table not in tables and copy.name.lower() in tables
+        }
+        succeeded = {table for table, copy in copies.items() if copy.is_successor}
         try:
-            after = broken_references(self._execute_anew, unchanged)
+            after = {
+                reference: rows
+                for reference, rows in broken_references(self._execute_anew, unchanged).items()
+                if reference.parent.lower() not in succeeded
+            }
             if self._broken_before is None and after:
                 self._execute_own("rollback")
                 self._broken_before = broken_references(self._execute_anew, unchanged)
@@ -418,7 +462,13 @@ class Transactions(Statements):
         except sqlite3.Error as error:
             raise self.explained(error) from error
         if reason := newly_broken(self._broken_before or {}, after):
-            if self._may_cascade:
+            if copies:
+                table, copy = min(copies.items(), key=lambda item: item[1].is_successor)
+                reason += (
+                    f". Nothing was dropped, because {copy.name} looks like a copy of {table}. To rebuild {table}, "
+                    "send all steps in one transaction or request. To remove it, delete its rows first"
+                )
+            elif self._may_cascade:
                 self._cascades = True
                 raise NeedsOwnTransaction
             raise sqlite3.IntegrityError(f"FOREIGN KEY constraint failed: {reason}")

@@ -186,13 +186,14 @@ class Sql(LinkedTables):
         """
         # SQLite cannot switch foreign keys inside a transaction, so decide before the first statement.
         if not transaction.foreign_keys:
+            self.db.watch_for_copies()
             self.db.suspend_foreign_keys()
         elif any(
             self.db.drops_parent(step.sql) for step in steps if step.digest is None and _DROP.search(step.sql)
         ):
             self._allow_cascade(step.sql for step in steps)
             self.db.suspend_foreign_keys()
-        runner, new_answers = StepRunner(self.db, transaction), list[StepAnswer]()
+        runner, new_answers = StepRunner(self.db, transaction, level=self.db.level), list[StepAnswer]()
         if parts:
             steps = [*read_parts(self.db, transaction.id, parts), *steps]
             remove_parts(self.db, transaction.id)

@@ -86,6 +86,7 @@ class _OpenTransaction:
         "blocked_step",
         "db",
         "dry_run",
+        "epoch",
         "has_background_query",
         "is_light",
         "is_writing",
@@ -95,8 +96,9 @@ class _OpenTransaction:
         "transaction",
     )
 
-    def __init__(self, transaction: Transaction) -> None:
+    def __init__(self, transaction: Transaction, epoch: int) -> None:
         self.transaction = transaction
+        self.epoch = epoch
         self.steps: list[Step] = []
         """The steps so far, with the digests of their results."""
         self.is_writing = False
@@ -154,12 +156,12 @@ class OpenTransactions:
             AnswerLater: another transaction holds the write lock, or the step waits for queued commits.
             AnswerBeside: the statement is a slow read, and continues in a background thread.
         """
-        txn = self._find(transaction, number, earlier_steps)
+        txn = self._find(transaction, number, earlier_steps, options.epoch)
         if txn.steps and options.previous_digest not in (None, txn.steps[-1].digest):
             # This node's response was lost, and the client has received a different result from another node.
             txn.steps.pop()
             self._release_state(txn)
-            txn = self._find(transaction, number, earlier_steps)
+            txn = self._find(transaction, number, earlier_steps, options.epoch)
         self._pipeline.end_stale_dry_run()
         try:
             may_read = not (
@@ -209,18 +211,21 @@ class OpenTransactions:
         self.end(transaction)
 
     def _find(
-        self, transaction: Transaction, number: int, earlier_steps: Sequence[Step] | None
+        self, transaction: Transaction, number: int, earlier_steps: Sequence[Step] | None, epoch: int
     ) -> _OpenTransaction:
         """Return the cached transaction with exactly `number` steps, rebuilding it if needed."""
         txn = self._transactions.get(transaction.id)
-        if txn is None or len(txn.steps) < number:
+        if txn is not None and epoch < txn.epoch:  # the client no longer waits for this request
+            raise Outdated(number)
+        # The steps of an earlier epoch may include a statement that the client has reported as failed.
+        if txn is None or len(txn.steps) < number or txn.epoch < epoch:
             if number and earlier_steps is None:
                 raise StepsNeeded
             if txn is not None:
                 self._release_state(txn)
             elif len(self._transactions) >= _MAX_OPEN:
                 self._release_state(self._transactions.popitem(last=False)[1])
-            txn = self._transactions[transaction.id] = _OpenTransaction(transaction)
+            txn = self._transactions[transaction.id] = _OpenTransaction(transaction, epoch)
             txn.steps = list(earlier_steps or ())
         elif len(txn.steps) > number:  # a retried request: forget its first run
             del txn.steps[number:]
@@ -298,7 +303,7 @@ class OpenTransactions:
         if any(Database.verb(earlier.sql) != "select" for earlier in (*txn.steps, step)):
             return None
         db = self._db.reader() or self._db
-        runner = StepRunner(db, txn.transaction, reads=True)
+        runner = self._new_runner(db, txn, reads=True)
 
         def run() -> int | None:
             return (
@@ -322,7 +327,7 @@ class OpenTransactions:
         needs_replay = txn.db is None or (txn.db is self._db and txn.revision != self._db.revision)
         if needs_replay:
             txn.db, txn.revision = self._db, self._db.revision
-            txn.runner = StepRunner(txn.db, txn.transaction, reads=True)
+            txn.runner = self._new_runner(txn.db, txn, reads=True)
             self._reading_current[txn] = None
         # A query on the main connection would roll back the writers' dry run.
         if txn.db is self._db and self._db.has_trial:
@@ -393,9 +398,9 @@ class OpenTransactions:
     def _write(self, txn: _OpenTransaction, step: Step) -> StepAnswer:
         """Run a statement in the transaction's dry run."""
         db = self._db
-        # A transaction that rebuilds a referenced table must keep the rows that refer to it. The `drop table` does not
-        # show whether a rebuild follows, so it runs as in SQLite, and the transaction is repeated without foreign keys
-        # once the table is created again. A drop that fails may be part of a rebuild too: the commit decides.
+        # A transaction that rebuilds a referenced table must keep the rows that refer to it. Unless the table has a
+        # copy, `drop table` runs as in SQLite, and the transaction is repeated without foreign keys once the table is
+        # created again. A drop that fails may be part of a rebuild too: the commit decides.
         drops_parent = False
         if txn.transaction.foreign_keys and _SCHEMA_CHANGE.match(step.sql):
             earlier_sql = [earlier.sql for earlier in txn.steps]
@@ -424,12 +429,16 @@ class OpenTransactions:
                 txn.dry_run = self._pipeline.begin_dry_run()
             else:
                 txn.dry_run = db.begin_trial(db.context, foreign_keys=txn.transaction.foreign_keys)
-            txn.runner = StepRunner(db, txn.transaction)
+            txn.runner = self._new_runner(db, txn, reads=False)
             if txn.steps:
                 db.run_trial(txn.dry_run, partial(self._replay, txn))
         return db.run_trial(txn.dry_run, work)
 
     # -- shared by reads and writes
+
+    def _new_runner(self, db: Database, txn: _OpenTransaction, *, reads: bool) -> StepRunner:
+        level = self._view.feature_level() or self._db.context.level
+        return StepRunner(db, txn.transaction, reads=reads, level=level)
 
     def _run_step(self, txn: _OpenTransaction, step: Step, runner: StepRunner | None = None) -> StepAnswer:
         """Run an SQL statement, and add it to the transaction with the digest of its result."""

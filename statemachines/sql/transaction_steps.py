@@ -29,6 +29,9 @@ _DEFER = re.compile(r"\s*pragma\s+defer_foreign_keys\s*[=(]\s*(on|1|yes|true)\b"
 RETURNING = re.compile(r"\breturning\b", re.IGNORECASE)
 _OPTIONS_LEVEL = 7
 """The feature level from which a transaction has its own pragmas."""
+_ORDERED_LEVEL = 9
+"""The feature level from which digests cover the order of rows, and the pages of a result share their random values."""
+CHANGE_VERBS: Final = ("insert", "update", "delete", "replace")
 OFF: Final = frozenset(("off", "0", "no", "false"))
 """The values that turn a pragma off."""
 _ERRORS = (
@@ -101,7 +104,7 @@ class StepAnswer(msgspec.Struct, array_like=True):
     more: bool = False
     """Whether rows were left out. Fetch them by repeating the statement with `Step.skip`."""
     digest: int = 0
-    """The digest of this result, from `digest_of`."""
+    """The digest of this result, from `ordered_digest_of` if it is negative, and otherwise from `digest_of`."""
     changed: bool = False
     """Whether the transaction may have written, and so needs a commit."""
     ended: bool = False
@@ -123,14 +126,23 @@ class StepOptions(msgspec.Struct, array_like=True, frozen=True):
     """The transaction has held the write lock before, so a new leader serves it ahead of new writers."""
     previous_digest: int | None = None
     """The digest of the previous statement's result, as the client has received it."""
+    epoch: int = 0
+    """How many requests the client has given up. A request of an earlier epoch must have no effect."""
+
+
+def ordered_digest_of(answer: StepAnswer) -> int:
+    """Hash everything in a result that a transaction may depend on, except the wording of an error.
+
+    The digest must never change between releases: commits in the log contain it, and a replay that computed another
+    digest would reject them. Its negative sign marks the format, so clients of all releases can pass it on.
+    """
+    failure = answer.failure and (answer.failure.kind, answer.failure.code)
+    seen = answer.columns, answer.rows, answer.more, answer.changes, answer.last_id, failure
+    return ~(xxhash.xxh3_64_intdigest(msgspec.msgpack.encode(seen)) >> 1)
 
 
 def digest_of(answer: StepAnswer) -> int:
-    """Hash the parts of a result that a transaction may depend on.
-
-    The digest must never change between releases: commits in the log contain it, and a replay that computed another
-    digest would reject them. So it ignores error messages and row order, which may differ between SQLite versions.
-    """
+    """Hash a result as below `_ORDERED_LEVEL`, without the order of its rows. Old logs contain this digest."""
     failure = answer.failure and (answer.failure.kind, answer.failure.code)
     rows = sum(xxhash.xxh3_64_intdigest(msgspec.msgpack.encode(row)) for row in answer.rows) % (1 << 64)
     seen = len(answer.rows), rows, answer.changes, answer.last_id, failure
@@ -140,18 +152,23 @@ def digest_of(answer: StepAnswer) -> int:
 class StepRunner:
     """Runs the statements of one transaction in order, inside a command, a dry run or a query."""
 
-    def __init__(self, db: Database, transaction: Transaction, *, reads: bool = False) -> None:
-        """Create a runner. With `reads`, it runs inside queries and rejects writes."""
+    def __init__(
+        self, db: Database, transaction: Transaction, *, reads: bool = False, level: int = _ORDERED_LEVEL
+    ) -> None:
+        """Create a runner for a feature `level`. With `reads`, it runs inside queries and rejects writes."""
+        self._level: Final = level
         self._db: Final = db
         self._transaction: Final = transaction
         self._reads: Final = reads
         self._savepoints = Savepoints()
         self._pragmas = transaction.pragmas
+        self._first_pages: dict[str, int] = {}
+        """For each statement with a paged result, the index of the step that returned the first page."""
 
     def on_snapshot(self, reader: Database) -> "StepRunner":
         """Return a runner that continues this read-only transaction on a snapshot connection."""
-        runner = StepRunner(reader, self._transaction, reads=True)
-        runner._savepoints = self._savepoints
+        runner = StepRunner(reader, self._transaction, reads=True, level=self._level)
+        runner._savepoints, runner._first_pages = self._savepoints, self._first_pages
         return runner
 
     def run(self, number: int, step: Step) -> StepAnswer:
@@ -162,15 +179,21 @@ class StepRunner:
         """
         if not number and self._transaction.limit_factor > 1 and not self._reads:
             self._db.raise_limits(self._transaction.limit_factor)
+        # A step that first ran at a lower level keeps that level's rules.
+        is_ordered = self._level >= _ORDERED_LEVEL and (step.digest is None or step.digest < 0)
+        # Each page runs the whole statement again, so all pages need the same random values.
+        ordinal = self._first_pages.get(step.sql, number) if step.skip and is_ordered else number
         # Time and random values derive from the transaction, so that the commit reproduces the dry run.
-        with self._db.drawing(self._transaction.time, self._transaction.id, number, self._pragmas):
+        with self._db.drawing(self._transaction.time, self._transaction.id, ordinal, self._pragmas):
             try:
-                answer = self._run(step)
+                answer = self._run(step, is_ordered)
             except (sqlite3.Error, sqlite3.Warning, ValueError, OverflowError) as error:
                 if self._reads and isinstance(error, NotReplicable):
                     raise
                 answer = StepAnswer(None, [], -1, 0, _failure_of(error))
-        answer.digest = digest_of(answer)
+        answer.digest = ordered_digest_of(answer) if is_ordered else digest_of(answer)
+        if answer.more and not step.skip:
+            self._first_pages[step.sql] = number
         if step.typed and answer.columns:
             answer.types = self._db.column_types(step.sql)
         return answer
@@ -182,7 +205,7 @@ class StepRunner:
                 return number
         return None
 
-    def _run(self, step: Step) -> StepAnswer:
+    def _run(self, step: Step, pages_any_query: bool) -> StepAnswer:
         if (savepoint := Savepoint.parse(step.sql)) is not None:
             self._savepoints.apply(savepoint)
             if not self._reads:
@@ -198,12 +221,12 @@ class StepRunner:
                 self._pragmas = with_pragma(self._pragmas, name, value)
                 return StepAnswer(None, [], -1, 0)
         if self._reads or not RETURNING.search(step.sql):
-            return self._execute(step)
+            return self._execute(step, pages_any_query)
         # With `returning`, SQLite changes all rows before it returns the first. A savepoint undoes those changes if
         # the result turns out to be too large.
         self._db.savepoint("savepoint unanswered")
         try:
-            answer = self._execute(step)
+            answer = self._execute(step, pages_any_query)
         except _TooLarge:
             self._db.savepoint("rollback to unanswered")
             self._db.savepoint("release unanswered")
@@ -211,7 +234,7 @@ class StepRunner:
         self._db.savepoint("release unanswered")
         return answer
 
-    def _execute(self, step: Step) -> StepAnswer:
+    def _execute(self, step: Step, pages_any_query: bool) -> StepAnswer:
         if step.rows is not None:
             cursor = self._db.executemany(step.sql, [to_sqlite(row) for row in step.rows])
         else:
@@ -222,7 +245,8 @@ class StepRunner:
             for row in islice(cursor, step.skip, None):
                 bytes_left -= row_bytes(row)
                 if bytes_left < 0 and rows:
-                    if not _SELECT.match(step.sql):
+                    is_query = Database.main_verb(step.sql) not in CHANGE_VERBS
+                    if not (is_query if pages_any_query else _SELECT.match(step.sql)):
                         raise _TooLarge(
                             f"the answer has more than {MOST_BYTES:,} bytes: return fewer columns, or change fewer rows"
                         )

@@ -23,6 +23,7 @@ class LeaderFeed:
         self._apply_queue = apply_queue
         self.view = apply_queue.applier.leader_view
         self.view.seconds_since_failover = self._seconds_since_failover
+        self.view.feature_level = lambda: apply_queue.applier.versions.level
         self.view.propose_now = context.schedule_run
         self.elected_at: Micros = 0
         self.has_changes = False

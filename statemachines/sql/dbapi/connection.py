@@ -38,7 +38,6 @@ from statemachines.sql.dbapi.parameters import Parameters
 from statemachines.sql.dbapi.pragmas import FLAGS, LocalPragmas, is_local, parse_flag
 from statemachines.sql.dbapi.shared_clients import CLIENTS
 from statemachines.sql.dbapi.transaction import (
-    CHANGE_VERBS,
     COUNTERS,
     ClientTransaction,
     new_transaction,
@@ -46,7 +45,7 @@ from statemachines.sql.dbapi.transaction import (
 )
 from statemachines.sql.dump import dump
 from statemachines.sql.machine import Sql
-from statemachines.sql.transaction_steps import OFF, Step, StepAnswer
+from statemachines.sql.transaction_steps import CHANGE_VERBS, OFF, Step, StepAnswer
 from statemachines.sql.values import Value
 
 LEGACY_TRANSACTION_CONTROL = -1
@@ -87,7 +86,7 @@ _TOKEN = re.compile(
     r"""
     --[^\n]* | /\*.*?(?:\*/|\Z) | '[^']*' | "[^"]*" | `[^`]*` | \[[^]]*\]
     | (?P<call>(?P<name>changes|total_changes|last_insert_rowid|sqlite_version)\s*\(\s*\))
-    | (?P<code>[\w$:@]+ | \S)
+    | [\w$:@]+ | \S
     """,
     re.IGNORECASE | re.VERBOSE | re.DOTALL,
 )
@@ -219,7 +218,7 @@ class Connection:
         """The number of rows that the last write changed, which `changes()` returns."""
         self._node_has_changes = False
         """Whether a statement of the open transaction has set `changes()` on the node."""
-        self._transaction: ClientTransaction | None = None
+        self._last_transaction: ClientTransaction | None = None
         self._release_client: Callable[[], object] = lambda: None
         if isinstance(database, str | bytes | os.PathLike | Sequence):
             key, database = CLIENTS.acquire(_location(database, uri=uri), tls, machine)
@@ -472,13 +471,18 @@ class Connection:
                 self._functions.add_advice(error)
                 raise
 
+    @property
+    def _transaction(self) -> ClientTransaction | None:
+        """The open transaction. Only the transaction records its end, so an interrupt cannot make the two disagree."""
+        transaction = self._last_transaction
+        return None if transaction is None or transaction.ended else transaction
+
     def _commit(self) -> None:
-        if self._transaction is not None:
-            self._transaction.commit()
-            self._transaction = None
+        if (transaction := self._transaction) is not None:
+            transaction.commit()
 
     def _rollback(self) -> None:
-        transaction, self._transaction = self._transaction, None
+        transaction, self._last_transaction = self._transaction, None
         if transaction is not None:
             transaction.roll_back()
 
@@ -486,7 +490,7 @@ class Connection:
         """Copy one state of the database into memory, including the uncommitted changes of this connection."""
         with self._exclusive():
             reader = Connection(self._client, timeout=self._timeout)
-            reader._transaction = self._transaction
+            reader._last_transaction = self._transaction
             reader.begin()
             try:
                 statements = list(dump(cast(sqlite3.Connection, reader)))
@@ -549,8 +553,8 @@ class Connection:
         """Update the counters after a statement that changes rows."""
         self._node_has_changes = True
         if kind.changes_rows_after_with:
-            if self._transaction is not None:
-                self._set_counters(self._transaction.run(COUNTERS))
+            if (transaction := self._transaction) is not None:
+                self._set_counters(transaction.run(COUNTERS))
             self.total_changes += self._changes
             return
         self.total_changes += max(answer.changes, 0)
@@ -610,14 +614,14 @@ class Connection:
             if self._transaction is None or (self._begun_by_method and self._transaction.is_empty):
                 self._foreign_keys = kind.foreign_keys not in OFF
                 if self._transaction is not None:
-                    self._transaction = None
+                    self._rollback()
                     self.begin()
             return empty_result  # within a transaction, SQLite ignores it, too
         if kind.verb == "savepoint" and self._transaction is None:
             self._begin("deferred")
             self._ends_with_savepoint = True
         # Autocommit: the statement is a transaction of its own.
-        if self._transaction is None:
+        if (transaction := self._transaction) is None:
             needs_counters = kind.changes_rows_after_with or (kind.changes_rows and bool(step.rows))
             answer = run_autocommit(
                 self._client,
@@ -631,15 +635,10 @@ class Connection:
             )
             return self._run_paged(step) if answer.more else answer
         # As in SQLite, releasing the savepoint that began the transaction commits it.
-        if self._ends_with_savepoint and self._transaction.savepoints.releases_all(step.sql):
+        if self._ends_with_savepoint and transaction.savepoints.releases_all(step.sql):
             self._commit()
             return empty_result
-        try:
-            answer = self._transaction.run_paged(step)
-        finally:
-            if self._transaction.ended:
-                self._transaction = None
-        return answer
+        return transaction.run_paged(step)
 
     @property
     def _transaction_pragmas(self) -> tuple[str, ...]:
@@ -709,7 +708,8 @@ class Connection:
     def _begin(self, mode: str) -> None:
         self._ends_with_savepoint = self._begun_by_method = self._node_has_changes = False
         self._flags.discard("defer_foreign_keys")
-        self._transaction = ClientTransaction(
+        previous = self._last_transaction
+        transaction = ClientTransaction(
             self._client,
             new_transaction(
                 foreign_keys=self._foreign_keys,
@@ -718,6 +718,11 @@ class Connection:
                 limit_factor=self._limit_factor,
             ),
         )
+        # A signal handler may have begun a transaction meanwhile, whose statements must not be lost.
+        if (previous is None or previous.ended) and self._last_transaction is previous:
+            self._last_transaction = transaction
+        elif self._transaction is None:
+            self._begin(mode)
 
     set_authorizer = _unsupported("set_authorizer", "restrict access with tokens")
     set_progress_handler = _unsupported("set_progress_handler", "pass a timeout to connect()")
@@ -803,7 +808,7 @@ def classify(sql: str) -> StatementInfo:
     verb = words[0] if words else ""
     pragma, value = SqlScript.pragma(first)
     call = _CONNECTION_FUNCTION.match(first)
-    main_verb = _verb_after_with(first) if verb == "with" else verb
+    main_verb = Database.main_verb(first)
     return StatementInfo(
         verb=verb,
         has_several_statements=len(statements) > 1,
@@ -835,17 +840,3 @@ def replace_calls(sql: str, expressions: Mapping[str, str]) -> str:
 def restore_calls(column: str) -> str:
     """Return the name that a result column would have had without `replace_calls`."""
     return _REPLACED_CALL.sub(r"\1", column)
-
-
-def _verb_after_with(statement: str) -> str:
-    """Return the first word after the common table expressions of a statement."""
-    depth, previous = 0, ""
-    for token in _TOKEN.finditer(statement):
-        if token["code"] is None:
-            continue
-        word = token["code"].lower()
-        if depth == 0 and previous == ")" and word in CHANGE_VERBS + _QUERY_VERBS:
-            return word
-        depth += (word == "(") - (word == ")")
-        previous = word
-    return ""

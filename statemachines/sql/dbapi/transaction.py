@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from secrets import randbits
-from typing import NoReturn, TypeVar
+from typing import Literal, NoReturn, TypeVar
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -24,8 +24,8 @@ from raftlog import (
     BadCommand,
     BlockingCalls,
     CallError,
+    CallFailed,
     CallForbidden,
-    CallUnknown,
     Database,
     Level,
     MachineError,
@@ -35,6 +35,7 @@ from statemachines.sql.dbapi.errors import Conflict, raise_failure, to_operation
 from statemachines.sql.errors import NotLeading, Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.machine import Sql
 from statemachines.sql.transaction_steps import (
+    CHANGE_VERBS,
     RETURNING,
     Savepoint,
     Savepoints,
@@ -47,7 +48,6 @@ from statemachines.sql.write_lock import LEASE_SECONDS
 
 T = TypeVar("T")
 
-CHANGE_VERBS = ("insert", "update", "delete", "replace")
 _SAVEPOINT_VERBS = frozenset(("savepoint", "release", "rollback"))
 _READS_ROWS = re.compile(r"\b(?:select|update|delete|in)\b", re.IGNORECASE)
 _CONFIRMATION = Step("select 1")
@@ -63,6 +63,17 @@ COUNTERS = Step("select changes(), last_insert_rowid()")
 """The query that fetches the connection's counters after a statement whose own result lacks them."""
 _ADMISSIONS = WeakKeyDictionary[BlockingCalls, tuple[float, bool]]()
 """For each shared client: when it last asked for the write lock, and whether it got a lease."""
+_MAX_OVERTAKEN = 10
+"""How often statements of signal handlers may overtake a statement before that statement fails."""
+
+_State = Literal["open", "running", "recording", "committing", "ended"]
+_REJECTIONS: dict[_State, str] = {
+    "recording": "interrupted while a result was being recorded: roll back, and repeat the transaction",
+    "committing": "it is unknown whether the transaction was committed: its commit was sent, and has no response. "
+    "Call rollback() to use the connection again",
+    "ended": "interrupted: the transaction has ended meanwhile, without this statement",
+}
+"""The states in which a transaction accepts neither a statement nor a commit, each with its error message."""
 
 
 class Cancellation:
@@ -161,6 +172,16 @@ class ClientTransaction:
     A write that reveals no stored values is *speculative*: it needs no read index, and may run on top of commits that
     are not applied yet. If such a write fails or changes no row, it is repeated without speculation before the caller
     learns of that. So the caller can see only row counts and new ids early, and `commit` and `roll_back` check them.
+
+    A signal handler may raise, or use the transaction, at any point. So each state is entered before its work begins,
+    and needs no cleanup after an exception:
+
+    - `open`: between statements.
+    - `running`: a statement has no result yet. If the next statement finds this state, it begins a new epoch, in which
+      the nodes ignore the unfinished statement.
+    - `recording`: a result is being added to the transaction.
+    - `committing`: the commit may have been applied, and must not be sent again.
+    - `ended`: committed or rolled back.
     """
 
     def __init__(self, client: BlockingCalls, transaction: Transaction) -> None:
@@ -187,10 +208,14 @@ class ClientTransaction:
         """False once the leader was out of reach. Insisting on the leader again would release the follower's lock."""
         self._was_sent = False
         """Whether a node may know the transaction, even if no statement has returned."""
-        self._unknown_outcome_error: sqlite3.OperationalError | None = None
+        self._state: _State = "open"
+        self._epoch = 0
         self.savepoints = Savepoints()
-        self.ended = False
-        """Whether a statement has rolled back the whole transaction."""
+
+    @property
+    def ended(self) -> bool:
+        """Whether the transaction was committed or rolled back, which a statement can do too."""
+        return self._state == "ended"
 
     @property
     def is_empty(self) -> bool:
@@ -220,11 +245,21 @@ class ClientTransaction:
                 f"a transaction is limited to {_MAX_TRANSACTION_BYTES:,} bytes of "
                 "statements and parameters: commit earlier"
             )
-        speculative = self._may_speculate and self._reveals_no_values(step.sql)
-        answer = self._send_step(step, speculative=speculative)
-        is_negative = answer.failure is not None or answer.changes == 0
-        if speculative and is_negative and (self._is_unconfirmed or not self._is_current):
-            answer, self._may_speculate = self._send_step(step), False
+        for _ in range(_MAX_OVERTAKEN):
+            epoch = self._enter("running")
+            try:
+                answer = self._fetch_result(step, epoch)
+            except Conflict:
+                if self._epoch == epoch:
+                    raise
+            else:
+                if self._epoch == epoch and self._state == "running":
+                    self._state = "recording"
+                    break
+        else:
+            raise sqlite3.OperationalError(
+                "interrupted: signal handlers keep running statements on this connection"
+            )
         # Keep failed statements too: the caller has seen the error, so the commit must reproduce it.
         self._steps.append(msgspec.structs.replace(step, digest=answer.digest, typed=False))
         self._sizes.append(size)
@@ -232,14 +267,15 @@ class ClientTransaction:
         self._has_writes |= answer.changed
         if answer.without_keys:
             self._transaction = msgspec.structs.replace(self._transaction, foreign_keys=False)
-        self.ended |= answer.ended
+        if answer.failure is None and (savepoint := Savepoint.parse(step.sql)) is not None:
+            self.savepoints.apply(savepoint)
+        if self._state != "recording":
+            raise sqlite3.OperationalError(_REJECTIONS["ended"])
+        self._state = "ended" if answer.ended else "open"
         if answer.ended and answer.failure is not None and answer.failure.kind == "OperationalError":
             reason = f"{answer.failure.reason}; the whole transaction was undone, begin it again"
             answer.failure = msgspec.structs.replace(answer.failure, reason=reason)
-        _raise_if_failed(answer)
-        if (savepoint := Savepoint.parse(step.sql)) is not None:
-            self.savepoints.apply(savepoint)
-        return answer
+        return _raise_if_failed(answer)
 
     def run_paged(self, step: Step) -> StepAnswer:
         """Run a statement, and fetch all pages of its result."""
@@ -249,6 +285,24 @@ class ClientTransaction:
             answer.rows += page.rows
         return answer
 
+    def _enter(self, state: _State) -> int:
+        """Begin a statement or a commit, and return the epoch of its requests."""
+        # Python runs no signal handler between these lines, because they contain no call.
+        if self._state in _REJECTIONS:
+            raise sqlite3.OperationalError(_REJECTIONS[self._state])
+        self._epoch += self._state == "running"
+        self._state = state
+        return self._epoch
+
+    def _fetch_result(self, step: Step, epoch: int) -> StepAnswer:
+        """Send a statement, and repeat it without speculation if the caller must not see its speculative result."""
+        speculative = self._may_speculate and self._reveals_no_values(step.sql)
+        answer = self._send_step(step, epoch, speculative=speculative)
+        is_negative = answer.failure is not None or answer.changes == 0
+        if speculative and is_negative and (self._is_unconfirmed or not self._is_current):
+            answer, self._may_speculate = self._send_step(step, epoch), False
+        return answer
+
     def _reveals_no_values(self, sql: str) -> bool:
         """Return whether a statement needs the write lock, and returns nothing but a row count and its own new rows."""
         verb = Database.verb(sql)
@@ -256,7 +310,7 @@ class ClientTransaction:
             return self._has_writes
         return verb in CHANGE_VERBS and not (RETURNING.search(sql) and _READS_ROWS.search(sql))
 
-    def _send_step(self, step: Step, *, speculative: bool = False) -> StepAnswer:
+    def _send_step(self, step: Step, epoch: int, *, speculative: bool = False) -> StepAnswer:
         """Send a statement to a node, with the earlier statements if the node does not know them."""
         client = self._own_writes_client if speculative or self._is_current else self._client
         statement = self._transaction, self._sent + len(self._steps), step
@@ -264,7 +318,7 @@ class ClientTransaction:
 
         def send(needs_leader: bool) -> tuple[StepAnswer, bool]:
             self._needs_leader &= needs_leader
-            options = StepOptions(speculative, self._needs_leader, self._has_writes, previous_digest)
+            options = StepOptions(speculative, self._needs_leader, self._has_writes, previous_digest, epoch)
             return self._call_step(client, Sql.run_step, *statement, options)
 
         def request() -> tuple[StepAnswer, bool]:
@@ -299,44 +353,55 @@ class ClientTransaction:
             sqlite3.OperationalError: the request failed, or its outcome is unknown.
         """
         self._check_process()
-        # After a commit with an unknown outcome, a second commit could apply the transaction twice.
-        if self._unknown_outcome_error is not None:
-            raise self._unknown_outcome_error
+        self._enter("open")
         if not self._has_writes:
+            self._state = "ended"  # before any call, in which a signal handler could add a write
             self.abandon()
             return
         was_unconfirmed, self._is_unconfirmed = self._is_unconfirmed, False
         try:
-            self._upload_parts()
             try:
-                self._client.call(Sql.transact, self._transaction, self._steps, self._parts)
+                self._send_commit()
             except Outdated:
                 if not was_unconfirmed:
                     raise
                 # After a leader change, the commit may have overtaken the commits that it was built on.
-                self._send_step(_CONFIRMATION)
-                self._client.call(Sql.transact, self._transaction, self._steps, self._parts)
+                self._send_step(_CONFIRMATION, self._enter("running"))
+                self._send_commit()
         except SqlError as error:
             raise sqlite3.IntegrityError(error.reason) from None
-        except CallUnknown as error:
-            self._unknown_outcome_error = sqlite3.OperationalError(
-                f"it is unknown whether the transaction was committed: {error}"
-            )
-            raise self._unknown_outcome_error from error
         except (CallError, MachineError) as error:
+            if self._state == "committing":
+                raise sqlite3.OperationalError(
+                    f"it is unknown whether the transaction was committed: {error}"
+                ) from error
             self._raise(error)
+
+    def _send_commit(self) -> None:
+        self._upload_parts()
+        self._enter("committing")
+        try:
+            self._client.call(Sql.transact, self._transaction, self._steps, self._parts)
+        except (CallFailed, MachineError):  # only these errors prove that nothing was applied
+            self._state = "open"
+            raise
+        self._state, self._steps = "ended", []
 
     def _upload_parts(self) -> None:
         """Upload the oldest statements in batches, until the remaining statements fit into one command."""
-        while sum(self._sizes) > _PART_BYTES:
+        while True:
+            part, steps, sizes = self._parts, self._steps, self._sizes
+            if sum(sizes) <= _PART_BYTES:
+                return
             size = count = 0
-            while size + self._sizes[count] <= _PART_BYTES:
-                size += self._sizes[count]
+            while size + sizes[count] <= _PART_BYTES:
+                size += sizes[count]
                 count += 1
-            self._client.call(Sql.send, self._transaction.id, self._parts, self._steps[:count])
-            del self._steps[:count], self._sizes[:count]
-            self._parts += 1
-            self._sent += count
+            self._client.call(Sql.send, self._transaction.id, part, steps[:count])
+            if self._parts == part:  # otherwise a signal handler has uploaded the same part
+                # One assignment, so that an interrupt loses no statements.
+                rest = part + 1, self._sent + count, steps[count:], sizes[count:]
+                self._parts, self._sent, self._steps, self._sizes = rest
 
     def roll_back(self) -> None:
         """End the transaction without its changes. The transaction has ended even if this method raises.
@@ -345,14 +410,16 @@ class ClientTransaction:
             Conflict: a row count or a new id came from a commit that has not taken place.
             sqlite3.OperationalError: no node could confirm those results.
         """
+        self._state = "ended"
         try:
             if self._is_unconfirmed and os.getpid() == self._process:
-                self._send_step(_CONFIRMATION)
+                self._send_step(_CONFIRMATION, self._epoch)
         finally:
             self.abandon()
 
     def abandon(self) -> None:
         """Tell a node to forget the transaction. A node that misses the request evicts the transaction later."""
+        self._state = "ended"
         if self._was_sent and os.getpid() == self._process:
             _leave(self._client, self._transaction)
 

@@ -78,6 +78,7 @@ def test_only_later_seeds_have_another_machine() -> None:
 
 def test_a_commit_whose_answers_have_changed_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("statemachines.sql.transaction_steps.digest_of", lambda answer: 0)
+    monkeypatch.setattr("statemachines.sql.transaction_steps.ordered_digest_of", lambda answer: -1)
     made = scene("sql")
     workload = msgspec.structs.replace(made.workload, open=0.9)
     found = run(msgspec.structs.replace(made, seed=2, workload=workload))

@@ -1,0 +1,99 @@
+"""A rebuild whose steps arrive one by one keeps the child rows, and a plain drop still cascades."""
+
+import sqlite3
+from functools import partial
+
+import pytest
+
+from raftlog import Context
+from statemachines.sql import Sql, SqlError, Statement
+from tests.statemachines.sql import in_process_client
+from tests.statemachines.sql.in_process_client import LocalClient, connect
+
+SCHEMA = """
+    create table Person (id integer primary key, name text);
+    create table post (id integer primary key, author references person on delete cascade);
+    create table pet (id integer primary key, owner references PERSON (ID) on delete set null);
+    insert into person values (1, 'ann'), (2, 'ben'); insert into post values (1, 1), (2, 2);
+    insert into pet values (1, 2)
+"""
+FILLED = "create table {0} (id integer primary key, name not null); insert into {0} select * from person"
+
+
+@pytest.fixture
+def client():
+    client = LocalClient(replicas=1)
+    connect(client).executescript(SCHEMA)
+    return client
+
+
+@pytest.fixture(params=["autocommit", "transactions", "execute", "execute_each", "load"])
+def run(request, client):
+    """Return a function that sends each statement of a script as a command of its own."""
+    connection = connect(client, autocommit=request.param == "autocommit")
+
+    def run(script):
+        for sql in script.split(";"):
+            if request.param in ("autocommit", "transactions"):
+                with connection:
+                    connection.execute(sql)
+            else:
+                client.call(getattr(Sql, request.param), sql if request.param == "load" else [Statement(sql)])
+
+    return run
+
+
+def references(client):
+    return connect(client).execute("select count(*) + (select count(owner) from pet) from post").fetchone()[0]
+
+
+@pytest.mark.parametrize("copy", ["_alembic_tmp_person", "person__tmp__", "New_Person"])
+def test_a_rebuild_in_steps_keeps_the_references(client, run, copy):
+    run(f'{FILLED.format(copy)}; drop table main."person"; alter table {copy} rename to person')
+    assert references(client) == 3
+    connect(client).executescript("delete from person where id = 2")
+    assert references(client) == 1
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        FILLED.format("people"),
+        FILLED.format("person_new") + " where id = 1",
+        FILLED.format("person_new") + " where 0",
+        "create table backup as select id, name as label from person",
+    ],
+)
+def test_a_doubtful_drop_fails_with_advice_that_works(client, run, script):
+    run(script)
+    with pytest.raises((sqlite3.IntegrityError, SqlError), match="looks like a copy of person"):
+        run("drop table person")
+    assert references(client) == 3
+    connect(client).executescript("delete from person")
+    run("drop table person")
+    assert references(client) == 0
+
+
+def test_a_rebuild_that_renames_the_original_first_deletes_nothing(client, run):
+    run("alter table person rename to old; create table person (id integer primary key, name)")
+    with pytest.raises((sqlite3.IntegrityError, SqlError), match="person looks like a copy of old"):
+        run("insert into person select * from old; drop table old")
+    assert references(client) == 3
+
+
+def test_a_plain_drop_cascades_beside_similar_tables(client, run):
+    connect(client).executescript("""
+        create table person_news (id integer primary key, name); insert into person_news values (1, 'x'), (2, 'y');
+        create table history (n integer primary key, id, name); insert into history select null, * from person;
+        create table profile (id integer primary key references person on delete cascade, name);
+        insert into profile select * from person;
+        create virtual table search using fts5 (name); insert into search select name from person
+    """)
+    run("drop table person")
+    assert references(client) == 0
+
+
+def test_a_log_below_level_9_replays_with_its_cascade(client, monkeypatch):
+    monkeypatch.setattr(in_process_client, "Context", partial(Context, level=8))
+    connect(client).executescript(FILLED.format("person_new") + "; drop table person")
+    assert references(client) == 0
