@@ -13,6 +13,7 @@ TABLE = read_table(find_table(None))
 CHECKERS = read_table(ROOT / "tests/jepsen_like/check/mutants.toml")
 ARCHIVES = read_table(ROOT / "tests/mutation/archive_mutants.toml")
 PLACEMENT = read_table(ROOT / "tests/mutation/placement_mutants.toml")
+MAINTENANCE = read_table(ROOT / "tests/mutation/maintenance_mutants.toml")
 MODELS = read_table(ROOT / "tests/mutation/model_mutants.toml")
 GUARDED = [
     mutant
@@ -20,7 +21,9 @@ GUARDED = [
     if mutant.scripts or mutant.tests
 ]
 UNGUARDED = [
-    mutant for mutant in TABLE.mutants + ARCHIVES.mutants + PLACEMENT.mutants if mutant not in GUARDED
+    mutant
+    for mutant in TABLE.mutants + ARCHIVES.mutants + PLACEMENT.mutants + MAINTENANCE.mutants
+    if mutant not in GUARDED
 ]
 
 
