@@ -69,7 +69,7 @@ def thread_locals(machine: type) -> list[threading.local]:
 
 def global_values(machine: type) -> list[object]:
     """Return the values of all globals of the user modules that the state machine uses."""
-    return [value for module in _modules(machine) for value in list(vars(module).values())]
+    return [value for module in _modules(machine) for value in _globals_of(module)]
 
 
 def sources(machine: type) -> list[tuple[ModuleType, str]]:
@@ -105,11 +105,22 @@ def _modules(machine: type) -> list[ModuleType]:
 def modules_used_by(module: ModuleType) -> list[ModuleType]:
     """Return the modules that `module` imports, and those that define the classes and functions among its globals."""
     used = [sys.modules[name] for name in _names_imported_by(module) if name in sys.modules]
-    for value in list(vars(module).values()):
+    for value in _globals_of(module):
         name = value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", None)
         if isinstance(name, str) and name in sys.modules:
             used.append(sys.modules[name])
     return used
+
+
+def _globals_of(module: ModuleType) -> list[object]:
+    """Return a module's globals, except lazy proxies that cannot be inspected, such as unconfigured Django settings."""
+    values = []
+    for value in list(vars(module).values()):
+        with suppress(Exception):
+            for name in ("__class__", "__module__"):
+                getattr(value, name, None)
+            values.append(value)
+    return values
 
 
 @cache
