@@ -166,6 +166,8 @@ async def write_record(plan: BootstrapPlan, operator: Operator, *, concurrently:
 
     for addresses in [plan.waiting] if concurrently else [(address,) for address in plan.waiting]:
         for error in filter(None, await asyncio.gather(*map(send_record, addresses))):
+            if isinstance(error, Refused) and not initialised:
+                raise HalfInitialised(str(error))  # there is nothing to resume, and the node gives advice
             missing = ", ".join(address for address in plan.waiting if address not in initialised)
             raise HalfInitialised(
                 f"{error}. The record of cluster {plan.cluster:016x} is on "

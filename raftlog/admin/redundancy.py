@@ -6,8 +6,10 @@ and `raftlog placement --wait` use `Redundancy`. Each node says whether its own 
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import combinations
 
 from raftlog.admin import Forbidden, GroupStatus, StatusReply
 from raftlog.admin.group_view import GroupView, ReplicaStatus, group_views, merge_messages
@@ -42,6 +44,8 @@ class GroupRedundancy:
     """The voters whose replicas run and have caught up."""
     missing: Mapping[int, str]
     """A sentence about each other voter, such as "n3 is catching up"."""
+    broken_links: Mapping[tuple[int, int], str]
+    """A sentence about each pair of counted voters without a connection. Neither could get the other's vote."""
     has_leader: bool
     is_placed: bool = False
 
@@ -52,7 +56,7 @@ class GroupRedundancy:
     @property
     def is_complete(self) -> bool:
         """Whether every voter counts, and no change of voters is under way."""
-        return self.has_leader and not self.missing and len(self.voter_sets) == 1
+        return self.has_leader and not self.problems() and len(self.voter_sets) == 1
 
     @property
     def critical(self) -> list[int]:
@@ -63,14 +67,28 @@ class GroupRedundancy:
         """Return how many more voters may fail once the nodes `without` have stopped; negative without a majority."""
         if not self.has_leader:
             return -1
-        left = self.counted.difference(without)
+        left = self.connected_voters(without)
         return min(len(left & voters) - len(voters) // 2 - 1 for voters in self.voter_sets)
+
+    def connected_voters(self, without: Collection[int] = ()) -> frozenset[int]:
+        """Return counted voters that all reach each other, so that whichever has the longest log can be elected."""
+        left = self.counted.difference(without)
+        while ends := Counter(node for link in self.broken_links if left.issuperset(link) for node in link):
+            left -= {ends.most_common(1)[0][0]}
+        return left
+
+    def problems(self, without: Collection[int] = ()) -> list[str]:
+        """Return the sentences about missing voters and broken links, except those about the nodes `without`."""
+        return [
+            *(text for node, text in self.missing.items() if node not in without),
+            *(text for link, text in self.broken_links.items() if set(link).isdisjoint(without)),
+        ]
 
     def describe_risk(self, without: Collection[int]) -> str:
         """Say why the group has no majority once the nodes `without` have stopped."""
         if not self.has_leader:
             return "no leader responds"
-        if reasons := [text for node, text in self.missing.items() if node not in without]:
+        if reasons := self.problems(without):
             effect = "no majority would be left" if self.spare() >= 0 else "the majority is lost already"
             return f"{effect}, since {' and '.join(reasons)}"
         voters = min(self.voter_sets, key=lambda voters: len(voters.difference(without)) / len(voters))
@@ -137,8 +155,8 @@ class Redundancy:
 
     @property
     def missing_replicas(self) -> int:
-        """The number of voting replicas that do not run or have not caught up."""
-        return sum(len(group.missing) for group in self.groups)
+        """The number of voting replicas that do not run, have not caught up or cannot reach another voter."""
+        return sum(len(group.voters - group.connected_voters()) for group in self.groups)
 
     @property
     def names(self) -> list[str]:
@@ -192,7 +210,7 @@ class Redundancy:
             {
                 group.name: [group.describe_risk(())]
                 if not group.has_leader
-                else list(group.missing.values()) or ["the voters are changing"]
+                else group.problems() or ["the voters are changing"]
                 for group in self.groups
                 if not group.is_complete and (group.is_placed or not only_placed)
             }
@@ -236,10 +254,19 @@ class Redundancy:
             for node in voters
             if (sentence := self._why_missing(node, replicas.get(node), view, leader))
         }
+        counted = [node for node in voters if node not in missing]
+        # The leader reaches all counted voters, but after its stop they depend on their own connections.
+        followers = [node for node in counted if leader is None or node != leader.node.node_id]
+        broken_links = {
+            (one, other): f"{self._name_of(one)} and {self._name_of(other)} have no connection"
+            for one, other in combinations(followers, 2)
+            if other in self._replies[one].disconnected or one in self._replies[other].disconnected
+        }
         return GroupRedundancy(
             name=view.name,
             voter_sets=voter_sets,
-            counted=frozenset(voters) - missing.keys(),
+            counted=frozenset(counted),
+            broken_links=broken_links,
             missing=missing,
             has_leader=leader is not None and bool(voter_sets),
             is_placed=bool(view.listed.replicas),

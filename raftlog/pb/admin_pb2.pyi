@@ -1191,6 +1191,7 @@ class StatusReply(_message.Message):
     FORMING_FIELD_NUMBER: _builtins.int
     SOUGHT_BY_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
+    DISCONNECTED_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     boot: _builtins.int
     cluster_id: _builtins.int
@@ -1265,6 +1266,10 @@ class StatusReply(_message.Message):
     def placement(self) -> Global___PlacementStatus:
         """only from the leader of group 0, in a cluster that uses placement"""
 
+    @_builtins.property
+    def disconnected(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the members of this node's groups to which it has no connection"""
+
     def __init__(
         self,
         *,
@@ -1297,10 +1302,11 @@ class StatusReply(_message.Message):
         forming: _builtins.int = ...,
         sought_by: _builtins.int = ...,
         waits_for: _builtins.str = ...,
+        disconnected: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "can", b"can", "direct", b"direct", "load", b"load", "placement", b"placement", "restored", b"restored", "retention", b"retention", "start", b"start", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "forming", b"forming", "groups", b"groups", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "start", b"start", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "disconnected", b"disconnected", "forming", b"forming", "groups", b"groups", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "start", b"start", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__why_not_ready: _TypeAlias = _typing.Literal["why_not_ready"]  # noqa: Y015
     _WhichOneofArgType__why_not_ready: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready"]  # noqa: Y015

@@ -355,6 +355,7 @@ class Server:
             self._enrollment.problem,
             http_url,
             self._port.direct_links,
+            connected=self._port.transport.connected,
             forming=self._enrollment.forming,
             sought_by=self._enrollment.sought_by,
         )

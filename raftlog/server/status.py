@@ -94,6 +94,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     sought_by: ClusterId = NO_CLUSTER
     waits_for: str = ""
     """Why a waiting node has not formed or joined a cluster by itself; empty if it has not tried."""
+    disconnected: tuple[NodeId, ...] = ()
+    """The members of this node's groups to which the node has no connection."""
     listed: GroupList = NO_GROUPS
     placement: PlacementStatus | None = None
 
@@ -106,6 +108,7 @@ def node_status(
     http_url: str = "",
     direct: DirectLinks | None = None,
     *,
+    connected: frozenset[NodeId] = frozenset(),
     forming: ClusterId = NO_CLUSTER,
     sought_by: ClusterId = NO_CLUSTER,
 ) -> NodeStatus:
@@ -118,11 +121,14 @@ def node_status(
         not_joined: why a waiting node has not joined a cluster yet; empty if no attempt has failed.
         http_url: the URL of the HTTP port, if any.
         direct: the node's direct connections, if any.
+        connected: the peers to which the node can send.
         forming, sought_by: see `Enrollment`.
     """
     options, directory, space = context.options, context.directory, context.space.recent()
     start = None if directory.waiting else context.start.progress(node)
     starting = (f"it is starting, and {start}",) if start is not None and context.start.is_long else ()
+    groups = () if node is None else tuple(map(node.status, node.groups()))
+    members = {member for group in groups for member in group.membership.ids}
     return NodeStatus(
         node_id=directory.node,
         boot=context.boot,
@@ -137,7 +143,7 @@ def node_status(
         http_url=http_url,
         machine=options.machine.name,
         machines=() if node is None else node.machines.directory.machines,
-        groups=() if node is None else tuple(map(node.status, node.groups())),
+        groups=groups,
         impairments=(*starting, *impairments(context, node, advertised, not_joined)),
         serving=node is not None and node.serving,
         why_not_ready=_why_not_ready(node, start),
@@ -156,6 +162,7 @@ def node_status(
         forming=forming,
         sought_by=sought_by,
         waits_for=not_joined if directory.waiting else "",
+        disconnected=tuple(sorted(members - connected - {directory.node})),
         listed=NO_GROUPS if node is None else node.machines.listed,
         placement=None if node is None else node.placer.status,
     )

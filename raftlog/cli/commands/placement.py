@@ -235,7 +235,11 @@ def _report(invocation: Invocation, status: PlacementStatus, *notes: str) -> Non
         for node in status.nodes
     ]
     limits = [
-        *([f"{status.moves_per_minute:,} moves per minute"] if status.moves_per_minute else []),
+        *(
+            [f"{status.moves_per_minute:,} move{'s' * (status.moves_per_minute > 1)} per minute"]
+            if status.moves_per_minute
+            else []
+        ),
         *([f"{format_size(status.bytes_per_second)} per second"] if status.bytes_per_second else []),
     ]
     lines = (

@@ -90,7 +90,7 @@ _SERVER_GAUGES: Sequence[tuple[str, str, Callable[[ServerMetrics], float | None]
     ),
     (
         "missing_replicas",
-        "Voting replicas in the whole cluster that do not run or have not caught up.",
+        "Voting replicas in the whole cluster that do not run, have not caught up or are out of reach.",
         lambda server: None if server.redundancy is None else server.redundancy.missing_replicas,
     ),
     (

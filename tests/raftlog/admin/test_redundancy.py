@@ -95,6 +95,28 @@ def test_the_verdict_names_the_replica_that_is_missing(faults, reason):
     assert (redundancy.spare, redundancy.why_incomplete()) == (0, reason)
 
 
+def test_the_leader_must_not_stop_while_its_followers_have_no_connection():
+    answers = answers_of(THREE)
+    answers["host:3"].disconnected.append(2)
+    redundancy = Redundancy(answers)
+    assert redundancy.verdicts_by_name() == {"n1": False, "n2": True, "n3": True}
+    assert "n2 and n3 have no connection" in redundancy.may_stop().reason
+    assert not redundancy.may_stop("n1").is_permanent
+    assert (redundancy.spare, redundancy.missing_replicas) == (0, 2)
+
+
+def test_a_node_may_stop_exactly_if_a_majority_of_the_others_reach_each_other():
+    links = list(combinations(NODES[1:], 2))
+    for broken in (set(some) for count in range(len(links) + 1) for some in combinations(links, count)):
+        answers = answers_of([(list(NODES), [])])
+        for one, other in broken:
+            answers[f"host:{one}"].disconnected.append(other)
+        for node in NODES:
+            majorities = combinations(sorted({*NODES} - {node}), 3)
+            expected = any(broken.isdisjoint(combinations(voters, 2)) for voters in majorities)
+            assert Redundancy(answers).may_stop(f"n{node}").may_stop == expected, (broken, node)
+
+
 def test_an_empty_node_does_not_stand_in_for_the_member_of_its_name():
     answers = answers_of(THREE)
     answers["host:3"] = StatusReply(node_id=9, name="n3", client_address="host:3")

@@ -84,3 +84,15 @@ async def test_a_shard_without_a_majority_leaves_the_other_nodes_ready(world: He
     await world.start("a")
     await world.until_ready(*FIRST_THREE)
     assert not (await world.redundancy()).may_stop("a").may_stop
+
+
+@healing_test()
+async def test_ready_followers_without_a_connection_keep_their_leader_from_stopping(world: HealingCluster):
+    await world.form()
+    leader, one, other = sorted("abc", key=lambda host: world.servers[host].node.status(0).role != "leader")
+    world.network.cut(one, other)
+    await asyncio.sleep(15)
+    assert not any(map(world.why_not_ready, "abc"))
+    assert (await world.redundancy()).verdicts_by_name() == {leader: False, one: True, other: True}
+    world.network.heal()
+    await world.until_complete()

@@ -43,7 +43,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} replicas of {{ $labels.job }} do not run or have not caught up, although all nodes respond."
+          summary: "{{ $value }} replicas of {{ $labels.job }} do not run, have not caught up or are out of reach, although all nodes respond."
           description: "`raftlog status` names them. Do not stop a node before `raftlog may-stop` allows it."
 
       - alert: RaftlogLeaderChanges
@@ -175,7 +175,7 @@ groups:
 
       - alert: RaftlogStatesDiffered
         expr: >-
-          raftlog_state_differences_total
+          raftlog_state_differences_total > 0
           unless raftlog_state_differences_total == raftlog_state_differences_total offset 1h
         labels:
           severity: warning
@@ -237,6 +237,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} of {{ $labels.job }} failed requests with internal errors."
           description: "The node keeps running. Search its log for `internal error`: the cause is a bug in raftlog or in a front end."
+
+      - alert: RaftlogSubscribersRejected
+        expr: sum by (job, instance) (increase(raftlog_rejected_subscribers_total[15m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has rejected subscribers at its limit."
+          description: "Share subscriptions or add nodes; see `raftlog docs events`."
 
       - alert: RaftlogCertificateEnds
         expr: raftlog_certificate_expiry_timestamp_seconds - time() < 7 * 86400

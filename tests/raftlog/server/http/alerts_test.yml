@@ -218,3 +218,17 @@ tests:
         eval_time: 11m
         exp_samples:
           - {labels: '{job="raftlog-a"}', value: 1}
+
+  - name: new counters raise an alert only where they have counted something
+    interval: 1m
+    input_series:
+      - {series: 'raftlog_state_differences_total{job="raftlog", instance="n1", group="0", part="answers"}', values: '0x20'}
+      - {series: 'raftlog_state_differences_total{job="raftlog", instance="n2", group="0", part="rows"}', values: '1x20'}
+      - {series: 'raftlog_rejected_subscribers_total{job="raftlog", instance="n1"}', values: '0x20'}
+      - {series: 'raftlog_rejected_subscribers_total{job="raftlog", instance="n3"}', values: '0+1x20'}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="RaftlogStatesDiffered", instance="n2"}', value: 1}
+          - {labels: '{alertname="RaftlogSubscribersRejected", instance="n3"}', value: 1}
