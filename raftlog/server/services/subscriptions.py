@@ -504,7 +504,9 @@ class _ShardSubscriber:
         check_at = stream.time() + stream.seconds_to_next_check()
         with suppress(LinkBroken):
             while self._sources or not self._requests.empty():
-                await self._wait_for_pass()
+                # The periodic checks are spread over time already. In the queue they would crowd out real work.
+                if self._readable or not self._requests.empty():
+                    await self._wait_for_pass()
                 self._work.clear()
                 if not self._requests.empty():
                     await self._add_shards(self._requests.get_nowait())
