@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from typing import Any
 
 import click
 from rich.text import Text
@@ -11,7 +12,7 @@ from raftlog.admin.redundancy import Redundancy, StopVerdict, wait_for_verdict
 from raftlog.admin.status import NodeStatuses
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, add_connection_flags
-from raftlog.cli.parameters import TIMEOUT
+from raftlog.cli.parameters import Seconds
 from raftlog.cli.terminal import print_note
 from raftlog.util.text import printable
 
@@ -20,10 +21,18 @@ _QUIET_SECONDS = 2.0
 """How long `--wait` waits before it says why, and between two such notes."""
 
 
+class _SecondsOrNode(Seconds):
+    """The optional value of `--wait`. In `--wait n2`, click takes the node's name for that value."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return value if str(value)[:1].isalpha() else super().convert(value, param, ctx)
+
+
 @click.command("may-stop")
 @click.argument("names", metavar="[NODE]...", nargs=-1)
 @click.option(
     "--wait",
+    type=_SecondsOrNode(0, min_open=True),
     is_flag=False,
     flag_value=str(_DEFAULT_WAIT),
     default=None,
@@ -31,7 +40,7 @@ _QUIET_SECONDS = 2.0
     help=f"Wait until the answer is yes, by default for up to {_DEFAULT_WAIT:g} s.",
 )
 @click.pass_obj
-def command(invocation: Invocation, names: tuple[str, ...], wait: str | None) -> None:
+def command(invocation: Invocation, names: tuple[str, ...], wait: float | str | None) -> None:
     """Check that every state machine and shard keeps a majority if NODE stops now.
 
     Only replicas that run and have caught up count. Name a node by name, id or address. Several nodes are checked
@@ -44,11 +53,9 @@ def command(invocation: Invocation, names: tuple[str, ...], wait: str | None) ->
     Example:
         raftlog may-stop n2 --wait && ssh n2 systemctl restart raftlog
     """
-    seconds = 0.0
-    if wait is not None and wait[:1].isalpha():  # `--wait n2` has taken the node for its value
-        names, seconds = (*names, wait), _DEFAULT_WAIT
-    elif wait is not None:
-        seconds = TIMEOUT.convert(wait, None, None)
+    if isinstance(wait, str):
+        names, wait = (*names, wait), _DEFAULT_WAIT
+    seconds = wait or 0.0
     verdict, answers = invocation.run(lambda operator, addresses: _ask(operator, addresses, names, seconds))
     failed = None
     if not verdict.may_stop:

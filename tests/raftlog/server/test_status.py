@@ -95,6 +95,7 @@ NODE = NodeStatus(
     serving=True,
     forming=5,
     sought_by=6,
+    disconnected=(3,),
     waits_for="1 of 3 nodes are up",
     start=StartProgress("reading", 1, 2, 0.5),
     retention=Retention(keep_entries=1, keep_bytes=1, keep_age=1),
