@@ -23,7 +23,8 @@ LEVEL = 9
   `FILLS_DEFAULTS`, `BEGINS_HISTORY`, `REPORTS_CLOCK`, `SETS_SQL_HEADER`, `TYPES_OF_RETURNING`,
   `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS`, `KNOWS_CALLERS` and `PLACES_GROUPS`.
 - Level 8: `SHARES_KEYS`, `RECORDS_RESULTS` and `MARKS_BACKUPS`.
-- Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES` and `FINDS_TABLE_COPIES`. SQL commits validate the order of rows.
+- Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES`, `FINDS_TABLE_COPIES` and `RELOADS_VIEWS`.
+  SQL commits validate the order of rows.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -81,6 +82,8 @@ STEERS_MOVES = 9
 """The first level at which operators may pin a placed group to its nodes, and limit the rate of moves."""
 FINDS_TABLE_COPIES = 9
 """The first level at which `Sql` runs no foreign key actions when it drops a table that has a copy."""
+RELOADS_VIEWS = 9
+"""The first level at which a change of SQL views reloads the schema, whose order in memory some pragmas reveal."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

@@ -8,7 +8,7 @@ results, which replicas compare, so their wording must not change.
 import sqlite3
 import time
 
-from raftlog.core.versions import SETS_SQL_HEADER, SQL_TRANSACTION_OPTIONS, TRANSACTIONS
+from raftlog.core.versions import RELOADS_VIEWS, SETS_SQL_HEADER, SQL_TRANSACTION_OPTIONS, TRANSACTIONS
 from raftlog.machine.state_machine import Context
 from raftlog.sqlite.deferred_keys import PROBE
 from raftlog.sqlite.errors import NoValue
@@ -54,6 +54,7 @@ _SCHEMA_ACTIONS = frozenset(
      # Even a failed CREATE INDEX raises SQLite's size estimate of a small table until statistics are reloaded.
      sqlite3.SQLITE_CREATE_INDEX)
 )  # fmt: skip
+_VIEW_ACTIONS = (sqlite3.SQLITE_CREATE_VIEW, sqlite3.SQLITE_DROP_VIEW)
 _WRITE_ACTIONS = frozenset((sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE))
 
 
@@ -242,6 +243,7 @@ class StatementRules:
             self.touched_names.update(name.lower() for name in (first, second) if name)
             if action in _DEFINITION_ACTIONS:
                 self.changed_definitions.update(name for name in (first, second) if name)
+            self.changes_schema |= action in _VIEW_ACTIONS and self.context.level >= RELOADS_VIEWS
             self.computes_index |= action in _INDEX_ACTIONS
         self.changes_schema |= action in _SCHEMA_ACTIONS or (
             action in _WRITE_ACTIONS and (first or "").startswith("sqlite_stat")

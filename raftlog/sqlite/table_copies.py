@@ -7,7 +7,8 @@ replica decides alike. The decision is part of a command's result: changing a ru
 
 import re
 import sqlite3
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import groupby
 from typing import NamedTuple
 
@@ -15,8 +16,11 @@ from raftlog.sqlite.sql_text import quoted
 
 Run = Callable[[str], sqlite3.Cursor]
 
-_TEMPORARY_AFFIX = re.compile(r"_*(?:alembic_)?(?:new|te?mp|temporary|rebuil[dt])(?:[_\d]*|_[\da-f]{8,})")
+_TEMPORARY_AFFIX = re.compile(
+    r"_*(?:alembic_|ef_|dg_)?(?:new|te?mp|temporary|rebuil[dt])(?:[_\d]*|_[\da-f]{8,})"
+)
 """Matches what tools add to the name of a table for its copy, as in `_alembic_tmp_person` and `person__tmp__`."""
+_TEMPORARY_NAME = re.compile(r"_knex_temp_alter\d*")
 _SAMPLE_ROWS = 100
 _SAMPLE_BYTES = 64
 
@@ -26,7 +30,7 @@ class TableCopy(NamedTuple):
 
     name: str
     is_successor: bool
-    """Whether the copy has a temporary name, and a unique key with every referenced value."""
+    """Whether the copy has a temporary name, the original's values, and a unique key with every referenced value."""
 
 
 class _ForeignKey(NamedTuple):
@@ -38,8 +42,8 @@ class _ForeignKey(NamedTuple):
 def find_copy(run: Run, table: str, ignored: Collection[str]) -> TableCopy | None:
     """Return a copy of `table`, or None if there is no copy or no row of another table refers to `table`.
 
-    A copy is younger than its original, and no other table refers to it. It has a temporary name or the original's
-    values. `table` is in lower case, and the tables in `ignored` are never copies.
+    A copy is younger than its original, and has a temporary name or the original's values.
+    `table` is in lower case, and the tables in `ignored` are never copies.
     """
     listing = "select name from sqlite_schema where type = 'table' and rootpage order by rowid"
     names = {name.lower(): name for (name,) in run(listing).fetchall()}
@@ -47,7 +51,7 @@ def find_copy(run: Run, table: str, ignored: Collection[str]) -> TableCopy | Non
         return None
     keys_to = dict[str, list[_ForeignKey]]()
     for child in names.values():
-        for parent, key in _foreign_keys(run, child):
+        for parent, key in _foreign_keys(run, child, names):
             if parent != child.lower():
                 keys_to.setdefault(parent, []).append(key)
     original = names[table]
@@ -58,20 +62,34 @@ def find_copy(run: Run, table: str, ignored: Collection[str]) -> TableCopy | Non
     ]
     if not keys:
         return None
+    # The copy of a table that refers to itself refers to the original. Other children are no copies.
+    own_keys = [key.columns for _, key in _foreign_keys(run, original, [table])]
+    children = {key.child for key in keys_to[table] if key.columns not in own_keys}
     copies = list[TableCopy]()
     for name in list(names.values())[list(names).index(table) + 1 :]:
-        if name in ignored or name.lower() in keys_to or name.startswith(("sqlite_", "raftlog_")):
+        if name in ignored or name.startswith(("sqlite_", "raftlog_")):
             continue
+        has_same_values = partial(_has_same_values, run, keys[0].parent_columns, original, name)
         if _is_named_after(name.lower(), table) and _share_most_columns(run, original, name):
-            copies.append(TableCopy(name, all(_can_take_over(run, key, original, name) for key in keys)))
-        elif _is_named_after(table, name.lower()) or _has_same_values(run, keys, original, name):
+            has_keys = all(_can_take_over(run, key, original, name) for key in keys)
+            copies.append(TableCopy(name, has_keys and has_same_values()))
+        elif _is_named_after(table, name.lower()) or (name not in children and has_same_values()):
             copies.append(TableCopy(name, is_successor=False))
     return max(reversed(copies), key=lambda copy: copy.is_successor, default=None)
 
 
+def advice_for(copies: Mapping[str, TableCopy]) -> str:
+    """Return the error message for a rejected drop, given the copy of each dropped table."""
+    table, copy = min(copies.items(), key=lambda item: item[1].is_successor)
+    return (
+        f"nothing was dropped, because {copy.name} looks like a copy of {table}. To rebuild {table}, send all steps in "
+        "one transaction or request. To remove it, delete its rows first"
+    )
+
+
 def _is_named_after(name: str, table: str) -> bool:
     affixes = {name.removeprefix(table), name.removesuffix(table)} - {name}
-    return any(map(_TEMPORARY_AFFIX.fullmatch, affixes))
+    return any(map(_TEMPORARY_AFFIX.fullmatch, affixes)) or _TEMPORARY_NAME.fullmatch(name) is not None
 
 
 def _share_most_columns(run: Run, original: str, copy: str) -> bool:
@@ -84,32 +102,33 @@ def _can_take_over(run: Run, key: _ForeignKey, original: str, copy: str) -> bool
     return _is_unique(run, copy, key.parent_columns) and not _any_child(run, key, orphaned)
 
 
-def _has_same_values(run: Run, keys: Sequence[_ForeignKey], original: str, copy: str) -> bool:
+def _has_same_values(run: Run, referenced: Sequence[str], original: str, copy: str) -> bool:
     """Return whether a sample of rows with equal keys agrees in half of the other columns, whatever their names."""
-    key, old, new = keys[0].parent_columns, _columns(run, original), _columns(run, copy)
-    # A history of the rows has a primary key of its own, and a one-to-one child refers to the original with its key.
-    if not set(key) <= set(new) or (_primary_key(run, copy) and not _is_unique(run, copy, key)):
+    old, new, new_key = _columns(run, original), _columns(run, copy), _primary_key(run, copy)
+    key = _primary_key(run, original) or referenced
+    if set(key) <= set(new):
+        if new_key and not _is_unique(run, copy, key):  # a history of the rows, with a key of its own
+            return False
+        new_key = list(key)
+    elif len(new_key) != len(key):  # otherwise the key may have been renamed
         return False
-    if any(other.child == copy and other.columns == key for other in keys):
-        return False
-    source = (
+    first_rows = f"(select * from {quoted(original)} limit {_SAMPLE_ROWS}) p"
+    pairs = (
         f"(select * from {quoted(copy)} limit {_SAMPLE_ROWS}) c cross join {quoted(original)} p "
-        f"on {_equal(key, key)}"
+        f"on {_equal(key, new_key)} order by {', '.join(f'c.{quoted(part)}' for part in new_key)}"
     )
 
-    def sample(alias: str, columns: Sequence[str]) -> list[tuple[object, ...]]:
-        selects = (
-            f"select substr(cast({alias}.{quoted(column)} as blob), 1, {_SAMPLE_BYTES}) from {source} "
-            f"order by {', '.join(f'c.{quoted(part)}' for part in key)}"
-            for column in columns
-            if column not in key
-        )
-        sampled = (tuple(value for (value,) in run(select).fetchall()) for select in selects)
-        return [values for values in sampled if any(values)]
+    def sample(alias: str, column: str, source: str) -> list[object]:
+        select = f"select substr(cast({alias}.{quoted(column)} as blob), 1, {_SAMPLE_BYTES}) from {source}"
+        return [value for (value,) in run(select).fetchall()]
 
-    before, after = sample("p", old), sample("c", new)
+    # Unrelated tables often agree in a column that has its default in every row.
+    others = [column for column in old if column not in key]
+    varying = [column for column in others if len(set(sample("p", column, first_rows))) > 1]
+    before = [values for column in varying or others if any(values := sample("p", column, pairs))]
+    after = [values for column in new if column not in new_key and any(values := sample("c", column, pairs))]
     if not before:  # the rows consist of their keys
-        return set(old) <= set(new) and not after and bool(run(f"select 1 from {source}").fetchall())
+        return set(old) <= set(new) and not after and bool(sample("p", key[0], pairs))
     kept = sum(values in after for values in before)
     return kept > 0 and 2 * kept >= min(len(before), len(after))
 
@@ -129,10 +148,12 @@ def _equal(parent_columns: Sequence[str], child_columns: Sequence[str]) -> str:
     return " and ".join(f"p.{quoted(parent)} = +c.{quoted(child)}" for parent, child in pairs)
 
 
-def _foreign_keys(run: Run, child: str) -> Iterator[tuple[str, _ForeignKey]]:
-    """Yield each foreign key of a table, with the name of its parent table in lower case."""
+def _foreign_keys(run: Run, child: str, tables: Collection[str]) -> Iterator[tuple[str, _ForeignKey]]:
+    """Yield each foreign key of a table to one of `tables`, with the name of its parent table in lower case."""
     rows = run(f"pragma foreign_key_list({quoted(child)})").fetchall()
     for (_, parent), parts in groupby(rows, lambda row: (row[0], row[2])):
+        if parent.lower() not in tables:
+            continue
         columns, targets = zip(*(part[3:5] for part in parts), strict=True)
         parent_columns = _primary_key(run, parent) if None in targets else list(map(_folded, targets))
         if len(parent_columns) == len(columns):

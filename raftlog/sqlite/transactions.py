@@ -17,7 +17,7 @@ from random import Random
 from typing import Final, NamedTuple, TypeVar
 
 from raftlog.core.ids import Micros
-from raftlog.core.versions import FINDS_TABLE_COPIES, SQL_TRANSACTION_OPTIONS
+from raftlog.core.versions import FINDS_TABLE_COPIES, RELOADS_VIEWS, SQL_TRANSACTION_OPTIONS
 from raftlog.machine.state_machine import Context
 from raftlog.sqlite.authorizer import STEPS_PER_CHECK
 from raftlog.sqlite.command_limits import MAX_FACTOR, UNLIMITED_PAGES
@@ -26,7 +26,7 @@ from raftlog.sqlite.errors import NeedsOwnTransaction, NotReplicable, WholeUndon
 from raftlog.sqlite.scripts import foreign_key_pragmas, words
 from raftlog.sqlite.sql_text import quoted
 from raftlog.sqlite.statements import UNCOUNTED_STEPS, Cursor, Statements, Value
-from raftlog.sqlite.table_copies import TableCopy, find_copy
+from raftlog.sqlite.table_copies import TableCopy, advice_for, find_copy
 
 Run = Callable[[str], sqlite3.Cursor]
 
@@ -92,6 +92,8 @@ class Transactions(Statements):
         """Whether the present command may fall back to foreign key actions, and whether it has (`allow_cascade`)."""
         self._copies: dict[str, TableCopy] | None = None
         """The copies of the tables that the current command has dropped; None without `watch_for_copies`."""
+        self.rebuild_advice = ""
+        """The error message for the current command, should it fail after `undo_cascades` has restarted it."""
         self._recounting = False
         """Whether the current command is running again so that its steps are counted exactly."""
         self._broken_before: BrokenReferences | None = None
@@ -211,33 +213,44 @@ class Transactions(Statements):
     def watch_for_copies(self) -> None:
         """Treat this command's drop of a table that has a copy as one step of a rebuild, from feature level 9 on.
 
-        Foreign keys must be suspended. If the copy can take the table's place, the references to the table stay
-        broken until a later command renames the copy. Otherwise the command fails with advice.
+        If the copy can take the table's place, the references to the table stay broken until a later command renames
+        the copy. Otherwise the command fails with advice. A command with foreign keys on must end with `undo_cascades`.
         """
         if self.level >= FINDS_TABLE_COPIES:
             self._copies = {}
 
+    def undo_cascades(self) -> None:
+        """Restart this command with foreign keys suspended if it has dropped a table whose copy remains."""
+        if self._copies and (copies := self._remaining_copies()):
+            self.rebuild_advice = advice_for(copies)
+            self.suspend_foreign_keys()
+
+    def _remaining_copies(self) -> dict[str, TableCopy]:
+        """Return the copies that still exist, of the dropped tables that were not created again."""
+        if not self._copies:
+            return {}
+        tables = self._table_names()
+        return {
+            table: copy
+            for table, copy in self._copies.items()
+            if table not in tables and copy.name.lower() in tables
+        }
+
     def _execute(self, sql: str, parameters: Sequence[Value] | dict[str, Value]) -> Cursor:
-        if self._copies is not None and self._without_foreign_keys and self.verb(sql) == "drop":
-            self._copies |= self._copies_of_dropped(sql)
+        if self._copies is not None and self._trial is None and self.verb(sql) == "drop":
+            for table in foreign_key_pragmas([sql]).dropped:
+                self._require_own_transaction(self._in_own_transaction)
+                self._raise_limits(migration=True)
+                self._rules.begin_statement(sql)
+                try:
+                    if copy := find_copy(self._execute_anew, table, self._rules.shadow_tables):
+                        self._copies[table] = copy
+                except sqlite3.Error as error:
+                    raise self.explained(error) from error
         return super()._execute(sql, parameters)
 
-    def _copies_of_dropped(self, statement: str) -> dict[str, TableCopy]:
-        try:
-            return {
-                table: copy
-                for table in foreign_key_pragmas([statement]).dropped
-                if (copy := find_copy(self._execute_anew, table, self._rules.shadow_tables))
-            }
-        except sqlite3.Error as error:
-            raise self.explained(error) from error
-
     def rebuilds_parent(self, before: Sequence[str], statement: str) -> bool:
-        """Return whether `statement` is part of a referenced table's rebuild, given the statements `before` it."""
-        if self.drops_parent(statement):
-            self._raise_limits(migration=True)
-            if self._copies_of_dropped(statement):
-                return True
+        """Return whether `statement` completes a referenced table's rebuild that the statements `before` it began."""
         pragmas = foreign_key_pragmas([*before, statement])
         return pragmas.off and (
             not pragmas.dropped.isdisjoint(self._referenced_tables()) or self.drops_parent(statement)
@@ -273,6 +286,8 @@ class Transactions(Statements):
         if context.level != self._level:
             self.commit()
             self._set_level(context.level)
+            if context.level >= RELOADS_VIEWS:  # earlier commands may have changed views
+                self._execute_anew("pragma writable_schema = reset")
             self._prepare_for_commands()
         self._in_command = True
         self._without_foreign_keys, self._broken_before = False, None
@@ -297,7 +312,7 @@ class Transactions(Statements):
             raise
         finally:
             self._in_command = self._cascades = False
-            self._copies = None
+            self._copies, self.rebuild_advice = None, ""
 
     def _prepare_for_commands(self) -> None:
         """Set up the temporary objects and the limits of a new connection, or of another feature level."""
@@ -398,7 +413,7 @@ class Transactions(Statements):
 
     def _run_work(self, work: Callable[[Context], T], *, is_redo: bool = False) -> T:
         """Call `work`, and then close the cursors that it left open."""
-        self._is_growth_limited = not is_redo
+        self._is_growth_limited, self._copies = not is_redo, None
         try:
             return work(self._rules.context)
         finally:
@@ -441,12 +456,7 @@ class Transactions(Statements):
             NeedsOwnTransaction: the command must run again, because it was rolled back to find the references that
                 were already broken, or to retry with foreign keys on (`allow_cascade`).
         """
-        tables = self._table_names() if self._copies else set()
-        copies = {
-            table: copy
-            for table, copy in (self._copies or {}).items()
-            if table not in tables and copy.name.lower() in tables
-        }
+        copies = self._remaining_copies()
         succeeded = {table for table, copy in copies.items() if copy.is_successor}
         try:
             after = {
@@ -463,11 +473,7 @@ class Transactions(Statements):
             raise self.explained(error) from error
         if reason := newly_broken(self._broken_before or {}, after):
             if copies:
-                table, copy = min(copies.items(), key=lambda item: item[1].is_successor)
-                reason += (
-                    f". Nothing was dropped, because {copy.name} looks like a copy of {table}. To rebuild {table}, "
-                    "send all steps in one transaction or request. To remove it, delete its rows first"
-                )
+                reason += f"; {advice_for(copies)}"
             elif self._may_cascade:
                 self._cascades = True
                 raise NeedsOwnTransaction
@@ -496,7 +502,7 @@ class Transactions(Statements):
             if self._connection.in_transaction:
                 self._execute_own("rollback")
             raise
-        self._rules.context = context
+        self._rules.context, self._copies = context, None
         self.commit()
 
     def _redo_after_disk_error(self) -> None:

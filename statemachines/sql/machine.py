@@ -184,9 +184,9 @@ class Sql(LinkedTables):
         result differs from the one that the query `step` returned. Return the results of the statements that have
         not run before.
         """
+        self.db.watch_for_copies()
         # SQLite cannot switch foreign keys inside a transaction, so decide before the first statement.
         if not transaction.foreign_keys:
-            self.db.watch_for_copies()
             self.db.suspend_foreign_keys()
         elif any(
             self.db.drops_parent(step.sql) for step in steps if step.digest is None and _DROP.search(step.sql)
@@ -203,7 +203,8 @@ class Sql(LinkedTables):
             if step.digest is None:
                 new_answers.append(answer)
             elif answer.digest != step.digest:
-                raise Outdated(number)
+                raise SqlError(self.db.rebuild_advice, -1) if self.db.rebuild_advice else Outdated(number)
+        self.db.undo_cascades()
         self._open_transactions.on_applied(transaction.id)
         return new_answers
 

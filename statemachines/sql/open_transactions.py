@@ -398,9 +398,9 @@ class OpenTransactions:
     def _write(self, txn: _OpenTransaction, step: Step) -> StepAnswer:
         """Run a statement in the transaction's dry run."""
         db = self._db
-        # A transaction that rebuilds a referenced table must keep the rows that refer to it. Unless the table has a
-        # copy, `drop table` runs as in SQLite, and the transaction is repeated without foreign keys once the table is
-        # created again. A drop that fails may be part of a rebuild too: the commit decides.
+        # A transaction that rebuilds a referenced table must keep the rows that refer to it. The `drop table` does not
+        # show whether a rebuild follows, so it runs as in SQLite, and the transaction is repeated without foreign keys
+        # once the table is created again. A drop that fails may be part of a rebuild too: the commit decides.
         drops_parent = False
         if txn.transaction.foreign_keys and _SCHEMA_CHANGE.match(step.sql):
             earlier_sql = [earlier.sql for earlier in txn.steps]

@@ -137,7 +137,9 @@ def ordered_digest_of(answer: StepAnswer) -> int:
     digest would reject them. Its negative sign marks the format, so clients of all releases can pass it on.
     """
     failure = answer.failure and (answer.failure.kind, answer.failure.code)
-    seen = answer.columns, answer.rows, answer.more, answer.changes, answer.last_id, failure
+    # SQLite makes the names in a subquery unique with a suffix such as `:1`, which may be random.
+    names = [name.partition(":")[0] for name in answer.columns or ()]
+    seen = names, answer.rows, answer.more, answer.changes, answer.last_id, failure
     return ~(xxhash.xxh3_64_intdigest(msgspec.msgpack.encode(seen)) >> 1)
 
 

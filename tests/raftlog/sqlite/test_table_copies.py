@@ -47,7 +47,7 @@ def references(client):
     return connect(client).execute("select count(*) + (select count(owner) from pet) from post").fetchone()[0]
 
 
-@pytest.mark.parametrize("copy", ["_alembic_tmp_person", "person__tmp__", "New_Person"])
+@pytest.mark.parametrize("copy", ["_alembic_tmp_person", "person__tmp__", "New_Person", "_knex_temp_alter7"])
 def test_a_rebuild_in_steps_keeps_the_references(client, run, copy):
     run(f'{FILLED.format(copy)}; drop table main."person"; alter table {copy} rename to person')
     assert references(client) == 3
@@ -61,6 +61,9 @@ def test_a_rebuild_in_steps_keeps_the_references(client, run, copy):
         FILLED.format("people"),
         FILLED.format("person_new") + " where id = 1",
         FILLED.format("person_new") + " where 0",
+        FILLED.format("person_tmp") + "; update person_tmp set name = 'other'",
+        FILLED.format("people") + "; create table posts (author references people)",
+        FILLED.format("person_backup").replace("(id", "(number"),
         "create table backup as select id, name as label from person",
     ],
 )
@@ -87,13 +90,31 @@ def test_a_plain_drop_cascades_beside_similar_tables(client, run):
         create table history (n integer primary key, id, name); insert into history select null, * from person;
         create table profile (id integer primary key references person on delete cascade, name);
         insert into profile select * from person;
+        alter table person add active default 1;
+        create table tag (id integer primary key, label, visible default 1); insert into tag (label) values ('x');
+        create view broken as select * from missing; create table odd (a references broken);
         create virtual table search using fts5 (name); insert into search select name from person
     """)
     run("drop table person")
     assert references(client) == 0
 
 
-def test_a_log_below_level_9_replays_with_its_cascade(client, monkeypatch):
+def test_a_transaction_that_drops_the_copy_too_cascades(client):
+    connect(client).executescript(
+        FILLED.format("people") + "; begin; drop table person; drop table people; commit"
+    )
+    assert references(client) == 0
+
+
+def test_a_transaction_that_has_seen_the_cascade_gets_advice_instead_of_a_conflict(client):
+    script = FILLED.format("person_new") + "; begin; drop table person; select * from post; commit"
+    with pytest.raises(sqlite3.IntegrityError, match="looks like a copy"):
+        connect(client).executescript(script)
+    assert references(client) == 3
+
+
+def test_a_log_below_level_9_replays_with_its_cascade(client, run, monkeypatch):
     monkeypatch.setattr(in_process_client, "Context", partial(Context, level=8))
-    connect(client).executescript(FILLED.format("person_new") + "; drop table person")
+    client.call(Sql.execute, [])  # dry runs have the level of the last command
+    run(FILLED.format("person_new") + "; drop table person")
     assert references(client) == 0

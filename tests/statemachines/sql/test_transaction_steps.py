@@ -44,6 +44,21 @@ def test_a_transaction_from_below_level_9_commits_as_before(monkeypatch, level_a
     assert connection.execute("select max(jobs) from worker").fetchone() == (2,)
 
 
+@pytest.mark.parametrize(
+    "query", ["pragma table_list", "select * from (select 1 a, 2 a, 3 a, 4 a, 5 a, 6 a)"]
+)
+@pytest.mark.parametrize("level_of_views", [8, 9])
+def test_no_commit_depends_on_the_memory_of_one_connection(monkeypatch, query, level_of_views):
+    monkeypatch.setattr(in_process_client, "Context", partial(Context, level=level_of_views))
+    connection = connect(LocalClient(replicas=1))
+    connection.executescript(WORKERS + "".join(f"; create view v{n} as select 1" for n in range(12)))
+    connection.executescript("".join(f"drop view v{n};" for n in range(8)))
+    monkeypatch.undo()
+    connection.executescript("delete from worker; begin; create table u (a); rollback")
+    connection.executescript(f"begin; {query}; insert into worker values ('cy', 0); commit")
+    assert connection.execute("select name from worker").fetchall() == [("cy",)]
+
+
 def test_the_ordered_digest_never_changes():
     answer = StepAnswer(["a", "b"], [[1, "x"], [2.5, None], [Blob(b"\0"), "é"]], -1, 0)
     assert ordered_digest_of(answer) == -7217742728384806530
