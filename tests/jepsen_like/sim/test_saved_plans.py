@@ -17,8 +17,13 @@ PLANS = sorted((ROOT / "tests/jepsen_like/sim").glob("*/plans/*.json"))
 UNDONE_FIXES = tomllib.loads((ROOT / "tests/mutation/undone_fixes.toml").read_text())
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("path", PLANS, ids=lambda path: path.stem)
+def with_mark(path: Path):
+    """Leave a plan to `make accept` if it no longer reaches its bug, so that a quicker test guards the fix."""
+    has_other_guard = any(edit.keys() & {"tests", "scripts"} for edit in UNDONE_FIXES.get(path.stem, ()))
+    return pytest.param(path, marks=pytest.mark.accept if has_other_guard else pytest.mark.slow)
+
+
+@pytest.mark.parametrize("path", list(map(with_mark, PLANS)), ids=lambda path: path.stem)
 def test_a_saved_plan_passes(path: Path) -> None:
     plan = decode(path.read_bytes())
     ended = simulator(SIMULATORS[plan.tier])(plan)
