@@ -62,6 +62,11 @@ _CACHE_SECONDS = 0.5
 """How long all subscribers share what is known of a replica. Whether it is fenced is checked before every read."""
 _PASSES_PER_STEP = 1
 """How many subscribers go through their shards in one step of the event loop, which must also send heartbeats."""
+_MAX_UNQUEUED_SHARDS = 8
+"""Up to this many idle shards are checked without waiting in the queue, which would cost more than the check."""
+_BUSY_STEP_SECONDS = 0.005
+"""The length of a step of the event loop from which the queue pauses. Each Raft message takes several steps."""
+_MAX_PAUSE_SECONDS = 0.1
 _WARNING_SECONDS = 60.0
 """How long the status reports a rejected subscriber."""
 _UNKNOWN_MACHINE = "this node does not know that state machine, and has no leader to ask"
@@ -504,8 +509,7 @@ class _ShardSubscriber:
         check_at = stream.time() + stream.seconds_to_next_check()
         with suppress(LinkBroken):
             while self._sources or not self._requests.empty():
-                # The periodic checks are spread over time already. In the queue they would crowd out real work.
-                if self._readable or not self._requests.empty():
+                if self._readable or not self._requests.empty() or len(self._sources) > _MAX_UNQUEUED_SHARDS:
                     await self._wait_for_pass()
                 self._work.clear()
                 if not self._requests.empty():
@@ -533,9 +537,12 @@ class _ShardSubscriber:
 
         async def wait() -> None:
             async with self._passes:
+                began = self._stream.time()
                 await asyncio.sleep(0)
+                if is_queued and (step := self._stream.time() - began) > _BUSY_STEP_SECONDS:
+                    await asyncio.sleep(min(2 * step, _MAX_PAUSE_SECONDS))
 
-        if not self._passes.locked():
+        if not (is_queued := self._passes.locked()):
             await wait()
             return
         waiting = asyncio.create_task(wait(), name="turn of a subscriber")
