@@ -6,18 +6,22 @@ slow each other down until all time out, and then start again.
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from weakref import WeakValueDictionary
 
 _MAX_DIALS = 16
 _HOLD_SECONDS = 1.0
 """How long a dial keeps its place at most, so that the subscriptions behind it soon find out that a node is silent."""
+_MAX_SHARD_READS = 128
 _queues: WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], asyncio.Semaphore] = WeakValueDictionary()
 
 
-async def wait_to_dial(address: str, *, hold_seconds: float = _HOLD_SECONDS) -> Callable[[], None]:
+async def wait_to_dial(
+    address: str, *, places: int = _MAX_DIALS, hold_seconds: float = _HOLD_SECONDS
+) -> Callable[[], None]:
     """Wait for a place, and return an idempotent function that frees the place when the node responds or fails."""
     loop = asyncio.get_running_loop()
-    queue = _queues.setdefault((loop, address), asyncio.Semaphore(_MAX_DIALS))
+    queue = _queues.setdefault((loop, address), asyncio.Semaphore(places))
     await queue.acquire()
     held = [queue]
 
@@ -28,6 +32,17 @@ async def wait_to_dial(address: str, *, hold_seconds: float = _HOLD_SECONDS) -> 
 
     timers = [loop.call_later(hold_seconds, free)]
     return free
+
+
+async def wait_to_read(shards: int, *, timeout: float) -> Callable[[], None]:
+    """Wait like `wait_to_dial` to read all shards, as a watch does first, but for at most `timeout` seconds.
+
+    A client's first such read opens a connection for each shard.
+    """
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout):
+            return await wait_to_dial(f"reads of {shards} shards", places=max(_MAX_SHARD_READS // shards, 1))
+    return no_dial
 
 
 def no_dial() -> None:

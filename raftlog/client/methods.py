@@ -6,12 +6,11 @@ result. A call that reached the wrong group (`MISROUTED`) is routed again within
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from copy import copy
 from functools import partial
 from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
 
-from raftlog.client.dial_queue import no_dial, wait_to_dial
+from raftlog.client.dial_queue import no_dial, wait_to_read
 from raftlog.client.engine import Engine
 from raftlog.client.engine.blocking_attempts import RunOnLoop
 from raftlog.client.engine.pending_calls import COMMAND, CallState, PendingCall
@@ -205,9 +204,7 @@ class Calls:
             # Hundreds of watches that read all shards at once would time out together, and then start again.
             on_response = no_dial
             if isinstance(found, list):
-                with suppress(TimeoutError):
-                    async with asyncio.timeout((expires_at - _now()) / 2):
-                        on_response = await wait_to_dial(f"reads of {len(found)} shards")
+                on_response = await wait_to_read(len(found), timeout=(expires_at - _now()) / 2)
             read = body, self._query_level(), expires_at - _now(), self._machine, version_of(query)
             if isinstance(found, list):
                 try:

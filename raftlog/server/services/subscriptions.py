@@ -297,6 +297,7 @@ class _Stream:
 
     async def run(self, *directions: Coroutine[Any, Any, None]) -> None:
         """Run the sending and the receiving side until either ends, then close the link. Raises BadFrame."""
+        violation: Exception | None = None
         try:
             async with asyncio.TaskGroup() as tasks:
                 subtasks = [tasks.create_task(direction) for direction in directions]
@@ -304,7 +305,12 @@ class _Stream:
                 for task in subtasks:
                     task.cancel()
         except* BadFrame as errors:
-            raise errors.exceptions[0] from None
+            violation = errors.exceptions[0]  # before Python 3.11.4, raising here would wrap it in a group
+        if violation is not None:
+            try:
+                raise violation
+            finally:
+                violation = None  # its traceback refers to this frame
         await self.link.close()
 
     def is_frame_due(self, *, has_advanced: bool) -> bool:

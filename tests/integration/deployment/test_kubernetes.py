@@ -141,6 +141,8 @@ def test_prometheus_finds_and_scrapes_the_pods(sandbox: Sandbox) -> None:
     config["scrape_configs"][0]["kubernetes_sd_configs"][0]["kubeconfig_file"] = "/data/kubeconfig"
     (home / "tls/prometheus.yml").write_text(yaml.safe_dump(config))
     shutil.copy(ROOT / "raftlog/server/http/monitoring/alerts.yml", home / "tls")
+    if "debian" in sandbox.run("", "sh -c 'prometheus --version 2>&1'").stdout:
+        pytest.skip("Debian builds Prometheus without discovery for Kubernetes: install another build")
     sandbox.spawn(
         "", ["prometheus", "--config.file=tls/prometheus.yml", "--web.listen-address=127.0.0.1:9090"]
     )
