@@ -6,7 +6,7 @@
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Protocol, runtime_checkable
+from typing import Final, Protocol, runtime_checkable
 
 import msgspec
 
@@ -17,6 +17,23 @@ class QueuedCommands(msgspec.Struct, eq=False):
     bodies: Sequence[bytes]
     is_answered: bool = False
     """Whether the commands were applied or rejected, or the node has lost its leadership."""
+
+
+class QueryCaller:
+    """The sender of a query. The methods are thread-safe, and their defaults describe a caller that never leaves."""
+
+    __slots__ = ()
+
+    def is_connected(self) -> bool:
+        """Return whether the caller's connection is still open, also after the query was answered."""
+        return True
+
+    def is_waiting(self) -> bool:
+        """Return whether the caller still wants the query's result."""
+        return self.is_connected()
+
+
+PATIENT_CALLER: Final = QueryCaller()
 
 
 class LeaderView:
@@ -31,6 +48,8 @@ class LeaderView:
         """Returns how long ago this node took over from a leader, or None unless it leads and has caught up."""
         self.feature_level: Callable[[], int | None] = lambda: None
         """Returns the feature level of the last applied entry, which may be above the last command's."""
+        self.caller = PATIENT_CALLER
+        """The sender of the running query."""
         self.queued: deque[QueuedCommands] = deque()
         """New commands in log order, while `on_change` is set. The state machine removes them."""
         self.propose_now: Callable[[], object] = lambda: None

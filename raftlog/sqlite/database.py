@@ -30,6 +30,7 @@ from raftlog.sqlite.database_file import (
 )
 from raftlog.sqlite.deferred_keys import DeferredKeyProbe
 from raftlog.sqlite.deterministic_functions import DeterministicFunctions
+from raftlog.sqlite.recent_commits import RecentCommits
 from raftlog.sqlite.scripts import ScriptStep, SqlScript
 from raftlog.sqlite.sql_text import normalise
 from raftlog.sqlite.statements import DEFAULT_APPLICATION_ID, TRANSACTION_PRAGMAS
@@ -61,6 +62,12 @@ _SETTINGS = (
     "reverse_unordered_selects = off",
 )
 """Pragmas set on every connection, since defaults vary by SQLite build. Nothing is synced: the Raft log is durable."""
+
+
+class _SnapshotPrefix(msgspec.Struct, array_like=True):
+    format: int
+    time: int
+    recent_commits: bytes = b""
 
 
 class Database(Transactions):
@@ -101,6 +108,7 @@ class Database(Transactions):
         self._folder: Final = folder
         self._pins: list[weakref.ref[PinnedDatabase]] = []
         self._idle_readers: list[Database] = []
+        self.recent_commits = RecentCommits()
         self.kept: object = None
         """A slot for a state machine's unreplicated, per-connection data, which may be lost at any time."""
         self._descriptor: Descriptor | None
@@ -363,7 +371,8 @@ class Database(Transactions):
 
     def view(self) -> DatabaseView:
         """Capture the current state for a snapshot, which another thread may then read."""
-        prefix = msgspec.msgpack.encode([1, self.time])
+        commits = self.recent_commits  # empty below feature level 9, whose releases read only format 1
+        prefix = msgspec.msgpack.encode([2, self.time, commits.encode()] if commits else [1, self.time])
         if self._file is not None:
             return DatabaseView(prefix, self._pin(self._file, whole=True))
         self.commit()
@@ -379,9 +388,10 @@ class Database(Transactions):
             ValueError: the chunks are not a database snapshot, or have a newer format.
         """
         pieces = iter(chunks)
-        format_version, time = msgspec.msgpack.decode(next(pieces), type=tuple[int, int])
-        if format_version != 1:
-            raise ValueError(f"the database has format {format_version}, and this release reads 1")
+        prefix = msgspec.msgpack.decode(next(pieces), type=_SnapshotPrefix)
+        if prefix.format not in (1, 2):
+            raise ValueError(f"the database has format {prefix.format}, and this release reads 1 and 2")
+        commits = RecentCommits(prefix.recent_commits)
         self.close()
         if self._folder is None:
             self._open(None)
@@ -396,7 +406,7 @@ class Database(Transactions):
             with scratch_file(self._folder) as file:
                 fill_file(file, pieces)
                 self._open(file, restored=True)
-        self.time = time
+        self.time, self.recent_commits = prefix.time, commits
 
     def close(self) -> None:
         """Close the connection and remove the scratch file."""
