@@ -8,6 +8,7 @@
 - `command_limits`: the limits on steps and growth. `deferred_keys`: predicts whether a dry run could commit.
 - `deterministic_functions`, `orm_functions`, `program_functions`, `datetime_functions`, `regexp`: SQL functions that
   return the same value on all replicas. `user_functions`: the functions that a class adds.
+- `query_watch`: stops a query whose caller has left, or whose temporary files grow too large.
 - `recent_commits`: the transactions that were applied last.
 - `table_copies`: recognizes the copy that a migration tool fills before it drops a table.
 - `scripts`, `sql_text`: split scripts into commands, and tokenize SQL.

@@ -30,6 +30,7 @@ from raftlog.sqlite.database_file import (
 )
 from raftlog.sqlite.deferred_keys import DeferredKeyProbe
 from raftlog.sqlite.deterministic_functions import DeterministicFunctions
+from raftlog.sqlite.query_watch import MAX_TEMPORARY_BYTES
 from raftlog.sqlite.recent_commits import RecentCommits
 from raftlog.sqlite.scripts import ScriptStep, SqlScript
 from raftlog.sqlite.sql_text import normalise
@@ -95,11 +96,13 @@ class Database(Transactions):
         *,
         pinned: PinnedDatabase | None = None,
         max_growth: int = MAX_GROWTH,
+        max_query_temp_bytes: int = MAX_TEMPORARY_BYTES,
     ) -> None:
         """Create an empty database in `folder`, or wrap the read view `pinned`."""
         # Seed the random numbers of queries. An in-memory database uses a fixed seed, so that simulations repeat.
         super().__init__(max_steps, Random(os.urandom(16) if folder or pinned else 0))
         self.max_growth = max_growth
+        self.max_query_temp_bytes = max_query_temp_bytes
         self._class_functions: Sequence[SqlFunction] = ()
         self._schema_cookie = 0
         """SQLite's counter of schema changes, as a pooled reader last saw it."""
@@ -324,6 +327,7 @@ class Database(Transactions):
         reader = Database(None, max_steps, pinned=self._pin(self._file))
         reader._use_functions(self._class_functions)
         reader.time, reader.slow = self.time, self.slow
+        reader.max_query_temp_bytes = self.max_query_temp_bytes
         return reader
 
     def reader(self) -> "Database | None":
@@ -354,6 +358,7 @@ class Database(Transactions):
             reader._schema_cookie = cookie
             reader._types.clear()
         reader.time, reader.slow, reader.recorder = self.time, self.slow, self.recorder
+        reader.max_query_temp_bytes = self.max_query_temp_bytes
         return reader
 
     def return_reader(self, reader: "Database") -> None:

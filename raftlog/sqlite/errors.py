@@ -19,6 +19,10 @@ class TooMuchGrowth(sqlite3.OperationalError):
     """A command exceeded its state machine's limit on the bytes that it may add to the database."""
 
 
+class TooMuchTemporaryData(sqlite3.OperationalError):
+    """The temporary files of a query exceeded its state machine's limit, or would have filled the disk."""
+
+
 class WholeUndone(sqlite3.OperationalError):
     """An error in a savepoint block (`Database.part`) rolled back the whole command. The message is the error's."""
 

@@ -19,7 +19,7 @@ import xxhash
 from raftlog.core.versions import PROGRAM_FUNCTIONS
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
-from raftlog.machine.leader_view import LeaderView
+from raftlog.machine.leader_view import PATIENT_CALLER, LeaderView
 from raftlog.machine.method import CommandMethod
 from raftlog.machine.protocols import Detail
 from raftlog.machine.result import Kind, Result
@@ -31,6 +31,7 @@ from raftlog.sqlite.command_limits import MAX_GROWTH
 from raftlog.sqlite.database import Database
 from raftlog.sqlite.database_file import DatabaseView
 from raftlog.sqlite.errors import NeedsThread
+from raftlog.sqlite.query_watch import MAX_TEMPORARY_BYTES
 from raftlog.sqlite.statements import SlowStatement
 from raftlog.sqlite.user_functions import SqlFunction
 
@@ -99,6 +100,8 @@ class SqlMachine(Machine):
     """Max bytes by which one command may grow the database. A schema change may add twice the database's size more."""
     max_query_steps: ClassVar[int] = 1_000_000_000
     """Max SQLite VM steps per query. The default takes about ten seconds; slow queries run in the background."""
+    max_query_temp_bytes: ClassVar[int] = MAX_TEMPORARY_BYTES
+    """Max size of a query's temporary files, in which SQLite sorts rows and stores subqueries."""
 
     same_releases: ClassVar[Sequence[str]] = ("SQLite",)
     """Libraries whose version must match on all nodes: row order and error messages vary between SQLite versions."""
@@ -149,7 +152,12 @@ class SqlMachine(Machine):
         return [] if self._database is None else self._database.slow.slowest()
 
     def _open_database(self) -> Database:
-        database = Database(self._folder, self.max_steps, max_growth=self.max_growth)
+        database = Database(
+            self._folder,
+            self.max_steps,
+            max_growth=self.max_growth,
+            max_query_temp_bytes=self.max_query_temp_bytes,
+        )
         database.reserve_user_version(bool(self.migrations))
         return database
 
@@ -190,22 +198,32 @@ class SqlMachine(Machine):
             return db.query(functools.partial(super().query, query), may_continue_in_thread=True)
         except NeedsThread:
             reader = self.db.reader_for_thread(self.max_query_steps)
-            raise AnswerBeside(functools.partial(self._query_on_reader, reader, query)) from None
+            caller = self._leader_view.caller if self._leader_view else PATIENT_CALLER
+            raise AnswerBeside(
+                functools.partial(self._query_on_reader, reader, query, caller.is_waiting)
+            ) from None
 
     @classmethod
-    def _query_on_reader(cls, database: Database, query: bytes) -> Result:
+    def _query_on_reader(cls, database: Database, query: bytes, is_wanted: Callable[[], bool]) -> Result:
         """Run a query on a read view of the database, and then close the view."""
         try:
-            return cls._query_on(database, query)
+            return cls._query_on(database, query, is_wanted=is_wanted)
         finally:
             database.close()
 
     @classmethod
-    def _query_on(cls, database: Database, query: bytes, *, may_continue_in_thread: bool = False) -> Result:
+    def _query_on(
+        cls,
+        database: Database,
+        query: bytes,
+        *,
+        may_continue_in_thread: bool = False,
+        is_wanted: Callable[[], bool] | None = None,
+    ) -> Result:
         machine = cls()
         machine._database = database
         work = functools.partial(Machine.query, machine, query)
-        return database.query(work, may_continue_in_thread=may_continue_in_thread)
+        return database.query(work, may_continue_in_thread=may_continue_in_thread, is_wanted=is_wanted)
 
     def attach_leader_view(self, view: LeaderView) -> None:
         self._leader_view = view
@@ -292,6 +310,7 @@ class SqlMachine(Machine):
             super()._succeed(old)
             return
         self._database = old.db
+        self._database.max_query_temp_bytes = self.max_query_temp_bytes
         self._database.reserve_user_version(bool(self.migrations))
         if (migrate := getattr(self, "migrate", None)) is not None:
             self._database.command(lambda _: migrate(old), old.db.context)

@@ -15,7 +15,7 @@ import time
 import weakref
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol, Self, TypeVar
 
@@ -28,6 +28,7 @@ from raftlog.sqlite.database_file import DISK_FAILURES
 from raftlog.sqlite.deterministic_functions import DATE_FUNCTIONS, DeterministicFunctions
 from raftlog.sqlite.errors import NeedsOwnTransaction, NeedsThread, NotReplicable, TooManySteps, TooMuchGrowth
 from raftlog.sqlite.orm_functions import OrmFunctions
+from raftlog.sqlite.query_watch import QueryWatch
 from raftlog.sqlite.scripts import words
 from raftlog.sqlite.sql_text import qualify_columns, quoted, without_values
 
@@ -205,6 +206,7 @@ class Statements:
         """Whether the running command has an SQLite transaction to itself."""
         self._may_continue_in_thread = False
         """Whether the running query may restart in a background thread."""
+        self._watch: QueryWatch | None = None
         self._cursors: list[weakref.ref[Cursor]] = []
         """The cursors of the running command or query. An open cursor would block the end of the transaction."""
         self._row_ids = RowIds(self._rules)
@@ -347,7 +349,8 @@ class Statements:
         if normalised not in self._types:
             if len(self._types) >= _MAX_CACHED_TYPES:
                 self._types.clear()
-            self._types[normalised] = self._view_types(sql_text.without_parameters(select))
+            with self._watch.paused() if self._watch else nullcontext():
+                self._types[normalised] = self._view_types(sql_text.without_parameters(select))
         return self._types[normalised]
 
     def _cursor(self, kind: type[Cursor] = Cursor) -> Cursor:
@@ -401,6 +404,8 @@ class Statements:
         """
         self._rules.begin_statement(sql)
         if self._rules.is_query:
+            if self._watch and (stop := self._watch.error()):
+                raise stop
             return _QUERY_MARK + sql
         if self._in_own_transaction:
             verb = self.verb(sql)
@@ -414,6 +419,8 @@ class Statements:
 
     def explained(self, error: sqlite3.Error) -> BaseException:
         """Translate an SQLite error into the exception to raise."""
+        if self._watch and (stop := self._watch.error()):
+            return stop
         code = getattr(error, "sqlite_errorcode", 0)
         if code == sqlite3.SQLITE_FULL and self._is_out_of_rowids():
             return sqlite3.OperationalError(f"a table has no more ids: its last one was {MAX_ROWID}")

@@ -23,6 +23,7 @@ from raftlog.sqlite.authorizer import STEPS_PER_CHECK
 from raftlog.sqlite.command_limits import MAX_FACTOR, UNLIMITED_PAGES
 from raftlog.sqlite.deferred_keys import DeferredKeyProbe
 from raftlog.sqlite.errors import NeedsOwnTransaction, NotReplicable, WholeUndone
+from raftlog.sqlite.query_watch import QueryWatch
 from raftlog.sqlite.scripts import foreign_key_pragmas, words
 from raftlog.sqlite.sql_text import quoted
 from raftlog.sqlite.statements import UNCOUNTED_STEPS, Cursor, Statements, Value
@@ -74,6 +75,7 @@ class Transactions(Statements):
     Invariant: `_uncommitted` holds the commands whose effects are not committed, in order.
     """
 
+    max_query_temp_bytes: int
     _key_probe: DeferredKeyProbe
     _trial: Trial | None = None
     """The open dry run. It is rolled back before anything else uses the database, so its changes stay invisible."""
@@ -623,10 +625,19 @@ class Transactions(Statements):
             self._refresh_schema_info()
             self._rules.id_columns = trial.id_columns
 
-    def query(self, work: Callable[[], T], *, may_continue_in_thread: bool = False) -> T:
+    def query(
+        self,
+        work: Callable[[], T],
+        *,
+        may_continue_in_thread: bool = False,
+        is_wanted: Callable[[], bool] | None = None,
+    ) -> T:
         """Run `work` as a read-only query, and return its result.
 
+        Another thread polls `is_wanted`, which is meant for the work of an `AnswerBeside`.
+
         Raises:
+            QueryCancelled: `is_wanted` returned False. Let this exception reach the node.
             NeedsThread: `may_continue_in_thread` is set and the query is slow. Restart it in another thread, on
                 `Database.reader_for_thread`.
         """
@@ -643,8 +654,14 @@ class Transactions(Statements):
             self._rules.deadline = time.monotonic() + _MAX_INLINE_TIME
             self._connection.set_progress_handler(self._rules.check_time, _CLOCK_STEPS)
         try:
+            if self._file is not None or is_wanted is not None:
+                self._watch = QueryWatch(self._connection, self._file, self.max_query_temp_bytes, is_wanted)
+                self._watch.begin()
             return work()
         finally:
+            if self._watch is not None:
+                self._watch.end()
+                self._watch = None
             self._close_cursors()
             self._rules.is_query = False
             if self._may_continue_in_thread:

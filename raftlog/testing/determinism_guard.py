@@ -25,7 +25,7 @@ _OBSERVERS = frozenset(
 
 _SCRATCH_FILES = frozenset(
     f"raftlog.sqlite.{name}"
-    for name in ("authorizer", "database", "database_file", "statements", "transactions")
+    for name in ("authorizer", "database", "database_file", "query_watch", "statements", "transactions")
 )
 """Modules that get a frozen clock and zeros as entropy, which they use only to time queries and name scratch files."""
 

@@ -39,6 +39,7 @@ from raftlog.machine.applying.faults import (
     CallInterrupted,
     FaultReport,
     LocalFailure,
+    QueryCancelled,
     Running,
     SlowCommand,
     may_be_local,
@@ -499,6 +500,8 @@ class Applier:
     def _run_background_query(self, work: Callable[[], Result], method: str) -> Result:
         try:
             return self._isolation.run_alone(work)
+        except QueryCancelled:
+            return refusal(Kind.FAILED, "the query was cancelled, because its caller no longer waits")
         except BaseException as error:  # noqa: BLE001 - as in `query`
             return self._report_query_fault(method, error)
 

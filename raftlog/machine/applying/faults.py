@@ -27,6 +27,10 @@ class CallInterrupted(BaseException):
         return "it held up its state machine for too long"
 
 
+class QueryCancelled(BaseException):
+    """A background query has stopped because its caller no longer waits. The node does not report a fault."""
+
+
 class NewerCommandVersion(Exception):
     """A command needs a newer version of the state machine than this node runs, so the node must be upgraded."""
 
