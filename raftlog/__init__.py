@@ -7,7 +7,8 @@ The public API, by task:
 - Write a state machine: `Machine`, `SqlMachine`, `command`, `query`, `Context`, `MachineError` (`raftlog docs
   state-machines`).
 - Give a state machine its own files, times or versions: `KeepsFiles`, `SharesFiles`, `ComparedInParts`,
-  `KeepsTimes`, `FollowsVersion`, `ReadsLogClock`, `LogClock`, `BindsToSessions`, `LeaderView`, `QueuedCommands`.
+  `KeepsTimes`, `FollowsVersion`, `ReadsLogClock`, `LogClock`, `BindsToSessions`, `LeaderView`, `QueuedCommands`,
+  `QueryCaller`.
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
 - Start a cluster on this host: `LocalCluster`.
 - Read a cluster's history: `Archive`, `Past`, `ArchiveError` (`raftlog docs point-in-time-recovery`).
@@ -45,7 +46,7 @@ from raftlog.machine.calls import (
 )
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import NOW, EmittedTooMuch, Event, Now, Position, parse_start
-from raftlog.machine.leader_view import LeaderView, QueuedCommands
+from raftlog.machine.leader_view import LeaderView, QueryCaller, QueuedCommands
 from raftlog.machine.method import Method, command, query
 from raftlog.machine.protocols import (
     BindsToSessions,
@@ -224,6 +225,7 @@ __all__ = [
     "Past",
     "Portable",
     "Position",
+    "QueryCaller",
     "QueuedCommands",
     "ReadsLogClock",
     "Result",

@@ -36,6 +36,23 @@ class QueryCaller:
 PATIENT_CALLER: Final = QueryCaller()
 
 
+class Admission(Protocol):
+    """What a command waits for before the leader queues it. A batch's commands with equal admissions wait together."""
+
+    @property
+    def reason(self) -> str:
+        """The error message for a command that is not admitted."""
+        ...
+
+    def request(self, caller: QueryCaller) -> bool:
+        """Return whether to queue or to reject the command. Runs on the event loop, while no command or query runs.
+
+        Raises:
+            AnswerLater: the command has to wait.
+        """
+        ...
+
+
 class LeaderView:
     """Hints that a node and its state machine exchange. They are not replicated, so no command may depend on them.
 
@@ -54,9 +71,13 @@ class LeaderView:
         """New commands in log order, while `on_change` is set. The state machine removes them."""
         self.propose_now: Callable[[], object] = lambda: None
         """Call this on the event loop after `expects_commands` has become false."""
+        self.submit: Callable[[bytes], object] = lambda command: None
+        """Call this in `on_change` to send an encoded command to the leader, once and without a result."""
         # The state machine sets these fields.
         self.on_change: Callable[[], object] | None = None
-        """Called on the event loop, while no command or query runs, after commands were queued or answered."""
+        """Called on the event loop, while nothing runs, after commands were queued or answered, or a caller left."""
+        self.admission_of: Callable[[bytes], Admission | None] | None = None
+        """Returns what a new command must wait for, if anything. May be called while a command runs."""
         self.expects_commands: Callable[[], bool] = lambda: False
         """Returns whether more commands are about to arrive, so that the queued commands should wait for them."""
 

@@ -26,13 +26,14 @@ from raftlog.core.settings import Settings
 from raftlog.core.status import Status
 from raftlog.core.versions import LEVEL
 from raftlog.machine.event import BEGINNING, Position
+from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.sharding import why_wrong_shard
 from raftlog.machine.state_machine import GROUPS, MACHINE, StateMachine
 from raftlog.node.applying.apply_queue import APPLY_SLICE
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS, Watchdog
-from raftlog.node.applying.queries import Answer, Answers, IsWanted, LateResult, always_wanted, deliver_answer
+from raftlog.node.applying.queries import ASK_AGAIN, Answer, Answers, LateResult, deliver_answer
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
@@ -557,7 +558,7 @@ class Node:
             self.scheduler.schedule(group)
 
     def query(
-        self, group: GroupId, machine: int, body: bytes, is_wanted: IsWanted = always_wanted
+        self, group: GroupId, machine: int, body: bytes, caller: QueryCaller = PATIENT_CALLER
     ) -> "Result | asyncio.Future[Result]":
         """Run one query against local state. Return the result, or a future if the query must wait or is slow."""
         if (replica := self._replicas.get(group)) is None:
@@ -568,30 +569,37 @@ class Node:
             return self._view_reply(replica, body)
         if group in self._shards and (wrong := self._wrong_shard(group, machine, body)):
             return wrong
-        ask_again = partial(self._query_again, group, is_wanted)
-        if replica.apply_queue.running and not replica.apply_queue.overruns(self.clock.monotonic()):
+        ask_again = partial(self._query_again, group, caller)
+        if replica.apply_queue.running and not replica.apply_queue.seems_stuck(self.clock.monotonic()):
             return replica.query_later(partial(ask_again, machine, body))
-        answer = replica.query(machine, body, ask_again, is_wanted)
+        answer = replica.query(machine, body, ask_again, caller)
         deliver_answer(answer, self.counts.queries.add_one)
         return replica.answer_when_confirmed(answer) if replica.quarantine else answer
+
+    def on_caller_left(self, group: GroupId) -> None:
+        """Let a group's state machine free what it holds for a `QueryCaller` whose connection has closed."""
+        if (replica := self._replicas.get(group)) is not None and replica.applier.leader_view.on_change:
+            replica.proposals.feed.notify_soon()
 
     def _view_reply(self, replica: Replica, body: bytes) -> "asyncio.Future[Result]":
         return future_of_callback(lambda done: self.start_background(answer_view(replica, body, done)))
 
-    def _query_again(self, group: GroupId, is_wanted: IsWanted, machine: int, body: bytes) -> Answer:
+    def _query_again(self, group: GroupId, caller: QueryCaller, machine: int, body: bytes) -> Answer:
         """Run a postponed query. The state may have advanced meanwhile, so the result carries its position."""
+        if not caller.is_waiting():
+            return ASK_AGAIN
         position = self.position(group)
 
         def located(result: Result) -> Result:
             return LateResult(result.kind, result.body, position) if type(result) is Result else result
 
-        answer = self.query(group, machine, body, is_wanted)
+        answer = self.query(group, machine, body, caller)
         if isinstance(answer, Result):
             return located(answer)
         return future_of_callback(lambda done: deliver_answer(answer, lambda result: done(located(result))))
 
     def query_many(
-        self, group: GroupId, calls: Sequence[tuple[int, bytes]], is_wanted: IsWanted = always_wanted
+        self, group: GroupId, calls: Sequence[tuple[int, bytes]], caller: QueryCaller = PATIENT_CALLER
     ) -> "Answers | None":
         """Run as many of the (machine number, body) queries as fit in one time slice, and return their results.
 
@@ -603,7 +611,7 @@ class Node:
         if group in self._shards and any(self._wrong_shard(group, *call) for call in calls):
             return None
         answers = replica.apply_queue.queries.ask_many(
-            calls, partial(self._query_again, group, is_wanted), is_wanted
+            calls, partial(self._query_again, group, caller), caller
         )
         if isinstance(answers, list):
             self._count_answers(answers)

@@ -43,13 +43,14 @@ from raftlog.core.settings import Settings
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
 from raftlog.machine.event import Position
+from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.apply_queue import APPLY_SLICE, Applied, ApplyQueue
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS
 from raftlog.node.applying.quarantine import Quarantine
-from raftlog.node.applying.queries import Answer, Ask, IsWanted, WaitingQuery, always_wanted, deliver_answer
+from raftlog.node.applying.queries import Answer, Ask, WaitingQuery, deliver_answer
 from raftlog.node.calls.blocked_machine import BlockedMachineHandler
 from raftlog.node.calls.command_versions import CommandVersions
 from raftlog.node.calls.error_replies import ErrorReplies
@@ -284,10 +285,10 @@ class Replica:
         return bool(self._reads)
 
     def query(
-        self, machine: int, body: bytes, ask_again: Ask | None = None, is_wanted: IsWanted = always_wanted
+        self, machine: int, body: bytes, ask_again: Ask | None = None, caller: QueryCaller = PATIENT_CALLER
     ) -> Answer:
         """Run a query against the current state, or return the error reply from `query_refusal`."""
-        return self.query_refusal() or self.apply_queue.queries.ask(machine, body, ask_again, is_wanted)
+        return self.query_refusal() or self.apply_queue.queries.ask(machine, body, ask_again, caller)
 
     def query_refusal(self) -> Result | None:
         """Return an error reply if the state is fenced, restoring, stopped or in use, or None if queries may run."""

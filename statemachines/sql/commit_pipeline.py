@@ -50,6 +50,7 @@ class CommitPipeline:
         self._is_dry_run_stale = False
         self._waiting: list[Callable[[], object]] = []
         """The callbacks of the statements that wait until no commit is queued."""
+        self._waiting_for_others: list[Callable[[], object]] = []
 
     def __bool__(self) -> bool:
         """Return whether any commit is queued."""
@@ -73,6 +74,11 @@ class CommitPipeline:
         """Record a queued command on which no writer can build."""
         self._other_commands.append(command)
 
+    def wait_for_others(self) -> None:
+        """Raise `AnswerLater` if commands are queued whose effects are unknown, and could cause a conflict."""
+        if self._other_commands and not self._other_commands[-1].is_answered:
+            raise AnswerLater(self._waiting_for_others.append, _RETRY_SECONDS, lambda: None)
+
     def remove(self, transaction: int) -> None:
         """Forget a commit that was applied, or that will not be applied."""
         if (commit := self._commits.pop(transaction, None)) is not None:
@@ -85,6 +91,8 @@ class CommitPipeline:
         """Forget the commands that have an outcome, including commits that failed or were lost with the leadership."""
         while self._other_commands and self._other_commands[0].is_answered:
             self._other_commands.popleft()
+        while self._waiting_for_others and not self._other_commands:
+            self._waiting_for_others.pop()()
         for id in [id for id, commit in self._commits.items() if commit.command.is_answered]:
             self.remove(id)
 

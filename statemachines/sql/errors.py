@@ -4,6 +4,7 @@ import re
 
 from raftlog import Database, MachineError
 
+LOCKED = "database is locked by another transaction"
 HEADER_PRAGMA_REJECTED = re.compile(
     rf"PRAGMA (?P<name>{'|'.join(Database.HEADER_PRAGMAS)}) (?P<unsupported>sets or tells)?", re.IGNORECASE
 )
@@ -35,6 +36,10 @@ class Outdated(MachineError):
 
     statement: int
     """The index of the first statement whose result has changed."""
+
+
+class Locked(MachineError):
+    """Another transaction has held the write lock for as long as the statement was allowed to wait."""
 
 
 class NotLeading(MachineError):

@@ -17,11 +17,13 @@ from functools import partial
 from typing import ClassVar, cast
 
 import msgspec
+import xxhash
 
 from raftlog import (
     AnswerBeside,
     Context,
     Database,
+    Kind,
     LeaderView,
     Machine,
     NotReplicable,
@@ -30,18 +32,20 @@ from raftlog import (
     query,
 )
 from statemachines.sql.cdc import FollowedTables
-from statemachines.sql.errors import NotLeading, Outdated, SqlError, StepsNeeded, Writes
+from statemachines.sql.errors import Locked, NotLeading, Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.link_commands import LinkedTables
 from statemachines.sql.open_transactions import OpenTransactions
 from statemachines.sql.subscribers import INTERNAL_TABLES
 from statemachines.sql.transaction_steps import Step, StepAnswer, StepOptions, StepRunner, Transaction
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
+from statemachines.sql.write_admission import Commit, decode_call, first_admission
 
 _PART_LIFETIME_MICROSECONDS = 3_600_000_000
 _PARTS_TABLE = """
     create table if not exists raftlog_parts
     (id integer, part integer, sent_at integer, statements blob, primary key (id, part)) without rowid
 """
+_ALREADY_APPLIED = Result(Kind.OK, msgspec.msgpack.encode([]))
 _STEPS_DECODER = msgspec.msgpack.Decoder(list[Step])
 _USER_OBJECTS = f"""
     select type, name from sqlite_schema where type in ('view', 'table') and name not like 'sqlite~_%' escape '~'
@@ -61,6 +65,8 @@ _MAX_EXPLAINED = 5
 """The maximum number of statements of a slow command whose query plans are reported."""
 _TRANSACTIONS_LEVEL = 5
 """The feature level that introduces interactive transactions and change data capture."""
+_ONCE_LEVEL = 9
+"""The feature level from which nodes recognize an interactive transaction that they have applied."""
 _IN_ORDER_LEVEL = 4
 """The feature level from which scripts run in order, and rebuilding a table keeps the rows that refer to it."""
 _DROP_CASCADES_LEVEL = 7
@@ -182,7 +188,7 @@ class Sql(LinkedTables):
 
         `parts` is the number of parts uploaded with `send`. The commit fails with `Outdated` if a statement's
         result differs from the one that the query `step` returned. Return the results of the statements that have
-        not run before.
+        not run before. A transaction that was applied recently succeeds again, without any effect.
         """
         self.db.watch_for_copies()
         # SQLite cannot switch foreign keys inside a transaction, so decide before the first statement.
@@ -205,7 +211,6 @@ class Sql(LinkedTables):
             elif answer.digest != step.digest:
                 raise SqlError(self.db.rebuild_advice, -1) if self.db.rebuild_advice else Outdated(number)
         self.db.undo_cascades()
-        self._open_transactions.on_applied(transaction.id)
         return new_answers
 
     @command(errors=[SqlError])
@@ -238,7 +243,7 @@ class Sql(LinkedTables):
         """
         return self._run_step(transaction, number, step, StepOptions(), before, parts)[0]
 
-    @query(errors=[Outdated, StepsNeeded, NotLeading])
+    @query(errors=[Outdated, StepsNeeded, NotLeading, Locked])
     def run_step(
         self,
         transaction: Transaction,
@@ -254,13 +259,23 @@ class Sql(LinkedTables):
         except AnswerBeside as slow_read:
             raise AnswerBeside(partial(_as_confirmed, slow_read.work)) from None
 
-    @query(errors=[Outdated, NotLeading])
-    def admit(self, transaction: int, wants_lease: bool = False, needs_leader: bool = False) -> bool:
-        """Acquire the write lock for an autocommit write. Open transactions then wait until `transact` or `leave`.
+    @query(errors=[Outdated, NotLeading, Locked])
+    def lock(
+        self, transaction: int, options: StepOptions, shared: bool = False, wants_lease: bool = False
+    ) -> bool:
+        """Acquire the write lock until `transact` or `leave`. Autocommit writes hold the lock `shared`.
 
         Return whether the client has a lease, which lets it skip this query for the next `LEASE_SECONDS`.
         """
-        self._open_transactions.admit(transaction, needs_leader=needs_leader)
+        self._open_transactions.admission.acquire(transaction, options, shared=shared)
+        return wants_lease and self._open_transactions.write_lock.grant_lease()
+
+    @query(errors=[Outdated, NotLeading])
+    def admit(self, transaction: int, wants_lease: bool = False, needs_leader: bool = False) -> bool:
+        """Acquire a share of the write lock like `lock`, without a limit on the wait."""
+        self._open_transactions.admission.acquire(
+            transaction, StepOptions(needs_leader=needs_leader), shared=True
+        )
         return wants_lease and self._open_transactions.write_lock.grant_lease()
 
     @query
@@ -320,6 +335,7 @@ class Sql(LinkedTables):
 
     def attach_leader_view(self, view: LeaderView) -> None:
         super().attach_leader_view(view)
+        view.admission_of = partial(first_admission, lambda: self._open_transactions.admission)
         if self._database is not None:  # restored or inherited, so the cached transactions have another view
             self._database.kept = None
 
@@ -340,7 +356,36 @@ class Sql(LinkedTables):
         """Apply a command, or reject it as unknown if the cluster's feature level does not have it yet."""
         if context.level < _TRANSACTIONS_LEVEL and self.method_in(command) in self._GATED_COMMANDS:
             return super().apply(b"", context)  # fail exactly as a node of an older release does
-        return super().apply(command, context)
+        if not isinstance(commit := decode_call(command), Commit):
+            return super().apply(command, context)
+        # This is not part of `transact`, which runs again whenever SQLite has rolled back earlier commands.
+        is_remembered = context.level >= _ONCE_LEVEL and commit.is_interactive
+        result = (
+            self._apply_once(commit, command, context) if is_remembered else super().apply(command, context)
+        )
+        if commit.is_lock_request:
+            self._open_transactions.write_lock.keep_alive(commit.transaction.id)
+        elif commit.transaction.purpose == "release":
+            self._open_transactions.abandon(commit.transaction.id)
+        elif result.kind is Kind.OK:
+            self._open_transactions.on_applied(commit.transaction.id)
+        return result
+
+    def _apply_once(self, commit: Commit, command: bytes, context: Context) -> Result:
+        """Apply the commit of an interactive transaction, unless the transaction may have been applied before."""
+        recent, transaction = self.db.recent_commits, commit.transaction
+        checksum = xxhash.xxh32_intdigest(
+            msgspec.msgpack.encode([commit.parts, *(step.digest for step in commit.steps)])
+        )
+        if (earlier := recent.checksum_of(transaction.id, transaction.time)) == checksum:
+            return _ALREADY_APPLIED
+        if earlier is not None:
+            return _commit_error("the transaction was already committed, without its latest statements")
+        if transaction.purpose == "repeat" and recent.may_have_forgotten(transaction.time):
+            return _commit_error("the transaction is too old to tell whether it was committed")
+        if (result := super().apply(command, context)).kind is Kind.OK:
+            recent.add(transaction.id, transaction.time, checksum)
+        return result
 
     def query(self, query: bytes) -> Result:
         """Run a query. Transaction queries skip the read-only wrapper, because their dry runs may write."""
@@ -348,7 +393,7 @@ class Sql(LinkedTables):
             name = _decode_call_name(query).name
         except (ValueError, RecursionError):
             name = ""
-        if name in ("run_step", "step", "admit", "leave"):
+        if name in ("run_step", "step", "lock", "admit", "leave"):
             return Machine.query(self, query)
         if name == "file":  # only the main connection can capture the database
             self.db.end_trial()
@@ -452,6 +497,10 @@ class Sql(LinkedTables):
                 return Rows(columns, rows, max(cursor.rowcount, 0), cursor.lastrowid or 0), left
         except (sqlite3.Error, sqlite3.Warning, ValueError, OverflowError) as error:
             raise SqlError(str(error), number) from error
+
+
+def _commit_error(reason: str) -> Result:
+    return Result(Kind.ERROR, msgspec.msgpack.encode((SqlError.__name__, reason, -1)))
 
 
 def _as_confirmed(read: Callable[[], Result]) -> Result:

@@ -33,19 +33,20 @@ import msgspec
 
 from raftlog import (
     AnswerBeside,
-    AnswerLater,
     Database,
     Kind,
     LeaderView,
     NeedsThread,
     NotReplicable,
+    QueryCaller,
     QueuedCommands,
     Result,
 )
 from statemachines.sql.commit_pipeline import CommitPipeline, QueuedCommit
-from statemachines.sql.errors import NotLeading, Outdated, StepsNeeded
+from statemachines.sql.errors import Outdated, StepsNeeded
 from statemachines.sql.transaction_steps import Step, StepAnswer, StepOptions, StepRunner, Transaction
 from statemachines.sql.values import to_sqlite
+from statemachines.sql.write_admission import Commit, WriteAdmission, decode_call, may_conflict
 from statemachines.sql.write_lock import WriteLock
 
 T = TypeVar("T")
@@ -62,21 +63,7 @@ _MAX_LOG_BYTES = 1 << 30
 """The size of SQLite's write-ahead log beyond which all snapshots are released, because they keep it growing."""
 _CHANGES_PER_CHECK = 1000
 """The number of commands between two checks of the write-ahead log's size."""
-FAILOVER_SECONDS = 0.6
-"""How long a new leader serves only the writers that its predecessor had admitted, whose clients reconnect by then."""
-_FAILOVER_POLL_SECONDS = 0.01
 _MIN_WAITERS_TO_BATCH = 2
-
-
-class _Commit(msgspec.Struct, array_like=True, tag="transact"):
-    """A call of `Sql.transact`."""
-
-    transaction: Transaction
-    steps: list[Step]
-    parts: int = 0
-
-
-_decode_commit = msgspec.msgpack.Decoder(_Commit).decode
 
 
 class _OpenTransaction:
@@ -134,6 +121,7 @@ class OpenTransactions:
         """The transactions that read the current state, and need a snapshot before the next change."""
         self._snapshot_count = 0
         self.write_lock = WriteLock()
+        self.admission = WriteAdmission(self.write_lock, self._view)
         db.before_change = self._snapshot_for_readers
         self._view.on_change, self._view.expects_commands = self._follow_leader, self._expects_commits
 
@@ -153,6 +141,7 @@ class OpenTransactions:
             StepsNeeded: the earlier steps are neither cached nor passed in `earlier_steps`.
             Outdated: the result of an earlier statement has changed, or the client has abandoned the transaction.
             NotLeading: the step needs the write lock, and `options` ask for the leader's lock.
+            Locked: the step has waited for the write lock for as long as `options` allow.
             AnswerLater: another transaction holds the write lock, or the step waits for queued commits.
             AnswerBeside: the statement is a slow read, and continues in a background thread.
         """
@@ -175,24 +164,21 @@ class OpenTransactions:
                 self._release_state(txn)
             if transaction.mode != "concurrent":
                 txn.blocked_step = step
-                self._acquire(transaction.id, options)
+                self.admission.acquire(transaction.id, options)
+                self._pipeline.wait_for_others()
                 txn.blocked_step = None
             txn.is_writing = True
             if not self._pipeline or transaction.mode == "concurrent":
                 return self._write(txn, step), False
             return self._run_on_queued_commits(txn, step, options), options.speculative
         except Outdated:
-            if options.had_lock and self._failover_seconds_left():
+            if options.had_lock and self.admission.failover_seconds_left():
                 # The transaction may have built on commits whose clients have yet to send them to this leader.
                 self._release_state(txn)
                 self.write_lock.release(transaction.id)
-                raise _retry_after(_FAILOVER_POLL_SECONDS) from None
+                raise self.admission.retry_soon() from None
             self.end(transaction.id)
             raise
-
-    def admit(self, transaction: int, *, needs_leader: bool) -> None:
-        """Acquire a share of the write lock for an autocommit write. Raises like `run`."""
-        self._acquire(transaction, StepOptions(needs_leader=needs_leader), shared=True)
 
     def on_applied(self, transaction: int) -> None:
         """Forget a transaction whose commit has run."""
@@ -203,7 +189,7 @@ class OpenTransactions:
         """Forget a transaction that has committed or rolled back, and release its write lock."""
         if (txn := self._transactions.pop(transaction, None)) is not None:
             self._release_state(txn)
-        self.write_lock.release(transaction)
+        self.admission.release(transaction)
 
     def abandon(self, transaction: int) -> None:
         """End a transaction that its client has abandoned, even if one of its statements is still waiting."""
@@ -223,6 +209,7 @@ class OpenTransactions:
                 raise StepsNeeded
             if txn is not None:
                 self._release_state(txn)
+                self.write_lock.restart_wait(transaction.id)
             elif len(self._transactions) >= _MAX_OPEN:
                 self._release_state(self._transactions.popitem(last=False)[1])
             txn = self._transactions[transaction.id] = _OpenTransaction(transaction, epoch)
@@ -235,38 +222,21 @@ class OpenTransactions:
 
     # -- the write lock and queued commits
 
-    def _acquire(self, transaction: int, options: StepOptions, *, shared: bool = False) -> None:
-        seconds_left = self._failover_seconds_left()
-        if seconds_left is None and options.needs_leader:
-            self.write_lock.release(transaction)
-            raise NotLeading
-        if seconds_left and not options.had_lock:
-            # A new writer would invalidate the results that the previous leader has returned.
-            self.write_lock.release(transaction)
-            raise _retry_after(max(seconds_left, _FAILOVER_POLL_SECONDS))
-        self.write_lock.acquire(transaction, shared=shared)
-
-    def _failover_seconds_left(self) -> float | None:
-        """Return how long new writers still have to wait at this leader, or None if this node does not lead."""
-        seconds = self._view.seconds_since_failover()
-        return None if seconds is None else max(FAILOVER_SECONDS - seconds, 0.0)
-
     def _follow_leader(self) -> None:
         """Update the pipeline with the leader's queued and answered commands. Runs no SQL."""
         self._pipeline.remove_answered()
         while self._view.queued:
             command = self._view.queued.popleft()
-            if not command.is_answered and not all(
-                self._pass_lock_on(body, command) for body in command.bodies
+            calls = () if command.is_answered else map(decode_call, command.bodies)
+            if any(
+                may_conflict(call) and not (isinstance(call, Commit) and self._pass_lock_on(call, command))
+                for call in calls
             ):
                 self._pipeline.add_other(command)
+        self.admission.release_disconnected()
 
-    def _pass_lock_on(self, body: bytes, command: QueuedCommands) -> bool:
-        """Release the write lock, and return True, if `body` is a commit of its holder on which writers can build."""
-        try:
-            commit = _decode_commit(body)
-        except (ValueError, RecursionError):
-            return False
+    def _pass_lock_on(self, commit: Commit, command: QueuedCommands) -> bool:
+        """Release the write lock, and return True, if `commit` is its holder's, and writers can build on it."""
         id = commit.transaction.id
         txn = self._transactions.get(id)
         if txn is None or not txn.is_light or not self.write_lock.is_held_by(id):
@@ -345,13 +315,15 @@ class OpenTransactions:
                 self._move_to_snapshot(txn)
             txn.has_background_query = True
             assert txn.runner is not None, "the transaction must have begun to read or write"
-            raise AnswerBeside(partial(self._read_in_background, txn, txn.db, txn.runner, step)) from None
+            raise AnswerBeside(
+                partial(self._read_in_background, txn, txn.db, txn.runner, step, self._view.caller)
+            ) from None
 
     def _read_in_background(
-        self, txn: _OpenTransaction, db: Database, runner: StepRunner, step: Step
+        self, txn: _OpenTransaction, db: Database, runner: StepRunner, step: Step, caller: QueryCaller
     ) -> Result:
         try:
-            answer = db.query(partial(self._run_step, txn, step, runner))
+            answer = db.query(partial(self._run_step, txn, step, runner), is_wanted=caller.is_waiting)
         finally:
             if txn.db is db:
                 txn.has_background_query = False
@@ -453,10 +425,6 @@ class OpenTransactions:
         assert txn.runner is not None, "the transaction must have begun to read or write"
         if (number := txn.runner.first_changed(txn.steps)) is not None:
             raise Outdated(number)
-
-
-def _retry_after(seconds: float) -> AnswerLater:
-    return AnswerLater(lambda wake: None, seconds, lambda: None)
 
 
 def _turn_foreign_keys_off(txn: _OpenTransaction) -> None:

@@ -16,7 +16,7 @@ from sqlalchemy.util.concurrency import await_only
 
 from statemachines.sql import dbapi
 from statemachines.sql.dbapi import Connection, Cursor
-from statemachines.sql.dbapi.transaction import CANCELLATION, Cancellation
+from statemachines.sql.dbapi.locking import CANCELLATION, Cancellation
 from statemachines.sql.sqlalchemy_dialect import RaftlogDialect
 from statemachines.sql.transaction_steps import Step, StepAnswer
 
@@ -83,7 +83,8 @@ class AsyncConnection(Connection, AdaptedConnection):
         _run_in(self._thread, super().commit)
 
     def rollback(self) -> None:
-        _run_in(self._thread, super().rollback)
+        # The program may be handling an exception, which neither this greenlet nor the thread can see.
+        _run_in(self._thread, self._rollback_quietly)
 
     def close(self) -> None:
         """Close the connection. Its thread ends when the connection is garbage collected."""

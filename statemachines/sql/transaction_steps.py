@@ -62,6 +62,13 @@ class Transaction(msgspec.Struct, array_like=True, frozen=True):
     """The `Database.TRANSACTION_PRAGMAS` that are on at the first statement. Ignored below feature level 7."""
     limit_factor: int = 1
     """The number by which the limits on steps and growth are multiplied. Ignored below feature level 7."""
+    purpose: Literal["commit", "repeat", "lock", "share", "release"] = "commit"
+    """Why `Sql.transact` is called. `repeat` marks a commit that may have been applied (feature level 9).
+
+    The other values belong to calls without statements, which use the leader's write lock through a follower.
+    """
+    max_wait: float | None = None
+    """The seconds for which `Sql.transact` may wait for the write lock."""
 
 
 class Step(msgspec.Struct, array_like=True, frozen=True):
@@ -128,6 +135,10 @@ class StepOptions(msgspec.Struct, array_like=True, frozen=True):
     """The digest of the previous statement's result, as the client has received it."""
     epoch: int = 0
     """How many requests the client has given up. A request of an earlier epoch must have no effect."""
+    max_wait: float | None = None
+    """The seconds after which a statement that waits for the write lock raises `Locked`."""
+    has_leader_lock: bool = False
+    """The client has acquired the leader's lock through a follower (`Transaction.purpose`)."""
 
 
 def ordered_digest_of(answer: StepAnswer) -> int:

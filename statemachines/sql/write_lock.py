@@ -1,11 +1,14 @@
 """`WriteLock`, which orders the writers of one database. `OpenTransactions` has one on each node."""
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple
+from typing import TypeVar
 
-from raftlog import AnswerLater
-from statemachines.sql.errors import Outdated
+from raftlog import AnswerLater, QueryCaller
+from statemachines.sql.errors import Locked, Outdated
+
+T = TypeVar("T")
 
 MAX_IDLE_SECONDS = 5
 """How long a holder of the write lock may keep others waiting without running a statement."""
@@ -15,17 +18,23 @@ LEASE_SECONDS = 0.1
 """How long a client may send autocommit writes without acquiring the lock, counted from its lease request."""
 LEASE_WAIT_SECONDS = 0.5
 """How long a transaction waits for leases to run out, and for the writes under them to be applied."""
+_MIN_WAIT_SECONDS = 0.001
 _LEASES = -1
 """The placeholder transaction id that holds the lock on behalf of all leases."""
 _WRITES_BEFORE_LEASE = (16, 128, 1024)
 """Autocommit writes in a row before leases are granted. The number rises when a transaction has had to wait."""
 _MAX_REMEMBERED = 10_000
 """The size limit of the set of holders, whose clients may have died, and of the set of abandoned transactions."""
+_UNKNOWN_CALLER = QueryCaller()
 
 
-class _Waiter(NamedTuple):
+@dataclass(slots=True)
+class _Waiter:
     shared: bool
+    caller: QueryCaller
     wake: Callable[..., object]
+    seconds: float = 0.0
+    """How long the waiter has waited."""
 
 
 class WriteLock:
@@ -41,7 +50,9 @@ class WriteLock:
     """
 
     def __init__(self) -> None:
-        self._holders: dict[int, None] = {}
+        self._holders: dict[int, QueryCaller] = {}
+        """The holders, each with the caller of its latest request."""
+        self._last_exclusive: int | None = None
         self._is_shared = False
         self._waiters: dict[int, _Waiter] = {}
         self._abandoned: dict[int, None] = {}
@@ -55,36 +66,69 @@ class WriteLock:
         self._leases_granted = 0
         self._lease_waits = 0
 
-    def acquire(self, transaction: int, *, shared: bool = False) -> None:
-        """Acquire the lock, or queue the transaction. A transaction that asks again keeps its place.
+    def acquire(
+        self,
+        transaction: int,
+        caller: QueryCaller = _UNKNOWN_CALLER,
+        *,
+        shared: bool = False,
+        max_wait: float | None = None,
+    ) -> None:
+        """Acquire the lock for as long as `caller` stays connected, or queue the transaction, which keeps its place.
 
         Raises:
             AnswerLater: others hold the lock, or have waited longer.
+            Locked: an open transaction holds the lock, and this one has waited for `max_wait` seconds.
             Outdated: the client has abandoned the transaction.
         """
         if transaction in self._abandoned:
             raise Outdated(0)
         if transaction in self._holders:
+            self._holders[transaction] = caller
             self.keep_alive(transaction)
         elif not self._holders:
-            self._hand_over([transaction], shared=shared)
+            self._hand_over({transaction: caller}, shared=shared)
         elif shared and self._is_shared and not self._waiters:
-            _remember(self._holders, transaction)
+            _remember(self._holders, transaction, caller)
             self._held_seconds = 0
             self.keep_alive(transaction)
-        elif _LEASES in self._holders:
-            expire = partial(self._expire_leases, self._leases_granted)
-            raise AnswerLater(partial(self._enqueue, transaction, shared), LEASE_WAIT_SECONDS, expire)
         else:
-            tick = partial(
-                self._tick, self._generation, self._activity, self._held_seconds, self._idle_seconds
+            seconds, on_timeout = self._next_wait(transaction, max_wait)
+            raise AnswerLater(
+                partial(self._enqueue, transaction, shared, caller),
+                seconds,
+                partial(self._count_wait, transaction, seconds, on_timeout),
             )
-            raise AnswerLater(partial(self._enqueue, transaction, shared), 1.0, tick)
         self._writes_in_a_row = self._writes_in_a_row + 1 if shared else 0
+
+    def _next_wait(self, transaction: int, max_wait: float | None) -> tuple[float, Callable[[], object]]:
+        """Return how long a waiter sleeps, and what happens if nobody wakes it. Raises `Locked` if its time is up."""
+        if _LEASES in self._holders:
+            return LEASE_WAIT_SECONDS, partial(self._expire_leases, self._leases_granted)
+        if max_wait is not None and not self._is_shared:  # autocommit writes are about to end
+            left = max_wait - (waiter.seconds if (waiter := self._waiters.get(transaction)) else 0.0)
+            if not left >= _MIN_WAIT_SECONDS:
+                self.release(transaction)
+                raise Locked
+            if left <= 1:  # a waiter that is about to give up evicts nobody
+                return left, lambda: None
+        return 1.0, partial(
+            self._tick, self._generation, self._activity, self._held_seconds, self._idle_seconds
+        )
+
+    def _count_wait(self, transaction: int, seconds: float, on_timeout: Callable[[], object]) -> None:
+        if (waiter := self._waiters.get(transaction)) is not None:
+            waiter.seconds += seconds
+        on_timeout()
+
+    @property
+    def holder(self) -> int | None:
+        """The open transaction that holds the lock, if any. Safe to read from any thread."""
+        return self._last_exclusive if self._last_exclusive in self._holders else None
 
     def is_held_by(self, transaction: int) -> bool:
         """Return whether the transaction alone holds the lock."""
-        return transaction in self._holders and not self._is_shared
+        return transaction == self.holder
 
     @property
     def waiter_count(self) -> int:
@@ -95,7 +139,7 @@ class WriteLock:
         needed = _WRITES_BEFORE_LEASE[self._lease_waits]
         if not self._is_shared or self._waiters or self._writes_in_a_row < needed:
             return False
-        self._holders[_LEASES] = None
+        self._holders[_LEASES] = _UNKNOWN_CALLER
         self._leases_granted += 1
         return True
 
@@ -110,35 +154,54 @@ class WriteLock:
         self._holders.pop(transaction, None)
         if (waiter := self._waiters.pop(transaction, None)) is not None:
             waiter.wake()
+            if not self._waiters:  # the holder no longer keeps anyone waiting
+                self._idle_seconds = 0
         self._wake_next()
+
+    def restart_wait(self, transaction: int) -> None:
+        """Count a waiter's time from zero, because a new statement has replaced the one that waited."""
+        if (waiter := self._waiters.get(transaction)) is not None:
+            waiter.seconds = 0.0
+
+    def release_disconnected(self) -> None:
+        """Take the lock from the holders whose connections have closed."""
+        if self._is_shared and not self._waiters:
+            return  # they block nobody, and there may be many
+        for transaction in [id for id, caller in self._holders.items() if not caller.is_connected()]:
+            self.release(transaction)
 
     def abandon(self, transaction: int) -> None:
         """Release the lock permanently, so that a waiting or delayed request of the transaction cannot acquire it."""
-        _remember(self._abandoned, transaction)
+        _remember(self._abandoned, transaction, None)
         self.release(transaction)
 
-    def _enqueue(self, transaction: int, shared: bool, wake: Callable[[], object]) -> None:
+    def _enqueue(
+        self, transaction: int, shared: bool, caller: QueryCaller, wake: Callable[[], object]
+    ) -> None:
         if transaction in self._abandoned or transaction in self._holders:
             wake()
             return
-        self._waiters[transaction] = _Waiter(shared, wake)
+        earlier = self._waiters.get(transaction)
+        self._waiters[transaction] = _Waiter(shared, caller, wake, earlier.seconds if earlier else 0.0)
+        self.release_disconnected()
         self._wake_next()
 
     def _wake_next(self) -> None:
         while self._waiters and not self._holders:
-            first, (shared, _) = next(iter(self._waiters.items()))
+            id, first = next(iter(self._waiters.items()))
             admitted = (
-                [transaction for transaction, waiter in self._waiters.items() if waiter.shared]
-                if shared
-                else [first]
+                {id: waiter.caller for id, waiter in self._waiters.items() if waiter.shared}
+                if first.shared
+                else {id: first.caller}
             )
-            self._hand_over(admitted, shared=shared)
-            for transaction in admitted:
-                if self._waiters.pop(transaction).wake() is False:  # its client has disconnected
+            self._hand_over(admitted, shared=first.shared)
+            for transaction in list(admitted):
+                if self._waiters.pop(transaction).wake() is False:  # its client has given up
                     del self._holders[transaction]
 
-    def _hand_over(self, transactions: list[int], *, shared: bool) -> None:
-        self._holders, self._is_shared = dict.fromkeys(transactions), shared
+    def _hand_over(self, holders: dict[int, QueryCaller], *, shared: bool) -> None:
+        self._holders, self._is_shared = holders, shared
+        self._last_exclusive = None if shared else next(iter(holders))
         self._generation += 1
         self._held_seconds = self._idle_seconds = 0
 
@@ -169,7 +232,7 @@ class WriteLock:
             self._wake_next()
 
 
-def _remember(transactions: dict[int, None], transaction: int) -> None:
-    transactions[transaction] = None
+def _remember(transactions: dict[int, T], transaction: int, value: T) -> None:
+    transactions[transaction] = value
     if len(transactions) > _MAX_REMEMBERED:
         del transactions[next(iter(transactions))]

@@ -6,7 +6,7 @@ quiet. Runs with several groups also check group membership, leader placement an
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from random import Random
 
@@ -45,6 +45,8 @@ SNAPSHOT_STEPS = 100
 """An upper bound on the offloaded jobs needed to take and restore a snapshot, one job per piece of state."""
 IDLE_AGE: Micros = 10_000_000
 """The time that idle nodes get to compact their whole logs."""
+QUEUED_SYNCS = 4
+"""The number of syncs for which a write of the log may wait on a healthy disk."""
 IDLE_TIMEOUTS = 10
 """The number of election timeouts for which an idle cluster must stay stable."""
 
@@ -406,10 +408,10 @@ async def _check_idle(world: World, hosts: Sequence[Host]) -> None:
     initial, frames = {group: world.statuses(members[group], group) for group in members}, world.trace.frames
     steps = {group: _clock_steps(hosts, group) for group in members}
     span = IDLE_TIMEOUTS * settings.election_timeout
-    await asyncio.sleep(span / 1e6)
+    with_slow_leader = await _watch_disks(world, members, span)
     sent = world.trace.frames - frames
     for group in members:
-        if _clock_steps(hosts, group) == steps[group]:
+        if _clock_steps(hosts, group) == steps[group] and group not in with_slow_leader:
             await _check_term(world, members[group], group, initial[group])
     if world.plan.archive or world.plan.links:
         return  # archivers keep reading, and links may have a backlog
@@ -418,6 +420,24 @@ async def _check_idle(world: World, hosts: Sequence[Host]) -> None:
     allowed = len(members) * (4 * rounds * (len(world.hosts) - 1) + 50)
     if sent > allowed:
         raise Violation("liveness", f"{sent} messages in {span / 1e6} s without a fault, more than {allowed}")
+
+
+async def _watch_disks(world: World, members: Mapping[GroupId, Sequence[Host]], span: Micros) -> set[GroupId]:
+    """Wait for `span`, and return the groups whose leader has had a write that took an election timeout.
+
+    That needs no fault on the slowest disks, where a write queues behind the syncs of snapshots.
+    """
+    settings, groups = world.plan.settings, set[GroupId]()
+    if QUEUED_SYNCS * max(world.plan.sync) < settings.election_timeout:
+        await asyncio.sleep(span / 1e6)
+        return groups
+    samples = 2 * span // settings.heartbeat
+    for _ in range(samples):
+        for group, hosts in members.items():
+            if any((core := host.core_of(group)) and core.leads and core.state.slow for host in hosts):
+                groups.add(group)
+        await asyncio.sleep(span / samples / 1e6)
+    return groups
 
 
 def _clock_steps(hosts: Sequence[Host], group: GroupId) -> list[Micros | None]:

@@ -260,6 +260,7 @@ class Engine:
         self._deadlines.remove_deadlines([work])
         for call in work.calls if isinstance(work, CallBatch) else (work,):
             if call.state is not CallState.DONE:
+                self._cancel_at_node(call)
                 self._cancel_call(call)
         self._wake()  # queued commands may wait for the released sequence numbers
 
@@ -376,9 +377,15 @@ class Engine:
         if queued:
             self._queues.count_finished()
 
+    def _cancel_at_node(self, call: PendingCall) -> None:
+        if call.state is CallState.SENT and call.level is not COMMAND:
+            self._in_flight.cancelled[id(call)] = call
+            self._wake()
+
     def _expire(self, work: PendingCall | CallBatch) -> None:
         for call in work.calls if isinstance(work, CallBatch) else (work,):
             if call.state is not CallState.DONE:
+                self._cancel_at_node(call)
                 self._resolve(call, pending_calls.deadline_passed(call, self._waiting_reason(call)))
 
     def _waiting_reason(self, call: PendingCall) -> str:
@@ -412,7 +419,7 @@ class Engine:
         return self._queues.has_unsent()
 
     def next_frame(self, *, ping: bool) -> bytes | None:
-        if not (ping or self._queues.commands or self._queues.plain):
+        if not (ping or self._queues.commands or self._queues.plain or self._in_flight.cancelled):
             return None
         if fork_count() != self._forks_at_open:
             return None  # after a fork, the link and the session belong to the parent
@@ -779,9 +786,10 @@ class FrameBuilder:
         if not self.held:
             self._pick_commands(commands, rows, room - len(commands) - len(queries), size)
         first_call = in_flight.next_number
+        cancelled = in_flight.pop_cancelled() if in_flight.cancelled else ()
         if commands or queries:
             in_flight.add((commands, queries))
-        elif not ping:
+        elif not (ping or cancelled):
             return None
         return encode_client_frame(
             ClientFrame(
@@ -791,6 +799,7 @@ class FrameBuilder:
                 first_call=first_call,
                 commands=encode_rows(rows),
                 queries=encode_rows([_query(call, reflected) for call in queries]),
+                cancelled=cancelled,
             )
         )
 

@@ -98,12 +98,14 @@ class CallsInFlight:
     Invariants: call numbers are never reused, even across links; `bytes` is the total size of `calls`.
     """
 
-    __slots__ = ("bytes", "calls", "next_number")
+    __slots__ = ("bytes", "calls", "cancelled", "next_number")
 
     def __init__(self) -> None:
         self.calls: dict[int, PendingCall] = {}
         """The calls in flight, keyed by call number."""
         self.bytes = 0
+        self.cancelled: dict[int, PendingCall] = {}
+        """The queries that were given up since the last frame, by `id`."""
         self.next_number = 1
         """The number of the next call that is sent."""
 
@@ -119,6 +121,11 @@ class CallsInFlight:
                 size += call.size
         self.next_number = number
         self.bytes += size
+
+    def pop_cancelled(self) -> tuple[int, ...]:
+        """Return the call numbers of the `cancelled` queries that are still in flight, and forget those queries."""
+        cancelled, self.cancelled = self.cancelled, {}
+        return tuple(number for number, call in self.calls.items() if id(call) in cancelled)
 
     def clear(self) -> Iterable[PendingCall]:
         """Remove and return all calls in flight, in the order in which they were sent."""

@@ -141,6 +141,7 @@ class CommandRunner:
         if isinstance(machine, ReadsLogClock):
             machine.attach_log_clock(self.log_clock)
         self.leader_view.on_change, self.leader_view.expects_commands = None, lambda: False
+        self.leader_view.admission_of = None
         if isinstance(machine, WatchesLeader):
             machine.attach_leader_view(self.leader_view)
         self.event_buffer = EventBuffer(machine.name, machine.emits)

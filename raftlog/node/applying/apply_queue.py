@@ -39,6 +39,8 @@ APPLY_SLICE: Micros = 4_000
 """How long applying may block the event loop at a time."""
 OVERRUN_TIMEOUT: Final[Micros] = 1_000_000
 """How long requests wait for a running command or query before they are rejected."""
+_LONG_CALL_MEMORY: Final[Micros] = 10_000_000
+"""How long the end of a long command makes the next one count as ordinary work (`ApplyQueue.seems_stuck`)."""
 REBUILD_DELAY: Micros = 5_000_000
 """The delay between a failure to apply and rebuilding the state from the log."""
 RECENT_ENTRIES: Final = 30
@@ -121,6 +123,8 @@ class ApplyQueue:
         self._slice: _Slice | None = None
         self.on_late: Callable[[], object] = lambda: None
         """Called on the event loop when a slice or query ends after the event loop stopped waiting for it."""
+        self._last_long_call: tuple[Micros, Micros] = 0, 0
+        """When the last command that ran for `OVERRUN_TIMEOUT` or longer began and ended."""
         self._retry_at: Micros | None = None
         self._stop: ApplyStopped | None = None
         """The failure that stopped applying, until the state is rebuilt."""
@@ -222,6 +226,16 @@ class ApplyQueue:
         """Return whether a command or query has been running for `OVERRUN_TIMEOUT` or longer."""
         running = self._slice if self._slice is not None and not self._slice.ended else self.queries.running
         return running is not None and now >= running.begun_at + OVERRUN_TIMEOUT
+
+    def seems_stuck(self, now: Micros) -> bool:
+        """Return whether queries should be rejected, instead of waiting for the running command or query.
+
+        In a series of long commands a retry never hits the gap between two commands, so queries wait for that gap.
+        """
+        began, ended = self._last_long_call
+        if self._slice is not None and self._slice.begun_at < ended + _LONG_CALL_MEMORY:
+            now -= 3 * (ended - began)
+        return self.overruns(now)
 
     @property
     def problem(self) -> str | None:
@@ -393,6 +407,8 @@ class ApplyQueue:
         slice.ended = True
         if slice.discarded:
             self._slice = self._current_entry = None
+        elif (now := self._clock.monotonic()) >= slice.begun_at + OVERRUN_TIMEOUT:
+            self._last_long_call = slice.begun_at, now
         self._report_late_end()
 
     def _report_late_end(self) -> None:

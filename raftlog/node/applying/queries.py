@@ -12,6 +12,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.applying.faults import CallInterrupted
 from raftlog.machine.event import Position
+from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.protocols import HasLongQueries
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import MACHINE, AnswerBeside, AnswerLater
@@ -39,18 +40,11 @@ Answers: TypeAlias = "list[Answer] | asyncio.Future[list[Answer]]"
 """The answers to the first queries of a batch, at least one. Only the last answer may be a future."""
 Ask: TypeAlias = Callable[[int, bytes], Answer]
 """Runs a query, given the machine number and the encoded call."""
-IsWanted: TypeAlias = Callable[[], bool]
-"""Returns whether a query's client is still connected. Thread-safe."""
 
-_ASK_AGAIN = refusal(Kind.FAILED, "this node has cancelled the waiting query: ask again", retry_after=100_000)
+ASK_AGAIN = refusal(Kind.FAILED, "this node has cancelled the waiting query: ask again", retry_after=100_000)
 _CANCELLED = refusal(
     Kind.FAILED, "this node has replaced or closed the queried state: ask again", retry_after=100_000
 )
-
-
-def always_wanted() -> bool:
-    """The `IsWanted` of a caller that cannot disconnect."""
-    return True
 
 
 def deliver_answer(answer: Answer, done: Callable[[Result], None]) -> None:
@@ -75,17 +69,17 @@ class _Query:
         "answers",
         "ask_again",
         "begun_at",
+        "caller",
         "calls",
         "done",
         "interrupted_at",
         "is_cancelled",
-        "is_wanted",
     )
 
     def __init__(
-        self, calls: Sequence[tuple[int, bytes]], begun_at: Micros, ask_again: Ask, is_wanted: IsWanted
+        self, calls: Sequence[tuple[int, bytes]], begun_at: Micros, ask_again: Ask, caller: QueryCaller
     ) -> None:
-        self.is_wanted = is_wanted
+        self.caller = caller
         self.calls = calls
         self.ask_again = ask_again
         self.begun_at = begun_at
@@ -159,10 +153,10 @@ class Queries:
             query.refuse()
 
     def ask(
-        self, machine: int, body: bytes, ask_again: Ask | None = None, is_wanted: IsWanted = always_wanted
+        self, machine: int, body: bytes, ask_again: Ask | None = None, caller: QueryCaller = PATIENT_CALLER
     ) -> Answer:
         """Run a query, and return its result or a future. `ask_again` reruns the query if it is postponed."""
-        query = self._begin([(machine, body)], ask_again or self.ask, is_wanted)
+        query = self._begin([(machine, body)], ask_again or self.ask, caller)
         if self.running is None:
             return self._last_answer(query)
 
@@ -172,16 +166,17 @@ class Queries:
         return future_of_callback(tell)
 
     def ask_many(
-        self, calls: Sequence[tuple[int, bytes]], ask_again: Ask, is_wanted: IsWanted = always_wanted
+        self, calls: Sequence[tuple[int, bytes]], ask_again: Ask, caller: QueryCaller = PATIENT_CALLER
     ) -> Answers:
         """Run as many queries as fit in one time slice. Switching threads costs more than most single queries."""
-        query = self._begin(calls, ask_again, is_wanted)
+        query = self._begin(calls, ask_again, caller)
         if self.running is None:
             return self._answers_of(query)
         return future_of_callback(partial(setattr, query, "done"))
 
-    def _begin(self, calls: Sequence[tuple[int, bytes]], ask_again: Ask, is_wanted: IsWanted) -> _Query:
-        query = self.running = _Query(calls, self._clock.monotonic(), ask_again, is_wanted)
+    def _begin(self, calls: Sequence[tuple[int, bytes]], ask_again: Ask, caller: QueryCaller) -> _Query:
+        query = self.running = _Query(calls, self._clock.monotonic(), ask_again, caller)
+        self._applier.leader_view.caller = caller
         if self._runner.run(partial(self._answer, query), partial(self._end, query)):
             self.running = None
         return query
@@ -258,7 +253,7 @@ class Queries:
         """Answer the running query, if there is one, with a fault, without waiting for its thread."""
         if (query := self.running) is not None:
             # A copy, because the thread may still append answers that were computed concurrently with commands.
-            self.running = failed = _Query(query.calls, query.begun_at, query.ask_again, query.is_wanted)
+            self.running = failed = _Query(query.calls, query.begun_at, query.ask_again, query.caller)
             failed.answers += [answer for answer in tuple(query.answers) if isinstance(answer, Result)]
             if len(failed.answers) < len(query.calls):
                 failed.answers.append(FAULT)
@@ -280,13 +275,13 @@ class Queries:
                     return refusal(Kind.FAILED, shortage, retry_after=1_000_000)
             case AnswerLater() as later:
                 return self._ask_later(
-                    partial(query.ask_again, *query.calls[len(query.answers) - 1]), later, query.is_wanted
+                    partial(query.ask_again, *query.calls[len(query.answers) - 1]), later, query.caller
                 )
             case answer:
                 return answer
 
     def _ask_later(
-        self, ask: Callable[[], Answer], later: AnswerLater, is_wanted: IsWanted
+        self, ask: Callable[[], Answer], later: AnswerLater, caller: QueryCaller
     ) -> "asyncio.Future[Result]":
         """Postpone a query until the state machine wakes it or the wait times out, then run the query again."""
         loop, loop_thread = asyncio.get_running_loop(), threading.get_ident()
@@ -295,9 +290,12 @@ class Queries:
             is_dismissed = False
 
             def ask_again(*, timed_out: bool) -> None:
+                if is_dismissed or not caller.is_waiting():
+                    done(ASK_AGAIN)
+                    return
                 if timed_out:
                     later.on_timeout()  # not in the timer's callback, which could race with a command
-                deliver_answer(ask() if is_wanted() and not is_dismissed else _ASK_AGAIN, done)
+                deliver_answer(ASK_AGAIN if is_dismissed else ask(), done)
 
             def end_wait(timed_out: bool) -> None:
                 timer.cancel()
@@ -315,9 +313,9 @@ class Queries:
                     end_wait(False)
                 else:
                     loop.call_soon_threadsafe(end_wait, False)
-                return is_wanted()
+                return caller.is_waiting()
 
-            question = WaitingQuery(partial(ask_again, timed_out=False), lambda: done(_ASK_AGAIN))
+            question = WaitingQuery(partial(ask_again, timed_out=False), lambda: done(ASK_AGAIN))
             self._postponed.append(question)
             timer = loop.call_later(later.seconds, end_wait, True)
             later.wait(wake)

@@ -1,6 +1,7 @@
 """Client requests that are pending at a node: commands on their way into the log, and reads that wait for an index.
 
 - `proposals`, `batches`, `forwarding`: queue commands, then propose them or forward them to the leader.
+- `leader_feed`, `command_gate`: let a state machine see the queued commands, and hold new commands back.
 - `command_versions`: rejects commands that some members could not apply.
 - `scheduled_commands`: the commands that the leader proposes for timers and session expiry.
 - `read_queue`: reads that wait for a read index.

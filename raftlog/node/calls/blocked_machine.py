@@ -37,9 +37,11 @@ class BlockedMachineHandler:
         if not self._apply_queue.overruns(now):
             self._outpaced_since = None
             return
+        seems_stuck = self._apply_queue.seems_stuck(now)
         self._apply_queue.queries.end_overdue(now)
-        self._apply_queue.queries.reject_waiting()
-        self._reads.abandon(self._cannot_apply())
+        if seems_stuck:
+            self._apply_queue.queries.reject_waiting()
+            self._reads.abandon(self._cannot_apply())
         faster_voter = self._faster_voter() if self._apply_queue.queries.running is None else None
         if faster_voter is None:
             self._outpaced_since = None

@@ -11,13 +11,14 @@ from raftlog.machine.result import Result
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.calls.batches import Done
+from raftlog.node.calls.command_gate import CommandGate
 from raftlog.node.context import GroupContext
 
 
 class LeaderFeed:
     """Reports the commands that a leader queues and answers, if the state machine has asked for them."""
 
-    def __init__(self, context: GroupContext, raft: Raft, apply_queue: ApplyQueue) -> None:
+    def __init__(self, context: GroupContext, raft: Raft, apply_queue: ApplyQueue, max_hold: Micros) -> None:
         self._context = context
         self._raft = raft
         self._apply_queue = apply_queue
@@ -25,6 +26,7 @@ class LeaderFeed:
         self.view.seconds_since_failover = self._seconds_since_failover
         self.view.feature_level = lambda: apply_queue.applier.versions.level
         self.view.propose_now = context.schedule_run
+        self.gate = CommandGate(max_hold / 1e6, self.notify_soon)
         self.elected_at: Micros = 0
         self.has_changes = False
         """Whether the state machine has yet to be notified."""
@@ -36,7 +38,10 @@ class LeaderFeed:
             return done
         queued = QueuedCommands(bodies)
         self.view.queued.append(queued)
-        self.notify()
+        if self._apply_queue.running:
+            self.has_changes = True
+        elif self.view.on_change is not None:
+            self.view.on_change()
 
         def answered(results: Sequence[Result]) -> None:
             queued.is_answered = self.has_changes = True
@@ -45,10 +50,17 @@ class LeaderFeed:
         return answered
 
     def notify(self) -> None:
-        """Call the view's `on_change`. While a command or query runs, leave that to the run after its end."""
+        """Call the view's `on_change`, and admit held commands. While a command or query runs, leave that for later."""
         self.has_changes = self._apply_queue.running
-        if not self.has_changes and self.view.on_change is not None:
-            self.view.on_change()
+        if not self.has_changes:
+            if self.view.on_change is not None:
+                self.view.on_change()
+            self.gate.admit_due()
+
+    def notify_soon(self) -> None:
+        """Make the replica's next run call `notify`."""
+        self.has_changes = True
+        self._context.schedule_run()
 
     def _seconds_since_failover(self) -> float | None:
         term = self._raft.state.term

@@ -4,7 +4,7 @@ Each replica has one queue. `submit` adds commands, `propose` drains the queue i
 `answer_callers` delivers the results once an entry is applied.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from raftlog.core.entry import Command, Entry, encode_commands
@@ -14,7 +14,7 @@ from raftlog.core.ready import Busy, NoSpace, NotLeader, Proposed
 from raftlog.core.settings import Settings
 from raftlog.machine.calls import CallTooLarge
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.state_machine import GROUPS
+from raftlog.machine.state_machine import GROUPS, MACHINE
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.applying.quarantine import Quarantine
 from raftlog.node.calls.batches import (
@@ -87,7 +87,10 @@ class ProposalQueue:
         self._queue = CommandQueue(limits.queue)
         self._proposals = Proposals()
         self._forwards = Forwards(context.boot, limits.forwarded, ELECTION_HEARTBEATS * settings.heartbeat)
-        self.feed = LeaderFeed(context, raft, apply_queue)
+        self.feed = LeaderFeed(
+            context, raft, apply_queue, int((FORWARD_TIMEOUT - 0.5) * settings.election_timeout)
+        )
+        self.feed.view.submit = self._submit_own
         self._arrivals = ForwardDeduplicator()
         self._was_leading = False
         self._batching_deadline: Micros = 0
@@ -101,7 +104,7 @@ class ProposalQueue:
 
     def __bool__(self) -> bool:
         """Return whether any command waits for its result."""
-        return bool(self._queue or self._proposals or self._forwards)
+        return bool(self._queue or self._proposals or self._forwards or self.feed.gate)
 
     @property
     def has_queued(self) -> bool:
@@ -135,8 +138,30 @@ class ProposalQueue:
         """Queue commands for the log; `done` is called once, now or later."""
         size = batch_size(commands)
         if size > self._limits.command and (oversized := self._oversized(commands)):
-            self._submit_accepted(oversized, commands, done, origin)
+            _submit_accepted(oversized, commands, done, partial(self.submit, origin=origin))
             return
+        if (admission_of := self.feed.view.admission_of) is not None and self._raft.leads:
+            proceed = partial(self._submit_admitted, commands, done, origin)
+            if self.feed.gate.hold(commands, admission_of, proceed, is_forwarded=origin is not None):
+                return
+        self._enqueue(commands, done, origin, size)
+
+    def _submit_admitted(
+        self, commands: Sequence[Command], done: Done, origin: NodeId | None, rejections: Mapping[int, Result]
+    ) -> None:
+        def enqueue(accepted: Sequence[Command], done: Done) -> None:
+            self._enqueue(accepted, done, origin, batch_size(accepted))
+
+        if len(rejections) < len(commands):  # the membership may have changed during the wait
+            rejections = {**self._command_versions.rejections(commands), **rejections}
+        _submit_accepted(rejections, commands, done, enqueue)
+
+    def _submit_own(self, body: bytes) -> None:
+        version = self._apply_queue.applier.machine.version
+        self.submit([Command(0, 0, 0, MACHINE, version, body)], lambda results: None)
+        self._context.schedule_run()
+
+    def _enqueue(self, commands: Sequence[Command], done: Done, origin: NodeId | None, size: int) -> None:
         if self.feed.view.on_change is not None:
             done = self.feed.track(commands, done)
         parts = split_into_batches(commands, size, done, origin, self._limits.entry_target)
@@ -177,7 +202,7 @@ class ProposalQueue:
         if refused is not None:
             answer([refused] * len(commands))
         elif rejections := self._command_versions.rejections(commands):
-            self._submit_accepted(rejections, commands, answer, sender)
+            _submit_accepted(rejections, commands, answer, partial(self.submit, origin=sender))
         else:
             self.submit(commands, answer, sender)
 
@@ -190,25 +215,6 @@ class ProposalQueue:
     @property
     def _knows_groups(self) -> bool:
         return bool(self._context.wal.listed.changes or self._apply_queue.applier.group_list.changes)
-
-    def _submit_accepted(
-        self, rejections: Mapping[int, Result], commands: Sequence[Command], done: Done, origin: NodeId | None
-    ) -> None:
-        """Submit the commands that are not in `rejections`, and merge their results with those, in order."""
-
-        def together(results: Sequence[Result]) -> None:
-            rest = iter(results)
-            done(
-                [
-                    Result(Kind.FAILED, rejections[position].body) if position in rejections else next(rest)
-                    for position in range(len(commands))
-                ]
-            )
-
-        if accepted := [command for position, command in enumerate(commands) if position not in rejections]:
-            self.submit(accepted, together, origin)
-        else:
-            together(())
 
     def deliver_reply(self, sender: NodeId, reply: ForwardReply) -> None:
         """Pass the leader's results for forwarded commands to their callers."""
@@ -360,6 +366,8 @@ class ProposalQueue:
             return
         self._was_leading = not self._was_leading
         self.feed.elected_at = now
+        if not self._was_leading:
+            self.feed.gate.release_all()
         if self._was_leading or not self._transfer.handed_over:
             self._abandon_proposals(LOST)
         elif self._proposals:
@@ -373,9 +381,11 @@ class ProposalQueue:
 
     def close(self, reason: str, retry_after: Micros = 0) -> None:
         """Answer all waiting callers with an error."""
+        rejection = self._errors.rejected(f"{reason}; the command was not proposed", retry_after)
+        self.feed.gate.release_all(rejection)
         while self._queue:
             for batch in self._queue.pop_batches(self._limits.queue):
-                batch.reject(self._errors.rejected(f"{reason}; the command was not proposed", retry_after))
+                batch.reject(rejection)
         self._abandon_proposals(f"{reason} before the command was committed")
         self._forwards.abandon()
 
@@ -384,3 +394,26 @@ class ProposalQueue:
         unknown = refusal(Kind.UNKNOWN, f"{reason}; it may have happened", leader=self._errors.leader_address)
         for proposal in self._proposals.abandon():
             proposal.reject(unknown)
+
+
+def _submit_accepted(
+    rejections: Mapping[int, Result],
+    commands: Sequence[Command],
+    done: Done,
+    submit: Callable[[Sequence[Command], Done], None],
+) -> None:
+    """Submit the commands that are not in `rejections`, and merge their results with those, in order."""
+
+    def together(results: Sequence[Result]) -> None:
+        rest = iter(results)
+        done(
+            [
+                Result(Kind.FAILED, rejections[position].body) if position in rejections else next(rest)
+                for position in range(len(commands))
+            ]
+        )
+
+    if accepted := [command for position, command in enumerate(commands) if position not in rejections]:
+        submit(accepted, together)
+    else:
+        together(())

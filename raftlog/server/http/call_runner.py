@@ -3,9 +3,10 @@
 Every route that calls a state machine uses this module, so they all behave alike.
 """
 
+import asyncio
 import inspect
 import re
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -20,7 +21,7 @@ from raftlog.machine.idempotency import key_alias
 from raftlog.machine.json_calls import error_fields
 from raftlog.machine.json_form import Form
 from raftlog.machine.method import Call, Method
-from raftlog.machine.result import Kind, Result
+from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.sharding import NoShardKey
 from raftlog.server.access import AccessRole
 from raftlog.server.http.access_guard import caller_of
@@ -46,7 +47,7 @@ IDEMPOTENCY_KEY = "Idempotency-Key"
 MAX_IDEMPOTENCY_KEY = 255
 INDEX_HEADER = "Raftlog-Index"
 ALL_SHARDS = "/v1/all-shards/"
-_CATCH_UP_SECONDS = 0.25
+_CATCH_UP_SECONDS = _DISCONNECT_POLL_SECONDS = 0.25
 _QUOTED = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
 
 
@@ -255,7 +256,8 @@ async def _run_in_session(
         key = f"{caller_of(request).owner:x} {call.key}" if call.key else None
         alias = key_alias(call.key, request[PERMIT].sender) if call.key else None
         calls = client.options(deadline=deadline, level=level, idempotency_key=key)
-        return await run_encoded(calls, method, call.body, key_alias=alias)
+        running = run_encoded(calls, method, call.body, key_alias=alias)
+        return await (running if level is None else _while_connected(request, running))
 
     index = (level.bound or 0) if level is not None and level.promise is LevelKind.AT_LEAST else 0
     if index <= client.reflected:
@@ -269,6 +271,30 @@ async def _run_in_session(
             reason = f"the log of {machine.name} has no index {index}: pass one of its {INDEX_HEADER} headers"
             raise CallFailure(FailureKind.INVALID, reason, fields={"path": "level"})
     return Response(result, client.reflected)
+
+
+async def _while_connected(request: web.Request, query: Awaitable[Result]) -> Result:
+    """Await a query, and cancel it if the request's sender disconnects. aiohttp could only cancel commands too."""
+    loop = asyncio.get_running_loop()
+    try:
+        async with asyncio.timeout(None) as scope:
+            timers = [
+                loop.call_later(_DISCONNECT_POLL_SECONDS, lambda: _poll_connection(request, scope, timers))
+            ]
+            try:
+                return await query
+            finally:
+                timers.pop().cancel()
+    except TimeoutError:
+        return refusal(Kind.FAILED, "the client has disconnected")
+
+
+def _poll_connection(request: web.Request, scope: asyncio.Timeout, timers: list[asyncio.TimerHandle]) -> None:
+    loop = asyncio.get_running_loop()
+    if request.transport is None:
+        scope.reschedule(loop.time())
+    else:
+        timers[0] = loop.call_later(_DISCONNECT_POLL_SECONDS, _poll_connection, request, scope, timers)
 
 
 def _idempotency_key(request: web.Request) -> str:

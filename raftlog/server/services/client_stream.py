@@ -19,9 +19,10 @@ import msgspec
 from raftlog.core.entry import MAX_COMMANDS, Command
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.event import Position
+from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node import Node
-from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, IsWanted, LateResult
+from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, LateResult
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.limits import ServiceLimits
@@ -51,6 +52,8 @@ _MAX_LIMIT_FACTOR = 8
 
 This keeps the calls of one stalled group from blocking the others.
 """
+_MAX_CANCELLED = 1024
+"""How many cancelled queries a stream remembers."""
 _kind = attrgetter("kind")
 
 
@@ -83,13 +86,12 @@ class ClientStream:
         """The cluster's membership when a placed group's members were last sent."""
         self._client_done = False
         """Whether the client has finished sending. Pending results are still delivered."""
-        self._link_ended = False
-        """Whether the link has ended, so that further results are dropped."""
+        self._presence = _Presence()
         self._has_work = asyncio.Event()
         self._has_room = asyncio.Event()
         self._checks = CallChecks(dispatcher, permit)
         self._queries = StreamQueries(
-            node, limits, self._checks, self._answer, self._has_work.set, lambda: not self._link_ended
+            node, limits, self._checks, self._answer, self._has_work.set, self._presence
         )
 
     async def run(self) -> None:
@@ -105,15 +107,17 @@ class ClientStream:
                 try:
                     await self._read()
                 except LinkBroken:
-                    self._link_ended = True
+                    self._presence.has_ended = True
                 except BadFrame as error:
-                    protocol_error, self._link_ended = str(error), True
+                    protocol_error, self._presence.has_ended = str(error), True
                 self._client_done = True
                 self._has_work.set()
         finally:
-            self._link_ended = True
+            self._presence.has_ended = True
             # The queries refer back to the stream, and a cycle that `GcTuner` has frozen is never freed.
             del self._queries
+            for group in self._presence.queried:
+                self._node.on_caller_left(group)
         if protocol_error:
             raise BadFrame(protocol_error)
         await self._link.close()
@@ -122,7 +126,7 @@ class ClientStream:
 
     async def _read(self) -> None:
         limits = self._limits
-        while not self._link_ended:
+        while not self._presence.has_ended:
             limit_factor = min(len(self._members) or 1, _MAX_LIMIT_FACTOR)
             if (
                 self._calls > limit_factor * limits.inflight_calls
@@ -149,6 +153,8 @@ class ClientStream:
             raise BadFrame(f"the numbers of {calls} calls from {frame.first_call} on do not fit into 64 bits")
         commands, queries = decode_commands(frame.commands), decode_queries(frame.queries)
         received = ReceivedFrame(frame.group, frame.routing, calls, len(frame.commands) + len(frame.queries))
+        if frame.cancelled:
+            self._presence.cancel(frame.cancelled)
         # A frame without calls is a ping, which asks for the group's status.
         if not calls:
             self._pings[frame.group] = None
@@ -192,7 +198,7 @@ class ClientStream:
         results: Sequence[Result],
     ) -> None:
         assert len(calls) == len(results), f"{len(calls)} commands got {len(results)} results"
-        if not self._link_ended and Kind.BAD_COMMAND in map(_kind, results):
+        if not self._presence.has_ended and Kind.BAD_COMMAND in map(_kind, results):
             # This callback runs in the node's main loop, which must not depend on what a client has sent.
             self._unexplained.append((received, calls, commands, results))
             self._has_work.set()
@@ -227,7 +233,7 @@ class ClientStream:
         results: Sequence[Result],
         read_position: Position | None = None,
     ) -> None:
-        if not self._link_ended:
+        if not self._presence.has_ended:
             self._answers.append((received, first, results, read_position))
             self._has_work.set()
 
@@ -235,7 +241,7 @@ class ClientStream:
 
     async def _write(self) -> None:
         try:
-            while not self._link_ended:
+            while not self._presence.has_ended:
                 while self._unexplained:
                     self._explain_bad_commands()
                 if self._queries.ready:
@@ -252,7 +258,7 @@ class ClientStream:
                     await self._has_work.wait()
                     self._has_work.clear()
         except LinkBroken:
-            self._link_ended = True
+            self._presence.has_ended = True
             self._has_room.set()
 
     def _status_frame(self, group: GroupId) -> NodeFrame:
@@ -323,6 +329,39 @@ class ClientStream:
                 self._bytes -= received.size
                 received.size = 0
         self._has_room.set()
+
+
+class _Presence:
+    """Whether a stream's client is still there. State machines keep this object, so it must not refer to the stream."""
+
+    def __init__(self) -> None:
+        self.has_ended = False
+        """Whether the link has ended, so that further results are dropped."""
+        self.cancelled: dict[int, None] = {}
+        """The call numbers of the queries that the client has given up last."""
+        self.queried: dict[GroupId, None] = {}
+
+    def cancel(self, numbers: Sequence[int]) -> None:
+        self.cancelled.update(dict.fromkeys(numbers[-_MAX_CANCELLED:]))
+        while len(self.cancelled) > _MAX_CANCELLED:
+            del self.cancelled[next(iter(self.cancelled))]
+
+
+class _StreamCaller(QueryCaller):
+    """The caller of one slice of queries. Only the slice's last query can be slow or postponed."""
+
+    __slots__ = ("_presence", "number")
+
+    def __init__(self, presence: _Presence, number: int | None) -> None:
+        self._presence = presence
+        self.number = number
+        """The call number of the last query, once it is known."""
+
+    def is_connected(self) -> bool:
+        return not self._presence.has_ended
+
+    def is_waiting(self) -> bool:
+        return not self._presence.has_ended and self.number not in self._presence.cancelled
 
 
 class ReceivedFrame:
@@ -443,7 +482,7 @@ class StreamQueries:
         checks: CallChecks,
         answer: OnResults,
         wake: Callable[[], None],
-        is_connected: IsWanted,
+        presence: _Presence,
     ) -> None:
         """Create the queue. `answer` receives results, and `wake` is called when queries become `ready`."""
         self._node = node
@@ -451,7 +490,7 @@ class StreamQueries:
         self._checks = checks
         self._answer = answer
         self._wake = wake
-        self._is_connected = is_connected
+        self._presence = presence
         self.ready: deque[tuple[ReceivedFrame, int, Sequence[Query]]] = deque()
         """Batches of queries that may run on the current state, each with the call number of its first query."""
 
@@ -494,40 +533,38 @@ class StreamQueries:
             # The replica that confirmed the read may have been replaced by an empty replica.
             self._answer(received, first, [redirect] * len(queries))
             return
+        self._presence.queried[received.group] = None
+        caller = _StreamCaller(self._presence, first if len(queries) == 1 else None)
         deliver = partial(
-            self._deliver_results, received, first, queries, self._node.position(received.group)
+            self._deliver_results, caller, received, first, queries, self._node.position(received.group)
         )
-        if isinstance(answers := self._run_guarded(received, queries[:_SLICE_QUERIES]), list):
+        if isinstance(answers := self._run_guarded(received, queries[:_SLICE_QUERIES], caller), list):
             deliver(answers)
         else:
             answers.add_done_callback(lambda future: deliver(future.result()))
 
-    def _run_guarded(self, received: ReceivedFrame, queries: Sequence[Query]) -> Answers:
+    def _run_guarded(self, received: ReceivedFrame, queries: Sequence[Query], caller: QueryCaller) -> Answers:
         """Run a prefix of `queries`. An unexpected error fails only the query that causes it."""
         try:
-            return self._run_queries(received, queries)
+            return self._run_queries(received, queries, caller)
         except Exception as error:  # noqa: BLE001 - reported
             if len(queries) == 1:
                 return [self._checks.internal_error(error)]
-        return self._run_guarded(received, queries[:1])
+        return self._run_guarded(received, queries[:1], caller)
 
-    def _run_queries(self, received: ReceivedFrame, queries: Sequence[Query]) -> Answers:
+    def _run_queries(self, received: ReceivedFrame, queries: Sequence[Query], caller: QueryCaller) -> Answers:
         """Run a prefix of `queries`, stopping at the first deferred result or after `SLICE_BYTES` of results."""
         group = received.group
         refused = self._checks.call_refusals(received, AccessRole.READ, queries)
         if len(queries) > 1 and not refused:
             if (
-                batch_results := self._node.query_many(
-                    group, list(map(_machine_and_body, queries)), self._is_connected
-                )
+                batch_results := self._node.query_many(group, list(map(_machine_and_body, queries)), caller)
             ) is not None:
                 return batch_results
         answers: list[Answer] = []
         size = 0
         for position, query in enumerate(queries):
-            answer = refused.get(position) or self._node.query(
-                group, query.machine, query.body, self._is_connected
-            )
+            answer = refused.get(position) or self._node.query(group, query.machine, query.body, caller)
             answers.append(answer)
             if not isinstance(answer, Result) or (size := size + len(answer.body)) > SLICE_BYTES:
                 break
@@ -535,6 +572,7 @@ class StreamQueries:
 
     def _deliver_results(
         self,
+        caller: _StreamCaller,
         received: ReceivedFrame,
         first: int,
         queries: Sequence[Query],
@@ -546,6 +584,7 @@ class StreamQueries:
         if isinstance(last, Result):
             results.append(last)
         else:
+            caller.number = first + len(results)
             last.add_done_callback(partial(self._answer_late, received, first + len(results), read_position))
         if results:
             self._answer(received, first, self._within_limit(results), read_position)

@@ -18,6 +18,7 @@ from raftlog.core.entry import Command
 from raftlog.core.ids import GroupId, Index
 from raftlog.machine.calls import CallFailed, CallForbidden, CallTooLarge
 from raftlog.machine.idempotency import NO_KEYS_YET, key_fields
+from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.sharding import call_in, merge_results
 from raftlog.machine.state_machine import MACHINE
@@ -249,5 +250,18 @@ class Dispatcher:
     async def query(self, group: GroupId, level: Level, body: bytes) -> Result:
         """Run a query once the local state meets its consistency level."""
         rejection: Result | None = await future_of_callback(partial(self.node.read, group, level))
-        answer = rejection or self.node.query(group, MACHINE, body)
-        return answer if isinstance(answer, Result) else await answer
+        caller = _AwaitingTask()
+        answer = rejection or self.node.query(group, MACHINE, body, caller)
+        try:
+            return answer if isinstance(answer, Result) else await answer
+        finally:
+            caller.has_left = True
+
+
+class _AwaitingTask(QueryCaller):
+    """A caller without a lasting connection, who waits until its task is cancelled."""
+
+    has_left = False
+
+    def is_waiting(self) -> bool:
+        return not self.has_left

@@ -82,6 +82,8 @@ class ClientFrame(msgspec.Struct, frozen=True, kw_only=True):
     first_call: int = 0
     routing: int = 0
     """A `Routing` value that says how the client chose `group`."""
+    cancelled: tuple[int, ...] = ()
+    """The call numbers of queries for which nobody waits any more."""
 
 
 class NodeFrame(msgspec.Struct, frozen=True, kw_only=True):

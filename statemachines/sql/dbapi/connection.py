@@ -5,11 +5,14 @@ per-connection functions such as `last_insert_rowid()` itself. Other statements 
 or run in autocommit mode.
 """
 
+import _thread
 import os
 import re
 import sqlite3
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import CancelledError
 from contextlib import closing, contextmanager, suppress
 from functools import lru_cache, partial
 from pathlib import Path
@@ -22,6 +25,7 @@ import msgspec
 
 from raftlog import (
     BlockingCalls,
+    BlockingClient,
     CallError,
     CallForbidden,
     Database,
@@ -44,9 +48,11 @@ from statemachines.sql.dbapi.transaction import (
     run_autocommit,
 )
 from statemachines.sql.dump import dump
+from statemachines.sql.errors import Locked
 from statemachines.sql.machine import Sql
 from statemachines.sql.transaction_steps import CHANGE_VERBS, OFF, Step, StepAnswer
 from statemachines.sql.values import Value
+from statemachines.sql.write_admission import LEVEL_PROBE
 
 LEGACY_TRANSACTION_CONTROL = -1
 """The default of `Connection.autocommit`: `isolation_level` decides when a transaction begins."""
@@ -71,6 +77,8 @@ _NON_DML_VERBS = (
 """First words of the statements that `executemany` rejects."""
 _UPSERT = re.compile(r"\bdo\s+update\b", re.IGNORECASE)
 _DEFAULT_TIMEOUT = 30.0
+_RESPONSE_SECONDS = 0.25
+"""How much longer than the wait for the write lock a request may take, so that the node ends the wait."""
 _FACTORY_POSITION = 4
 """The position of `factory` among the arguments of `connect` that follow `database`."""
 _MAX_STATEMENT_BYTES = 1_000_000
@@ -177,6 +185,7 @@ class Connection:
         Args:
             database: `10.0.0.1:7001,10.0.0.2:7001`, the directory of a cluster on this host, or a client.
             timeout: seconds, or text such as `2min`, for each call, including the wait for another transaction.
+                With 0, statements do not wait for the write lock, and calls have the default timeout.
             factory: used by `connect` only.
             cached_statements: ignored, because the nodes cache the statements.
             machine: the name of the database, if the cluster has several.
@@ -225,13 +234,11 @@ class Connection:
             self._release_client = partial(CLIENTS.release, key)
         elif machine:
             database = database.machine(machine)
-        if timeout == 0:  # `sqlite3` would not wait for a lock, but every request needs time
-            timeout = _DEFAULT_TIMEOUT
-        self._timeout = timeout
-        self._shared_client = database
-        self._client = database.options(deadline=timeout)
+        self._timeout = _DEFAULT_TIMEOUT if timeout == 0 else timeout  # every request needs time
+        self._shared_client = self._client = database
         if reads == "lease":
             self._client = self._client.options(level=Level.LEASE)
+        self._set_max_wait(timeout)
         self._closed = False
 
     @property
@@ -305,19 +312,28 @@ class Connection:
 
         Raises:
             Conflict: a row count or a new id of the transaction came from a commit that was lost with its leader.
-                The transaction is rolled back all the same.
+                The transaction is rolled back all the same. This error never replaces an exception that is being
+                handled.
         """
+        if sys.exception() is not None:
+            self._rollback_quietly()
+            return
         with self._exclusive():
             if self._autocommit is not True:
                 self._rollback()
+
+    def _rollback_quietly(self) -> None:
+        """Roll back without confirming the results so far."""
+        with self._exclusive():
+            if self._autocommit is not True and (transaction := self._transaction) is not None:
+                transaction.abandon()
 
     def close(self) -> None:
         """Roll back the open transaction and close the connection."""
         if not self._closed:
             self.check()
-            self._autocommit = LEGACY_TRANSACTION_CONTROL  # or `rollback` might do nothing
-            with suppress(sqlite3.OperationalError):  # the results of the transaction no longer matter
-                self.rollback()
+            self._autocommit = LEGACY_TRANSACTION_CONTROL  # or the rollback might do nothing
+            self._rollback_quietly()
             self._closed = True
             self._release_client()
 
@@ -392,8 +408,15 @@ class Connection:
         return False
 
     def __del__(self) -> None:
-        if not getattr(self, "_closed", True):
-            self._release_client()
+        if (
+            getattr(self, "_closed", True)
+            or sys.is_finalizing()
+            or not isinstance(self._shared_client, BlockingClient)
+        ):
+            return
+        # The garbage collector may run on the client's thread, or while any lock is held, also one of `threading`.
+        with suppress(RuntimeError):
+            _thread.start_new_thread(_clean_up, (self._transaction, self._release_client))
 
     def check(self) -> None:
         """Raise if the connection is closed, or if `check_same_thread` forbids this thread to use it."""
@@ -431,8 +454,14 @@ class Connection:
                     return self._run_many(step.sql, step.rows, kind)
                 return self._run_and_count(step, kind)
             except sqlite3.Error as error:
-                if began and getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_ERROR:
-                    self._rollback()  # `sqlite3` begins no transaction for a statement that it cannot prepare
+                # `sqlite3` begins no transaction if it cannot prepare the statement, or if `begin immediate` fails.
+                is_invalid = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_ERROR
+                is_busy = isinstance(error.__cause__, Locked) and self.isolation_level in (
+                    "IMMEDIATE",
+                    "EXCLUSIVE",
+                )
+                if began and (is_invalid or is_busy):
+                    self._rollback()
                 raise
 
     def run_script(self, script: str) -> None:
@@ -476,6 +505,15 @@ class Connection:
         """The open transaction. Only the transaction records its end, so an interrupt cannot make the two disagree."""
         transaction = self._last_transaction
         return None if transaction is None or transaction.ended else transaction
+
+    def _set_max_wait(self, seconds: float | None) -> None:
+        """Set how long statements wait for the write lock. None leaves that to the deadline of the client."""
+        self._max_wait = seconds
+        if seconds is not None:
+            deadline = max(self._timeout or self._shared_client.deadline, seconds + _RESPONSE_SECONDS)
+            self._client = self._client.options(deadline=deadline)
+        if (transaction := self._transaction) is not None:
+            transaction.set_timeouts(self._client, seconds)
 
     def _commit(self) -> None:
         if (transaction := self._transaction) is not None:
@@ -584,7 +622,10 @@ class Connection:
             }
             return StepAnswer([column], [[values[name]]], -1, 0)
         if kind.is_local_pragma:
-            return self._pragmas.run(step.sql)
+            answer = self._pragmas.run(step.sql)
+            if (setting := SqlScript.pragma(step.sql))[0] == "busy_timeout" and setting[1]:
+                self._set_max_wait(self._pragmas.busy_seconds)
+            return answer
         if kind.verb == "vacuum" and "into" in SqlScript.words(step.sql):
             raise sqlite3.NotSupportedError("VACUUM INTO cannot write a file from a cluster: use backup()")
         if kind.verb in ("", "vacuum"):
@@ -600,6 +641,13 @@ class Connection:
                     raise sqlite3.OperationalError("cannot start a transaction within a transaction")
                 self._transaction.abandon()  # in `sqlite3`, the reads so far were outside any transaction
             self._begin(kind.mode)
+            if kind.mode in ("immediate", "exclusive") and (transaction := self._transaction) is not None:
+                try:
+                    transaction.acquire_lock()
+                except BaseException:
+                    if transaction.is_empty:  # a signal handler may have used the transaction
+                        transaction.abandon()
+                    raise
             return empty_result
         if kind.ends_transaction:
             if self._transaction is None:
@@ -630,6 +678,7 @@ class Connection:
                 foreign_keys=self._foreign_keys,
                 pragmas=self._transaction_pragmas,
                 limit_factor=self._limit_factor,
+                max_wait=self._max_wait,
                 lessee=self._shared_client,
                 on_counters=self._set_counters if needs_counters else None,
             )
@@ -677,9 +726,8 @@ class Connection:
         if self._shared_client in _CLIENTS_WITH_FLAGS:
             return
         # Only a command sees the level in force. This command changes nothing, so it needs no write lock.
-        probe = Step("pragma recursive_triggers = 1")
         try:
-            [answer] = self._client.call(Sql.transact, new_transaction(foreign_keys=True), [probe])
+            [answer] = self._client.call(Sql.transact, new_transaction(foreign_keys=True), [LEVEL_PROBE])
         except CallForbidden:
             return  # the client can only read, and no node silently ignores a flag in a query
         except CallError as error:
@@ -716,6 +764,7 @@ class Connection:
                 mode=mode,
                 pragmas=self._transaction_pragmas,
                 limit_factor=self._limit_factor,
+                max_wait=self._max_wait,
             ),
         )
         # A signal handler may have begun a transaction meanwhile, whose statements must not be lost.
@@ -730,6 +779,14 @@ class Connection:
     setlimit = _unsupported("setlimit", "all nodes have the same fixed limits")
     blobopen = _unsupported("blobopen", "select and update the whole value")
     deserialize = _unsupported("deserialize", "use `raftlog backup import`")
+
+
+def _clean_up(transaction: ClientTransaction | None, release_client: Callable[[], object]) -> None:
+    """Release the write lock and the client of a connection that was never closed."""
+    if transaction is not None:
+        with suppress(RuntimeError, CancelledError):  # the client was closed first
+            transaction.abandon()
+    release_client()
 
 
 def _checked_isolation_level(level: object) -> str | None:

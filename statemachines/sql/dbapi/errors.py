@@ -3,8 +3,8 @@
 import sqlite3
 from typing import NoReturn, TypeVar
 
-from raftlog import BadCommand, CallError
-from statemachines.sql.errors import HEADER_PRAGMA_REJECTED
+from raftlog import BadCommand, CallError, CallFailed
+from statemachines.sql.errors import HEADER_PRAGMA_REJECTED, LOCKED, Locked
 from statemachines.sql.transaction_steps import Failure
 
 E = TypeVar("E", bound=sqlite3.Error)
@@ -53,6 +53,8 @@ def add_code(error: E) -> E:
 
 def to_operational_error(error: Exception) -> sqlite3.OperationalError:
     """Convert the error of a failed request to `sqlite3.OperationalError`."""
+    if isinstance(error, Locked) or (isinstance(error, CallFailed) and LOCKED in error.refusal.reason):
+        return sqlite3.OperationalError("database is locked")  # programs compare with SQLite's exact words
     if isinstance(error, BadCommand):
         return sqlite3.OperationalError(
             "some nodes run a release of raftlog that has no transactions: upgrade them, see `raftlog status`; nothing "

@@ -6,6 +6,7 @@
 import sqlite3
 from contextlib import closing
 from functools import cache, lru_cache
+from typing import cast
 
 from raftlog import Database, SqlScript
 from statemachines.sql.transaction_steps import StepAnswer
@@ -75,6 +76,11 @@ class LocalPragmas:
             "mmap_size": 0,
             "soft_heap_limit": 0,
         }
+
+    @property
+    def busy_seconds(self) -> float:
+        """The value of `pragma busy_timeout`, in seconds."""
+        return cast(int, self.run("pragma busy_timeout").rows[0][0]) / 1000
 
     def run(self, statement: str) -> StepAnswer:
         """Return the result of a pragma for which `is_local` is true."""

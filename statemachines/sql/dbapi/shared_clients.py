@@ -5,6 +5,7 @@ import os
 import threading
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 from raftlog import BlockingClient, CallError, ClientLimits, TlsFiles
@@ -16,13 +17,25 @@ _LIMITS = ClientLimits(blocking_links=32)
 """All writers wait for the holder of the write lock, so its latency matters more than batching."""
 
 
+@dataclass(slots=True)
+class _SharedClient:
+    client: BlockingClient
+    count: int = 1
+
+
 class SharedClients:
     """Opens a client with the first connection to a database, and closes it with the last."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._open: dict[Key, tuple[BlockingClient, int]] = {}
+        self._renew_lock()
+        os.register_at_fork(after_in_child=self._renew_lock)
+        self._open: dict[Key, _SharedClient] = {}
         atexit.register(self._close_all)
+
+    def _renew_lock(self) -> None:
+        self._lock = (
+            threading.RLock()
+        )  # a finalizer or a signal handler may close a connection while the lock is held
 
     def acquire(
         self, target: str | Path | Sequence[str], tls: TlsFiles | None, machine: str = ""
@@ -34,31 +47,35 @@ class SharedClients:
         """
         key = os.getpid(), _addresses(target), tls, machine.strip().lower()
         with self._lock:
-            client, count = self._open.get(key, (None, 0))
-            if client is None:
-                client = BlockingClient(key[1], tls=tls, machine=key[3], limits=_LIMITS).__enter__()
-                with suppress(CallError):
-                    client.call(Sql.leave, 0)  # discover the leader: only its write lock counts
-            self._open[key] = client, count + 1
-        return key, client
+            if key in self._open:
+                shared = self._open[key]
+                shared.count += 1
+                return key, shared.client
+            new = _SharedClient(BlockingClient(key[1], tls=tls, machine=key[3], limits=_LIMITS).__enter__())
+            if self._open.setdefault(key, new) is not new:  # a signal handler has connected meanwhile
+                new.client.__exit__(None, None, None)
+                return self.acquire(target, tls, machine)
+        with suppress(CallError):
+            new.client.call(Sql.leave, 0)  # discover the leader: only its write lock counts
+        return key, new.client
 
     def release(self, key: Key) -> None:
         """Decrement a client's reference count, and close the client when the count reaches zero."""
         with self._lock:
             if key not in self._open or key[0] != os.getpid():
                 return
-            client, count = self._open[key]
-            if count > 1:
-                self._open[key] = client, count - 1
+            shared = self._open[key]
+            shared.count -= 1
+            if shared.count:
                 return
             del self._open[key]
-        client.__exit__(None, None, None)
+        shared.client.__exit__(None, None, None)
 
     def _close_all(self) -> None:
         """Close all clients at exit. A connection that is garbage collected later would wait for a dead thread."""
         for key in list(self._open):
-            if key[0] == os.getpid():
-                self._open.pop(key)[0].__exit__(None, None, None)
+            if key[0] == os.getpid() and (shared := self._open.pop(key, None)) is not None:
+                shared.client.__exit__(None, None, None)
 
 
 def _addresses(target: str | Path | Sequence[str]) -> Path | tuple[str, ...]:

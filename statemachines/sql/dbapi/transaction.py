@@ -5,18 +5,13 @@ with its parameters. The statements of a transaction that is too large for one c
 commit in batches, called parts.
 """
 
-import math
 import os
 import re
 import sqlite3
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from contextvars import ContextVar
-from functools import partial
+from collections.abc import Callable
 from secrets import randbits
 from typing import Literal, NoReturn, TypeVar
-from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -25,14 +20,14 @@ from raftlog import (
     BlockingCalls,
     CallError,
     CallFailed,
-    CallForbidden,
     Database,
     Level,
     MachineError,
     Method,
 )
 from statemachines.sql.dbapi.errors import Conflict, raise_failure, to_operational_error
-from statemachines.sql.errors import NotLeading, Outdated, SqlError, StepsNeeded, Writes
+from statemachines.sql.dbapi.locking import ClientLock
+from statemachines.sql.errors import Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.machine import Sql
 from statemachines.sql.transaction_steps import (
     CHANGE_VERBS,
@@ -44,15 +39,12 @@ from statemachines.sql.transaction_steps import (
     StepOptions,
     Transaction,
 )
-from statemachines.sql.write_lock import LEASE_SECONDS
 
 T = TypeVar("T")
 
 _SAVEPOINT_VERBS = frozenset(("savepoint", "release", "rollback"))
 _READS_ROWS = re.compile(r"\b(?:select|update|delete|in)\b", re.IGNORECASE)
 _CONFIRMATION = Step("select 1")
-_LEADER_ATTEMPTS = 3
-"""How often a request for the write lock insists on the leader, which some clients cannot reach."""
 _ID_BITS = 47
 _PART_BYTES = (1 << 20) - 4096
 """The size limit of the statements in one command, which leaves room for the command's other fields."""
@@ -61,63 +53,34 @@ _MAX_TRANSACTION_BYTES = 64 << 20
 _READ_VERBS = frozenset(("select", "values", "explain", "pragma", "with"))
 COUNTERS = Step("select changes(), last_insert_rowid()")
 """The query that fetches the connection's counters after a statement whose own result lacks them."""
-_ADMISSIONS = WeakKeyDictionary[BlockingCalls, tuple[float, bool]]()
-"""For each shared client: when it last asked for the write lock, and whether it got a lease."""
 _MAX_OVERTAKEN = 10
 """How often statements of signal handlers may overtake a statement before that statement fails."""
 
+_Speculation = Literal["allowed", "unconfirmed", "off"]
+"""`unconfirmed`: the results depend on commits that may never be applied. `off`: a statement has waited for all queued
+commits, so repeating a later write would only waste time."""
 _State = Literal["open", "running", "recording", "committing", "ended"]
 _REJECTIONS: dict[_State, str] = {
     "recording": "interrupted while a result was being recorded: roll back, and repeat the transaction",
     "committing": "it is unknown whether the transaction was committed: its commit was sent, and has no response. "
-    "Call rollback() to use the connection again",
+    "Call commit() again, or rollback() to use the connection for something else",
     "ended": "interrupted: the transaction has ended meanwhile, without this statement",
 }
-"""The states in which a transaction accepts neither a statement nor a commit, each with its error message."""
-
-
-class Cancellation:
-    """Lets another thread cancel the statements of a call, which may be waiting for the write lock.
-
-    The calling thread finds the object in `CANCELLATION`. A commit that was sent is never cancelled.
-    """
-
-    def __init__(self) -> None:
-        self._is_cancelled = False
-        self._leave: Callable[[], object] | None = None
-
-    def cancel(self) -> None:
-        """Make the current statement and all later ones fail. Blocks for up to a second."""
-        self._is_cancelled = True
-        if (leave := self._leave) is not None:
-            leave()
-
-    @contextmanager
-    def watch(self, leave: Callable[[], object]) -> Iterator[None]:
-        """Wrap a cancellable request. `cancel` calls `leave` to make the request return early."""
-        self._leave = leave
-        try:
-            self._check()
-            yield
-        finally:
-            self._leave = None
-        self._check()
-
-    def _check(self) -> None:
-        if self._is_cancelled:
-            raise sqlite3.OperationalError("interrupted")
-
-
-CANCELLATION = ContextVar[Cancellation | None]("cancellation", default=None)
+"""The states in which a transaction accepts no statement, each with its error message."""
 
 
 def new_transaction(
-    *, foreign_keys: bool, mode: str = "deferred", pragmas: tuple[str, ...] = (), limit_factor: int = 1
+    *,
+    foreign_keys: bool,
+    mode: str = "deferred",
+    pragmas: tuple[str, ...] = (),
+    limit_factor: int = 1,
+    max_wait: float | None = None,
 ) -> Transaction:
     """Return a transaction with a random id and the current time."""
     mode = "immediate" if mode == "exclusive" else mode
     id, now = randbits(_ID_BITS) | 1, time.time_ns() // 1000
-    return Transaction(id, now, foreign_keys, mode, pragmas, limit_factor)  # type: ignore[arg-type]
+    return Transaction(id, now, foreign_keys, mode, pragmas, limit_factor, max_wait=max_wait)  # type: ignore[arg-type]
 
 
 def run_autocommit(
@@ -128,6 +91,7 @@ def run_autocommit(
     foreign_keys: bool,
     pragmas: tuple[str, ...] = (),
     limit_factor: int = 1,
+    max_wait: float | None = None,
     lessee: BlockingCalls,
     on_counters: Callable[[StepAnswer], None] | None = None,
 ) -> StepAnswer:
@@ -136,19 +100,22 @@ def run_autocommit(
     Connections with the same `lessee`, their shared client, share a lease on the write lock. If the statement
     writes, `on_counters` gets the answer of `COUNTERS` from the same command.
     """
-    transaction = new_transaction(foreign_keys=foreign_keys, pragmas=pragmas, limit_factor=limit_factor)
+    transaction = new_transaction(
+        foreign_keys=foreign_keys, pragmas=pragmas, limit_factor=limit_factor, max_wait=max_wait
+    )
     try:
         if verb in _READ_VERBS:
             try:
                 return _raise_if_failed(client.call(Sql.ask, transaction, step))
             except Writes:
                 pass
+        lock = ClientLock(client, transaction, time.monotonic)
         try:
-            _wait_for_lock(client, transaction, partial(_admit, client, transaction, lessee))
+            lock.share(lessee)
             steps = [step] if on_counters is None else [step, COUNTERS]
             answers = client.call(Sql.transact, transaction, steps)
         except BaseException:
-            _leave(client, transaction)
+            lock.release()
             raise
         if on_counters is not None and answers[1].failure is None:
             on_counters(answers[1])
@@ -180,15 +147,14 @@ class ClientTransaction:
     - `running`: a statement has no result yet. If the next statement finds this state, it begins a new epoch, in which
       the nodes ignore the unfinished statement.
     - `recording`: a result is being added to the transaction.
-    - `committing`: the commit may have been applied, and must not be sent again.
+    - `committing`: the commit may have been applied, so only a repetition that the nodes recognize may follow.
     - `ended`: committed or rolled back.
     """
 
     def __init__(self, client: BlockingCalls, transaction: Transaction) -> None:
-        self._client = client
-        self._own_writes_client = client.options(level=Level.OWN_WRITES)
-        """The client for speculative statements, and for all statements after the first linearizable statement."""
         self._transaction = transaction
+        self._lock = ClientLock(client, transaction, time.monotonic)
+        self.set_timeouts(client, transaction.max_wait)
         self._process = os.getpid()
         self._steps: list[Step] = []
         """The statements that have not been uploaded to the cluster with `Sql.send`."""
@@ -200,14 +166,7 @@ class ClientTransaction:
         self._has_writes = False
         self._is_current = False
         """Whether a linearizable statement has run, so that the results include all earlier commits."""
-        self._is_unconfirmed = False
-        """Whether the results depend on commits that may never be applied."""
-        self._may_speculate = transaction.mode != "concurrent"
-        """False once a statement has waited for all queued commits. Repeating a later write would only waste time."""
-        self._needs_leader = True
-        """False once the leader was out of reach. Insisting on the leader again would release the follower's lock."""
-        self._was_sent = False
-        """Whether a node may know the transaction, even if no statement has returned."""
+        self._speculation: _Speculation = "off" if transaction.mode == "concurrent" else "allowed"
         self._state: _State = "open"
         self._epoch = 0
         self.savepoints = Savepoints()
@@ -226,6 +185,21 @@ class ClientTransaction:
     def has_writes(self) -> bool:
         """Whether the transaction may have written."""
         return self._has_writes
+
+    def set_timeouts(self, client: BlockingCalls, max_wait: float | None) -> None:
+        """Use the deadline of `client` from now on, and wait up to `max_wait` seconds for the write lock."""
+        self._client = self._lock.client = client
+        self._own_writes_client = client.options(level=Level.OWN_WRITES)
+        self._transaction = self._lock.transaction = msgspec.structs.replace(
+            self._transaction, max_wait=max_wait
+        )
+
+    def acquire_lock(self) -> None:
+        """Acquire the write lock ahead of the first statement. Raises like `run`."""
+        try:
+            self._lock.acquire()
+        except (CallError, MachineError) as error:
+            self._raise(error)
 
     def run(self, step: Step) -> StepAnswer:
         """Run the next statement of the transaction, and return the first page of its result.
@@ -296,11 +270,11 @@ class ClientTransaction:
 
     def _fetch_result(self, step: Step, epoch: int) -> StepAnswer:
         """Send a statement, and repeat it without speculation if the caller must not see its speculative result."""
-        speculative = self._may_speculate and self._reveals_no_values(step.sql)
+        speculative = self._speculation != "off" and self._reveals_no_values(step.sql)
         answer = self._send_step(step, epoch, speculative=speculative)
         is_negative = answer.failure is not None or answer.changes == 0
-        if speculative and is_negative and (self._is_unconfirmed or not self._is_current):
-            answer, self._may_speculate = self._send_step(step, epoch), False
+        if speculative and is_negative and (self._speculation == "unconfirmed" or not self._is_current):
+            answer, self._speculation = self._send_step(step, epoch), "off"
         return answer
 
     def _reveals_no_values(self, sql: str) -> bool:
@@ -317,24 +291,37 @@ class ClientTransaction:
         previous_digest = self._steps[-1].digest if self._steps else None
 
         def send(needs_leader: bool) -> tuple[StepAnswer, bool]:
-            self._needs_leader &= needs_leader
-            options = StepOptions(speculative, self._needs_leader, self._has_writes, previous_digest, epoch)
-            return self._call_step(client, Sql.run_step, *statement, options)
-
-        def request() -> tuple[StepAnswer, bool]:
+            max_wait = self._transaction.max_wait
+            options = StepOptions(
+                speculative,
+                needs_leader,
+                self._has_writes,
+                previous_digest,
+                epoch,
+                max_wait,
+                not needs_leader,
+            )
             try:
-                return _at_leader(self._client, send)
+                return self._call_step(client, Sql.run_step, *statement, options)
             except BadCommand:  # the node runs an earlier release
                 return self._call_step(client, Sql.step, *statement), False
 
         # After an error or a cancellation, the rollback confirms nothing: it would wait again, and hide that error.
-        self._was_sent, self._is_unconfirmed = True, False
+        self._pop_unconfirmed()
         try:
-            answer, self._is_unconfirmed = _wait_for_lock(self._client, self._transaction, request)
+            answer, is_unconfirmed = self._lock.request(send)
         except (CallError, MachineError) as error:
             self._raise(error)
+        if is_unconfirmed:
+            self._speculation = "unconfirmed"
         self._is_current |= not speculative
         return answer
+
+    def _pop_unconfirmed(self) -> bool:
+        """Return whether the results are unconfirmed, and leave their confirmation to the caller."""
+        if was_unconfirmed := self._speculation == "unconfirmed":
+            self._speculation = "allowed"
+        return was_unconfirmed
 
     def _call_step(self, client: BlockingCalls, query: Method[..., ..., T], *arguments: object) -> T:
         """Call `Sql.step` or `Sql.run_step`, and repeat the query with the earlier statements if the node asks."""
@@ -353,12 +340,15 @@ class ClientTransaction:
             sqlite3.OperationalError: the request failed, or its outcome is unknown.
         """
         self._check_process()
+        if self._state == "committing":
+            self._repeat_commit()
+            return
         self._enter("open")
         if not self._has_writes:
             self._state = "ended"  # before any call, in which a signal handler could add a write
             self.abandon()
             return
-        was_unconfirmed, self._is_unconfirmed = self._is_unconfirmed, False
+        was_unconfirmed = self._pop_unconfirmed()
         try:
             try:
                 self._send_commit()
@@ -372,19 +362,35 @@ class ClientTransaction:
             raise sqlite3.IntegrityError(error.reason) from None
         except (CallError, MachineError) as error:
             if self._state == "committing":
-                raise sqlite3.OperationalError(
-                    f"it is unknown whether the transaction was committed: {error}"
-                ) from error
+                raise _unknown_outcome(error) from error
             self._raise(error)
 
     def _send_commit(self) -> None:
         self._upload_parts()
-        self._enter("committing")
+        epoch = self._enter("committing")
         try:
             self._client.call(Sql.transact, self._transaction, self._steps, self._parts)
-        except (CallFailed, MachineError):  # only these errors prove that nothing was applied
-            self._state = "open"
+        except (CallFailed, MachineError) as error:  # only these errors prove that this request had no effect
+            if self._epoch != epoch:  # a signal handler has repeated the commit
+                raise _unknown_outcome(error) from error
+            if self._state == "committing":
+                self._state = "open"
             raise
+        self._state, self._steps = "ended", []
+
+    def _repeat_commit(self) -> None:
+        """Commit again after an unknown outcome. A failure proves nothing, because the first request may yet arrive."""
+        steps = self._steps
+        # Only results from feature level 9 on have negative digests. Below that level, nodes would apply both commits.
+        if not any((step.digest or 0) < 0 for step in steps):
+            raise _unknown_outcome("repeating a commit needs feature level 9; call rollback()")
+        self._epoch += 1
+        try:
+            self._client.call(
+                Sql.transact, msgspec.structs.replace(self._transaction, purpose="repeat"), steps, self._parts
+            )
+        except (CallError, MachineError) as error:
+            raise _unknown_outcome(error) from error
         self._state, self._steps = "ended", []
 
     def _upload_parts(self) -> None:
@@ -412,7 +418,7 @@ class ClientTransaction:
         """
         self._state = "ended"
         try:
-            if self._is_unconfirmed and os.getpid() == self._process:
+            if self._speculation == "unconfirmed" and os.getpid() == self._process:
                 self._send_step(_CONFIRMATION, self._epoch)
         finally:
             self.abandon()
@@ -420,8 +426,8 @@ class ClientTransaction:
     def abandon(self) -> None:
         """Tell a node to forget the transaction. A node that misses the request evicts the transaction later."""
         self._state = "ended"
-        if self._was_sent and os.getpid() == self._process:
-            _leave(self._client, self._transaction)
+        if os.getpid() == self._process:
+            self._lock.release()
 
     def _check_process(self) -> None:
         """Reject use after a fork. If parent and child both committed, the transaction would be applied twice."""
@@ -440,52 +446,8 @@ class ClientTransaction:
         raise to_operational_error(error) from error
 
 
-def _admit(client: BlockingCalls, transaction: Transaction, lessee: BlockingCalls) -> None:
-    """Acquire the write lock or use a lease, so that an autocommit write invalidates no open transaction."""
-    now = time.monotonic()
-    asked_at, has_lease = _ADMISSIONS.get(lessee, (-math.inf, False))
-    if has_lease and now < asked_at + LEASE_SECONDS:
-        return
-    # A lease delays the next transaction, so only a client that writes in quick succession asks for one.
-    wants_lease = now < asked_at + 2 * LEASE_SECONDS
-    # Nodes of earlier releases have no such query, and a client may be allowed to write but not to read.
-    with suppress(BadCommand, CallForbidden):
-        local = client.options(level=Level.LOCAL)
-        has_lease = _at_leader(
-            client, lambda needs_leader: local.call(Sql.admit, transaction.id, wants_lease, needs_leader)
-        )
-        _ADMISSIONS[lessee] = now, has_lease
-
-
-def _at_leader(client: BlockingCalls, request: Callable[[bool], T]) -> T:
-    """Send a request for the write lock to the leader if possible. `request` gets whether to insist on the leader."""
-    for _ in range(_LEADER_ATTEMPTS):
-        try:
-            return request(True)
-        except NotLeading:
-            # This query waits until there is a leader, and its response moves the client there.
-            client.options(level=Level.LINEARIZABLE).call(Sql.leave, 0)
-    return request(False)
-
-
-def _wait_for_lock(client: BlockingCalls, transaction: Transaction, request: Callable[[], T]) -> T:
-    """Run a request that may wait for the write lock: allow cancelling it, and explain its timeout."""
-    try:
-        if (cancellation := CANCELLATION.get()) is None:
-            return request()
-        with cancellation.watch(partial(_leave, client, transaction)):
-            return request()
-    except CallError as error:
-        if not error.timed_out:
-            raise
-        raise sqlite3.OperationalError(
-            f"database is locked by another transaction, or did not respond within the timeout: {error}"
-        ) from error
-
-
-def _leave(client: BlockingCalls, transaction: Transaction) -> None:
-    with suppress(CallError):
-        client.options(deadline=1.0, level=Level.LOCAL).call(Sql.leave, transaction.id)
+def _unknown_outcome(cause: object) -> sqlite3.OperationalError:
+    return sqlite3.OperationalError(f"it is unknown whether the transaction was committed: {cause}")
 
 
 def _raise_if_failed(answer: StepAnswer) -> StepAnswer:

@@ -166,10 +166,13 @@ class FakeNode:
         self.levels.append(level)
         asyncio.get_running_loop().call_later(self.delay(), lambda: done(self.intercept_read(level)))
 
-    def query(self, group: GroupId, machine: int, body: bytes, is_wanted=None) -> Result:
+    def query(self, group: GroupId, machine: int, body: bytes, caller=None) -> Result:
         return self.log.machine.query(body)
 
-    def query_many(self, group: GroupId, calls: object, is_wanted=None) -> None:
+    def on_caller_left(self, group: GroupId) -> None:
+        pass
+
+    def query_many(self, group: GroupId, calls: object, caller=None) -> None:
         return None
 
     def position(self, group: GroupId) -> Position:

@@ -160,9 +160,10 @@ def test_some_transactions_keep_the_lock_until_they_are_applied(leader, script):
 
 
 def test_no_writer_builds_on_a_commit_behind_a_command_that_bypassed_the_lock(leader):
-    leader.insert("a")
+    holder = connect(leader)
+    holder.execute("insert into item (name) values ('b')")
     leader.call(Sql.execute, [Statement("insert into item (name) values ('x')")])
-    leader.insert("b")
+    holder.commit()
     leader.on_wait = lambda: None
     with pytest.raises(AnswerLater):
         leader.insert("c")

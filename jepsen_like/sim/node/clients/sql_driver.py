@@ -15,6 +15,7 @@ from raftlog.machine.calls import CallFailed, CallUnknown
 from raftlog.transport.client.consistency import Level
 from statemachines.sql import Sql
 from statemachines.sql.dbapi import Conflict, Connection, transaction
+from statemachines.sql.errors import Locked
 
 T = TypeVar("T")
 
@@ -65,12 +66,14 @@ class SqlDriver(BlockingCalls):
 
     def check_error(self, error: sqlite3.Error) -> None:
         """Raise `Violation` unless a conflict or a fault explains the error."""
-        if not isinstance(error, Conflict) and not isinstance(error.__cause__, CallFailed | CallUnknown):
+        if not isinstance(error, Conflict) and not isinstance(
+            error.__cause__, CallFailed | CallUnknown | Locked
+        ):
             raise Violation("client", f"{self.caller.name}: a statement fails: {error}") from error
 
 
 def commit(connection: Connection) -> bool:
-    """Commit, and return False if the outcome is unknown. A careless second commit must then be rejected."""
+    """Commit, and return False if the outcome is unknown. A second commit is tried first, which must be safe."""
     try:
         connection.commit()
     except sqlite3.Error as error:
@@ -80,7 +83,7 @@ def commit(connection: Connection) -> bool:
             raise  # a query before the commit has failed
         with suppress(sqlite3.OperationalError):
             connection.commit()
-            raise Violation("client", "a commit with an unknown outcome was sent again") from error
+            return True
         return False
     return True
 

@@ -72,12 +72,15 @@ class Node:
         self.reads.append((level, done))
 
     def query(
-        self, group: GroupId, machine: int, body: bytes, is_wanted=None
+        self, group: GroupId, machine: int, body: bytes, caller=None
     ) -> "Result | asyncio.Future[Result]":
         self.queried += 1
         return self.late.get(body) or Result(Kind.OK, body * self.answer_size)
 
-    def query_many(self, group: GroupId, calls: object, is_wanted=None) -> None:
+    def on_caller_left(self, group: GroupId) -> None:
+        pass
+
+    def query_many(self, group: GroupId, calls: object, caller=None) -> None:
         return None
 
     def position(self, group: GroupId) -> Position:

@@ -25,8 +25,12 @@ def handler_at(point, handler):
     def profile(frame, event, _):
         is_inside = frame.f_code.co_filename.startswith(DRIVER) and event in ("call", "c_return")
         is_response = frame.f_code is LocalClient.call.__code__ and event in ("call", "return")
-        # Python ignores an exception that is raised while it closes an unfinished generator.
-        if (is_inside or is_response) and frame.f_code.co_name != "<genexpr>" and next(points) == point:
+        # Python ignores an exception that is raised in a finalizer, or while it closes an unfinished generator.
+        if (
+            (is_inside or is_response)
+            and frame.f_code.co_name not in ("<genexpr>", "__del__")
+            and next(points) == point
+        ):
             ran.append(True)
             handler()
 
@@ -60,19 +64,14 @@ def stored(connection, point):
 
 
 @pytest.mark.medium
-def test_a_repeated_commit_applies_all_statements_once_or_none(connection):
+def test_a_repeated_commit_applies_all_statements_once(connection):
     for point in count():
         for who in "ab":
             insert(connection, point, who)
         with suppress(KeyboardInterrupt), handler_at(point, interrupt) as ran:
             connection.commit()
-        allowed = [["a", "b"]]
-        try:
-            connection.commit()
-        except sqlite3.OperationalError as error:
-            allowed += [[]] * ("it is unknown whether" in str(error))
-            connection.rollback()
-        assert stored(connection, point) in allowed, point
+        connection.commit()
+        assert stored(connection, point) == ["a", "b"], point
         if not ran:
             break
     assert point > 10

@@ -1,0 +1,75 @@
+"""Nodes recognize a transaction that they have applied."""
+
+import sqlite3
+
+import pytest
+
+from raftlog import Context, encode_call
+from statemachines.sql import Sql, SqlError
+from tests.statemachines.sql.in_process_client import LocalClient, connect
+
+INCREMENT = "update t set n = n + 1"
+
+
+class LosesResponse(LocalClient):
+    lost = None
+
+    def call(self, method, *args):
+        result = super().call(method, *args)
+        if method is Sql.transact and args[1][0].sql == INCREMENT and self.lost is None:
+            self.lost = args
+            raise KeyboardInterrupt
+        return result
+
+
+@pytest.fixture
+def client():
+    client = LosesResponse()
+    client.connection = connect(client)
+    client.connection.executescript("create table t (n); insert into t values (0)")
+    client.connection.execute(INCREMENT)
+    with pytest.raises(KeyboardInterrupt):
+        client.connection.commit()
+    return client
+
+
+def count(client):
+    return connect(client).execute("select n from t").fetchone()[0]
+
+
+def test_a_snapshot_remembers_the_commit(client):
+    old, client.machine = client.machine, Sql()
+    client.machine.restore(old.write(old.capture()), 1)
+    client.connection.commit()
+    client.call(Sql.transact, *client.lost)  # as a driver of an earlier release repeats it
+    assert count(client) == 1
+
+
+def test_a_repetition_with_more_statements_is_rejected(client):
+    transaction, steps, _ = client.lost
+    with pytest.raises(SqlError, match="already committed"):
+        client.call(Sql.transact, transaction, steps * 2)
+    assert count(client) == 1
+
+
+def test_a_forgotten_commit_stays_unknown(client, monkeypatch):
+    monkeypatch.setattr("raftlog.sqlite.recent_commits.MAX_COMMITS", 1)
+    with connect(client) as other:
+        other.execute(INCREMENT)
+    with pytest.raises(sqlite3.OperationalError, match=r"unknown whether.*too old"):
+        client.connection.commit()
+    assert count(client) == 2
+
+
+def test_an_old_log_with_a_doubled_commit_replays_as_it_was_applied():
+    client = LosesResponse()
+    connection = connect(client)
+    connection.executescript("create table t (n); insert into t values (0)")
+    client.machine.apply(encode_call(Sql.execute, []), Context(level=8))
+    connection.execute(INCREMENT)
+    transaction = connection._transaction
+    for _ in range(2):
+        client.machine.apply(
+            encode_call(Sql.transact, transaction._transaction, transaction._steps), Context(level=8)
+        )
+    assert count(client) == 2
