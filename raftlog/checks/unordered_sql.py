@@ -100,7 +100,7 @@ def _effects(
     def make_observed() -> StateMachine:
         machine = make()
         assert isinstance(machine, SqlMachine)
-        machine.db._execute_own(f"pragma reverse_unordered_selects = {int(is_reversed)}")
+        machine.db.execute_internal(f"pragma reverse_unordered_selects = {int(is_reversed)}")
         observe_statements(machine, statements)
         return machine
 
@@ -246,12 +246,12 @@ def _lost_in_table(machine: SqlMachine, execute: Callable[..., Any], sql: str, p
     # Run the statement as written and with floating-point division, rolling back each time, and compare the rows.
     rows_after: list[Counter[tuple[str, Any]]] = []
     for variant in (sql, sql.replace("/", "* 1.0 /")):
-        machine.db._execute_own("savepoint division")
+        machine.db.execute_internal("savepoint division")
         with suppress(sqlite3.Error):
             execute(variant, parameters).fetchall()
             rows_after.append(rows_of(machine))
-        machine.db._execute_own("rollback to division")
-        machine.db._execute_own("release division")
+        machine.db.execute_internal("rollback to division")
+        machine.db.execute_internal("release division")
     if len(rows_after) < 2:
         return ""
     actual, exact = (sorted((rows_after[at] - rows_after[1 - at]).elements(), key=repr) for at in (0, 1))
@@ -268,13 +268,13 @@ def _lost_in_table(machine: SqlMachine, execute: Callable[..., Any], sql: str, p
 
 def rows_of(machine: Any) -> Counter[tuple[str, Any]]:
     """Return the rows of all tables, as a multiset of (table, row)."""
-    names = machine.db._execute_own(
+    names = machine.db.execute_internal(
         "select name from sqlite_schema where type = 'table' order by name"
     ).fetchall()
     return Counter(
         (name, row)
         for (name,) in names
-        for row in machine.db._execute_own(f'select * from "{name}"').fetchall()
+        for row in machine.db.execute_internal(f'select * from "{name}"').fetchall()
     )
 
 

@@ -1,8 +1,10 @@
 """`SqlMachine`: state machines whose state is an SQLite database.
 
 - `machine`: the `SqlMachine` base class. Start here.
-- `database`: `Database`, which methods use as `self.db`. It extends `transactions` (atomic commands), which extends
-  `statements` (single statements).
+- `database`: `Database`, which methods use as `self.db`. Its parts are `transactions` (commands and queries),
+  `trials` (dry runs), `statements` (single statements), `foreign_keys`, `schema` and `connection`, whose `activity`
+  says what is running.
+- `row_ids`: rejects the largest rowid. `slow_statements`: statistics for operators.
 - `database_file`: the scratch file, read views and snapshot streams.
 - `authorizer`: rejects nondeterministic statements and limits their steps.
 - `command_limits`: the limits on steps and growth. `deferred_keys`: predicts whether a dry run could commit.

@@ -1,24 +1,28 @@
 """`Database`: the object that the methods of an `SqlMachine` use as `self.db`.
 
-This module adds the scratch file, scripts, concurrent readers and snapshots to `Transactions`.
+`Database` manages the scratch file, readers and snapshots, and delegates the rest to its parts. Each part knows only
+the parts before it: `RuledConnection`, `Schema`, `ForeignKeys`, `Statements`, `Trials`, `Transactions`.
 """
 
 import os
 import sqlite3
 import weakref
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import closing
-from functools import cache
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, closing
+from functools import cache, partial
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
-from raftlog.core.versions import PROGRAM_FUNCTIONS
+from raftlog.core.ids import Micros
 from raftlog.machine.state_machine import Context
+from raftlog.sqlite import sql_text
+from raftlog.sqlite.activity import Trial
 from raftlog.sqlite.authorizer import HEADER_PRAGMAS
 from raftlog.sqlite.command_limits import CACHE_BYTES, MAX_FACTOR, MAX_GROWTH
+from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.database_file import (
     DatabaseView,
     Descriptor,
@@ -28,17 +32,31 @@ from raftlog.sqlite.database_file import (
     remove_database,
     scratch_file,
 )
-from raftlog.sqlite.deferred_keys import DeferredKeyProbe
-from raftlog.sqlite.deterministic_functions import DeterministicFunctions
-from raftlog.sqlite.query_watch import MAX_TEMPORARY_BYTES
+from raftlog.sqlite.foreign_keys import ForeignKeys
+from raftlog.sqlite.query_watch import MAX_TEMPORARY_BYTES, QueryWatch
 from raftlog.sqlite.recent_commits import RecentCommits
+from raftlog.sqlite.schema import Schema
 from raftlog.sqlite.scripts import ScriptStep, SqlScript
+from raftlog.sqlite.slow_statements import SlowStatements
 from raftlog.sqlite.sql_text import normalise
-from raftlog.sqlite.statements import DEFAULT_APPLICATION_ID, TRANSACTION_PRAGMAS
+from raftlog.sqlite.statements import (
+    DEFAULT_APPLICATION_ID,
+    TRANSACTION_PRAGMAS,
+    UNCOUNTED_STEPS,
+    Cursor,
+    Recorder,
+    Statements,
+    Value,
+)
 from raftlog.sqlite.transactions import Transactions
-from raftlog.sqlite.user_functions import SqlFunction, UserFunctions
+from raftlog.sqlite.trials import Trials
+from raftlog.sqlite.user_functions import SqlFunction
 from raftlog.util.process_limits import memory_limit
 
+T = TypeVar("T")
+
+_RECORDING_STEP_FACTOR = 5
+"""The factor by which a command's step limit grows while its changes are recorded."""
 _PAGE_BYTES = 4096
 _WAL_CHECKPOINT_PAGES = 1000
 _MAX_IDLE_READERS = 64
@@ -71,7 +89,7 @@ class _SnapshotPrefix(msgspec.Struct, array_like=True):
     recent_commits: bytes = b""
 
 
-class Database(Transactions):
+class Database:
     """The SQLite database of one `SqlMachine` instance, in a scratch file or, without a folder, in memory.
 
     Example:
@@ -99,113 +117,371 @@ class Database(Transactions):
         max_query_temp_bytes: int = MAX_TEMPORARY_BYTES,
     ) -> None:
         """Create an empty database in `folder`, or wrap the read view `pinned`."""
-        # Seed the random numbers of queries. An in-memory database uses a fixed seed, so that simulations repeat.
-        super().__init__(max_steps, Random(os.urandom(16) if folder or pinned else 0))
-        self.max_growth = max_growth
+        self._connection: Final = RuledConnection(max_steps, max_growth)
+        self._rules: Final = self._connection.rules
+        self._activity: Final = self._connection.activity
+        self._schema: Final = Schema(self._connection)
+        self._foreign_keys: Final = ForeignKeys(self._connection, self._schema)
+        self._statements: Final = Statements(self._connection, self._schema, self._foreign_keys)
+        self._trials: Final = Trials(self._connection, self._schema, self._statements)
+        self._checkpoints: Final = _AutoCheckpoints(self._connection)
+        self._transactions: Final = Transactions(
+            self._connection,
+            self._schema,
+            self._statements,
+            self._foreign_keys,
+            self._trials,
+            # An in-memory database uses a fixed seed, so that simulations repeat.
+            random=Random(os.urandom(16) if folder or pinned else 0),
+            after_commit=self._checkpoints.resume_if_unpinned,
+        )
         self.max_query_temp_bytes = max_query_temp_bytes
-        self._class_functions: Sequence[SqlFunction] = ()
-        self._schema_cookie = 0
-        """SQLite's counter of schema changes, as a pooled reader last saw it."""
-        self._schema_loads = 0
-        """How often the main connection has reloaded its schema. A pooled reader has the count that it last saw."""
+        self.recorder: Recorder | None = None
+        self.revision = 0
+        """A counter that increases whenever the state may have changed."""
+        self.before_change: Callable[[], object] = lambda: None
+        """A callback before each command: the last chance to open a `reader` on the current state."""
         self._folder: Final = folder
-        self._pins: list[weakref.ref[PinnedDatabase]] = []
         self._idle_readers: list[Database] = []
         self.recent_commits = RecentCommits()
         self.kept: object = None
         """A slot for a state machine's unreplicated, per-connection data, which may be lost at any time."""
         self._descriptor: Descriptor | None
-        self._finalizer: Callable[[], object]
         if pinned is not None:
-            self._file, self._descriptor = pinned.file, pinned.descriptor
-            self._connection = pinned.connection
-            self._finalizer = weakref.finalize(self, _release, pinned, self._install_rules())
+            self._descriptor = pinned.descriptor
+            self._connection.attach(pinned.connection, pinned.file, pinned.close)
         elif folder is None:
             self._open(None)
         else:
             with scratch_file(folder) as file:
                 self._open(file)
 
-    @staticmethod
-    def why_truncated(header: bytes, size: int) -> str | None:
-        """Return a message if an SQLite file of `size` bytes ends within a page, or None. `header` is its start.
+    # -- statements
 
-        SQLite notices missing pages, but fills a partial page with zeros, which silently changes rows.
+    def execute(self, sql: str, parameters: Sequence[Value] | dict[str, Value] = (), /) -> Cursor:
+        """Execute one statement, as `sqlite3.Connection.execute` does.
+
+        Example:
+            self.db.execute("update stock set count = count - ? where item = ?", (count, item))
+
+        Raises:
+            NotReplicable: the statement could behave differently on another node.
+            TooManySteps: the command or query exceeded its step limit.
+            sqlite3.Error: the statement failed, as it does on every node.
         """
-        page_bytes, pages = int.from_bytes(header[16:18]), int.from_bytes(header[28:32])
-        page_bytes = page_bytes if page_bytes > 1 else 1 << 16
-        if size % page_bytes and size < pages * page_bytes:
-            return f"the file has only {size:,} of its {pages * page_bytes:,} bytes: copy it again"
-        return None
+        if self.is_recorded:
+            return self._record(sql, lambda: self._statements.execute(sql, parameters))
+        return self._statements.execute(sql, parameters)
 
-    def _open(self, file: Path | None, *, restored: bool = False) -> None:
-        """Connect to `file` (None: memory), apply the settings and rules, and load the schema information."""
-        self._file = file
-        self._key_probe, self._active_pragmas = DeferredKeyProbe(), ()
-        self._descriptor = Descriptor(file) if file is not None else None
-        self._connection = sqlite3.connect(
-            ":memory:" if file is None else file,
-            isolation_level=None,
-            check_same_thread=False,
-            cached_statements=256,
+    def executemany(self, sql: str, parameters: Iterable[Sequence[Value]], /) -> Cursor:
+        """Execute one statement for each row of parameters. Raises the same errors as `execute`."""
+        if self.is_recorded:
+            return self._record(sql, lambda: self._statements.execute_many(sql, parameters))
+        return self._statements.execute_many(sql, parameters)
+
+    def execute_internal(self, sql: str) -> sqlite3.Cursor:
+        """Execute a statement of raftlog's own tools, without any rule or limit. Never call this in a state machine."""
+        return self._connection.execute_own(sql)
+
+    @property
+    def is_recorded(self) -> bool:
+        """Whether statements currently pass through the `recorder`."""
+        return (
+            self.recorder is not None
+            and not self._rules.is_query
+            and self._schema.has_table(self.recorder.table)
         )
-        try:
-            if file is not None:
-                keep_temporary_files_in(file.parent, self._connection)
-            self._connection.execute(f"pragma hard_heap_limit = {_heap_limit()}")
-            # Page caches stop growing at the soft limit, which leaves the rest to statements.
-            self._connection.execute(f"pragma soft_heap_limit = {_heap_limit() // 2}")
-            self._apply_settings(restored=restored)
-            self._connection.execute("create temp table raftlog_zero (id integer primary key)")
-        except sqlite3.Error:  # such as a full disk
-            self._connection.close()
-            raise
-        self._finalizer = weakref.finalize(
-            self, _remove, self._connection, self._install_rules(), self._descriptor, file
+
+    def _record(self, sql: str, work: Callable[[], Cursor]) -> Cursor:
+        assert self.recorder is not None, "only called while a recorder is set"
+        if self._activity.in_own_transaction:
+            self._rules.max_steps = (
+                _RECORDING_STEP_FACTOR * self._connection.limits.step_factor * self.max_steps
+            )
+        cursor: Cursor = self.recorder.run(self, sql, work)
+        return cursor
+
+    @staticmethod
+    def statements(script: str) -> Iterator[str]:
+        """Split a script into its statements."""
+        return sql_text.statements(script)
+
+    @staticmethod
+    def verb(statement: str) -> str:
+        """Return the first word of a statement in lower case, or "" if there is none."""
+        return sql_text.verb(statement)
+
+    @classmethod
+    def main_verb(cls, statement: str) -> str:
+        """Return the `verb` of a statement, skipping its `with` clause."""
+        verb = cls.verb(statement)
+        return sql_text.verb_after_with(statement) if verb == "with" else verb
+
+    def part(self) -> AbstractContextManager[None]:
+        """Run a block in a savepoint: if it raises, only its changes are rolled back, and the command may go on.
+
+        All cursors are closed when the block ends.
+
+        Example:
+            with suppress(sqlite3.IntegrityError), self.db.part():
+                self.db.executemany("insert into tags values (?)", rows)
+
+        Raises:
+            WholeUndone: the block rolled back the whole command, as `or rollback` does, or exceeded the step limit.
+        """
+        return self._transactions.part()
+
+    def savepoint(self, statement: str) -> None:
+        """Execute a `savepoint`, `release` or `rollback to` statement that a client sent within a command.
+
+        State machine methods use `part` instead.
+        """
+        self._statements.savepoint(statement)
+
+    def recursive_triggers(self) -> AbstractContextManager[None]:
+        """Enable recursive triggers in the block, so that triggers also fire for rows that `or replace` deletes."""
+        return self._statements.recursive_triggers()
+
+    def drawing(
+        self, time: Micros, seed: int, number: int, pragmas: Sequence[str] = ()
+    ) -> AbstractContextManager[None]:
+        """Run the block's statements at log time `time`, with random numbers seeded by `seed` and `number`.
+
+        `pragmas` are the `TRANSACTION_PRAGMAS` that are on in the block.
+        """
+        return self._statements.drawing(time, seed, number, pragmas)
+
+    def column_types(self, select: str) -> list[str]:
+        """Return the declared types of the columns of a SELECT or of a RETURNING clause.
+
+        The type of an expression is "". Any other statement has no types.
+        """
+        return self._schema.column_types(select)
+
+    def explained(self, error: sqlite3.Error) -> BaseException:
+        """Translate an SQLite error into the exception to raise."""
+        return self._connection.explained(error)
+
+    def raise_limits(self, factor: int) -> None:
+        """Multiply the step limit and the growth limit of this command by `factor`, from feature level 7 on."""
+        self._activity.require_own_transaction()
+        self._activity.is_light_trial = False
+        self._connection.raise_limits(factor=min(factor, MAX_FACTOR))
+
+    # -- foreign keys
+
+    def defer_foreign_keys(self) -> None:
+        """Check the foreign keys of this command at its end only."""
+        self._foreign_keys.defer()
+
+    def suspend_foreign_keys(self) -> None:
+        """Turn off foreign key checks and cascades for this command, as rebuilding a table requires.
+
+        If the command leaves a new broken reference, it is rolled back with `sqlite3.IntegrityError`. References
+        that were already broken may stay so.
+        """
+        self._foreign_keys.suspend()
+
+    def follow_foreign_key_pragmas(self, statements: Iterable[str], *, keep_rows: bool = False) -> None:
+        """Suspend or defer foreign keys for this command if the statements that it is about to run require that.
+
+        With `keep_rows`, also suspend them if the statements drop a referenced table, which would cascade to other
+        tables.
+
+        Raises:
+            NotReplicable: the only statement is `pragma foreign_keys = off`, which cannot affect later commands.
+        """
+        self._foreign_keys.follow_pragmas(statements, keep_rows=keep_rows)
+
+    def drops_parent(self, statement: str) -> bool:
+        """Return whether a statement drops a table that other tables reference by foreign key."""
+        return self._foreign_keys.drops_parent(statement)
+
+    def rebuilds_parent(self, before: Sequence[str], statement: str) -> bool:
+        """Return whether `statement` completes a referenced table's rebuild that the statements `before` it began."""
+        return self._foreign_keys.rebuilds_parent(before, statement)
+
+    def allow_cascade(self, statements: Iterable[str]) -> bool:
+        """Let this command fall back to foreign key actions if its statements drop a referenced table.
+
+        The command first runs with foreign keys suspended, because it may refill the table or drop the referring tables
+        too. If that leaves a broken reference, the command runs again with foreign keys on, as in SQLite. There is no
+        fallback after `pragma foreign_keys = off`, or for a rebuild by renaming: a row lost in the copy is an error.
+
+        Returns whether this is the second run.
+        """
+        return self._foreign_keys.allow_cascade(statements)
+
+    def watch_for_copies(self) -> None:
+        """Treat this command's drop of a table that has a copy as one step of a rebuild, from feature level 9 on.
+
+        If the copy can take the table's place, the references to the table stay broken until a later command renames
+        the copy. Otherwise the command fails with advice. A command with foreign keys on must end with `undo_cascades`.
+        """
+        self._foreign_keys.watch_for_copies()
+
+    def undo_cascades(self) -> None:
+        """Restart this command with foreign keys suspended if it has dropped a table whose copy remains."""
+        self._foreign_keys.undo_cascades()
+
+    @property
+    def rebuild_advice(self) -> str:
+        """The error message for the current command, should it fail after `undo_cascades` has restarted it."""
+        return self._foreign_keys.rebuild_advice
+
+    # -- commands, queries and dry runs
+
+    def command(
+        self,
+        work: Callable[[Context], T],
+        context: Context,
+        fails: Callable[[T], bool] = lambda value: False,
+        *,
+        size: int = 0,
+    ) -> T:
+        """Run `work` as an atomic command, and return its result.
+
+        The changes are rolled back if `work` raises or `fails(result)` is true. `work` may be called more than
+        once. `size` is the size of the encoded command in bytes.
+        """
+        if self._activity.in_command:  # a command that calls another
+            return work(context)
+        self._trials.end()
+        self.before_change()
+        self.revision += 1
+        return self._transactions.command(work, context, fails, size=size)
+
+    def commit(self) -> None:
+        """Commit the shared transaction, which makes all commands so far visible to other connections.
+
+        Raises:
+            LocalFailure: the disk failed. The next command or query redoes the lost commands.
+        """
+        self._transactions.commit()
+
+    def query(
+        self,
+        work: Callable[[], T],
+        *,
+        may_continue_in_thread: bool = False,
+        is_wanted: Callable[[], bool] | None = None,
+    ) -> T:
+        """Run `work` as a read-only query, and return its result.
+
+        Another thread polls `is_wanted`, which is meant for the work of an `AnswerBeside`.
+
+        Raises:
+            QueryCancelled: `is_wanted` returned False. Let this exception reach the node.
+            NeedsThread: `may_continue_in_thread` is set and the query is slow. Restart it in another thread, on
+                `Database.reader_for_thread`.
+        """
+        if self._activity.in_command or self._rules.is_query:  # a command or query that calls it
+            return work()
+        connection, watch = self._connection, None
+        if connection.file is not None or is_wanted is not None:
+            watch = QueryWatch(connection.raw, connection.file, self.max_query_temp_bytes, is_wanted)
+        return self._transactions.query(work, watch, may_continue_in_thread=may_continue_in_thread)
+
+    def begin_trial(self, context: Context, *, foreign_keys: bool = True) -> Trial:
+        """Commit all earlier commands, and begin a dry run."""
+        self._transactions.redo_after_disk_error()
+        self._transactions.commit()
+        return self._trials.begin(context, foreign_keys=foreign_keys)
+
+    def next_trial(self) -> Trial | None:
+        """Begin a dry run on top of the open dry run, as if that had been committed. Both are rolled back together.
+
+        Return None unless the open dry run is light (`is_light_trial`) and its commit would succeed.
+        """
+        return self._trials.begin_next()
+
+    def run_trial(self, trial: Trial, work: Callable[[], T]) -> T:
+        """Run `work` as part of an open dry run, and return its result."""
+        return self._trials.run(trial, work)
+
+    def is_on_trial(self, trial: Trial | None) -> bool:
+        """Return whether a dry run is still open, with all of its changes in place."""
+        return self._trials.is_open(trial)
+
+    def end_trial(self) -> None:
+        """Roll back the open dry run, if there is one."""
+        self._trials.end()
+
+    @property
+    def has_trial(self) -> bool:
+        """Whether a dry run is open."""
+        return self._activity.trial is not None
+
+    @property
+    def is_light_trial(self) -> bool:
+        """Whether the open dry run has only read and changed rows, with few steps and with foreign keys on."""
+        return self._activity.is_light_trial and self._rules.steps < UNCOUNTED_STEPS
+
+    @property
+    def is_running_long_trial(self) -> bool:
+        """Whether a statement of a dry run with raised limits is running. Thread-safe."""
+        return (
+            self._activity.trial is not None
+            and self._activity.in_command
+            and self._connection.limits.step_factor > 1
         )
-        self._refresh_schema_info()
-        self._record_rowid_columns(self._table_names())
-        self._prepare_for_commands()
 
-    def _apply_settings(self, *, restored: bool) -> None:
-        application_id = DEFAULT_APPLICATION_ID
-        if restored:
-            (application_id,) = self._connection.execute("pragma application_id").fetchone()
-        for setting in _SETTINGS:
-            self._connection.execute(f"pragma {setting.format(application_id=application_id)}")
+    # -- settings and scripts
 
-    def _install_rules(self) -> DeterministicFunctions:
-        self._user_functions = UserFunctions(self._connection)
-        return super()._install_rules()
+    @property
+    def level(self) -> int:
+        """The feature level in force for the current command."""
+        return self._rules.context.level
 
-    def _set_level(self, level: int) -> None:
-        super()._set_level(level)
-        self._use_functions(self._class_functions)
+    @property
+    def time(self) -> Micros:
+        """The log time of the last command that was not rolled back."""
+        return self._transactions.time
 
-    def _reload_schema(self) -> None:
-        super()._reload_schema()
-        self._schema_loads += self._rules.changes_schema
+    @time.setter
+    def time(self, value: Micros) -> None:
+        self._transactions.time = value
 
-    def _use_functions(self, functions: Sequence[SqlFunction]) -> None:
-        self._class_functions = functions
-        if self._user_functions.install(functions if self._level >= PROGRAM_FUNCTIONS else ()):
-            # SQLite resolves the functions of indexes and generated columns while it loads the schema.
-            self._execute_anew("pragma writable_schema = reset")
-            self._types.clear()
+    @property
+    def max_steps(self) -> int:
+        """Max SQLite VM steps per command or query."""
+        return self._connection.max_steps
+
+    @max_steps.setter
+    def max_steps(self, value: int) -> None:
+        self._connection.max_steps = value
+
+    @property
+    def max_growth(self) -> int:
+        """Max bytes by which one command may grow the database."""
+        return self._connection.max_growth
+
+    @max_growth.setter
+    def max_growth(self, value: int) -> None:
+        self._connection.max_growth = value
+
+    @property
+    def slow(self) -> SlowStatements:
+        """The statistics of slow statements, which a database shares with its readers."""
+        return self._connection.slow
+
+    @slow.setter
+    def slow(self, value: SlowStatements) -> None:
+        self._connection.slow = value
 
     @property
     def functions(self) -> Sequence[SqlFunction]:
         """The class's SQL functions that are enabled."""
-        return self._class_functions
+        return self._statements.functions
 
     def set_functions(self, functions: Sequence[SqlFunction]) -> None:
         """Replace the class's SQL functions, for later statements and later readers. `SqlMachine` calls this."""
-        if functions == self._class_functions:
+        if functions == self._statements.functions:
             return
-        if not self._in_command:
+        if not self._activity.in_command:
             self.finish_commands()
-        self._close_cursors()
-        self._use_functions(functions)
+        self._statements.close_cursors()
+        self._statements.use_functions(functions)
 
     def finish_commands(self) -> None:
         """Commit all commands so far, so that none is ever redone with other SQL functions."""
@@ -216,11 +492,7 @@ class Database(Transactions):
     def builtin_functions(cls) -> set[str]:
         """Return the names of the SQL functions that SQLite and raftlog provide."""
         with closing(cls(None, 0)) as database:
-            return {name for name, *_ in database._execute_own("pragma function_list").fetchall()}
-
-    def explained(self, error: sqlite3.Error) -> BaseException:
-        failure, self._user_functions.node_failure = self._user_functions.node_failure, None
-        return failure or super().explained(error)
+            return {name for name, *_ in database.execute_internal("pragma function_list").fetchall()}
 
     def script(self, script: str, *, sets_header: bool = False) -> list[ScriptStep]:
         """Return the statements of a script to run, in order, within the current command.
@@ -252,12 +524,12 @@ class Database(Transactions):
         """Change the limits of later commands."""
         self.end_trial()
         self.max_steps, self.max_growth = max_steps, max_growth
-        self._reset_limits()
+        self._connection.reset_limits()
 
     def reset_header(self) -> None:
         """Set `user_version` and `application_id` to 0, if this command may set them."""
         for name in self._rules.settable_pragmas:
-            self._execute_anew(f"pragma {name} = 0")
+            self._connection.execute_anew(f"pragma {name} = 0")
 
     def reserve_user_version(self, reserved: bool) -> None:
         """Set whether `user_version` counts migrations, in which case statements may not set it."""
@@ -267,7 +539,7 @@ class Database(Transactions):
         """Return one line with a statement, without its values, and its query plan; "" if there is no plan."""
         text = " ".join(normalise(statement).split())
         try:
-            steps = self._execute_own(f"explain query plan {text}").fetchall()
+            steps = self._connection.execute_own(f"explain query plan {text}").fetchall()
         except (sqlite3.Error, sqlite3.Warning):
             return ""
         return f"{text[:_MAX_SHOWN_CHARACTERS]}: {', '.join(detail for *_, detail in steps)}" if steps else ""
@@ -275,34 +547,62 @@ class Database(Transactions):
     @property
     def context(self) -> Context:
         """A context for work between two commands, such as a migration."""
-        return Context(log_time=self.time, level=self._level)
+        return Context(log_time=self.time, level=self._connection.level)
 
     @property
     def schema_version(self) -> int:
         """The number of migrations that have run."""
-        (version,) = self._execute_own("pragma user_version").fetchone()
+        (version,) = self._connection.execute_own("pragma user_version").fetchone()
         return int(version)
 
     @schema_version.setter
     def schema_version(self, version: int) -> None:
-        self._execute_own(f"pragma user_version = {version}")
+        self._connection.execute_own(f"pragma user_version = {version}")
 
-    def commit(self) -> None:
-        """Commit the pending commands, and resume automatic WAL checkpoints once no view is pinned."""
-        super().commit()
-        if self._pins and all((pinned := pin()) is None or pinned.done for pin in self._pins):
-            self._pins.clear()
-            self._set_autocheckpoint(_WAL_CHECKPOINT_PAGES)
+    # -- the file, its readers and its snapshots
+
+    @staticmethod
+    def why_truncated(header: bytes, size: int) -> str | None:
+        """Return a message if an SQLite file of `size` bytes ends within a page, or None. `header` is its start.
+
+        SQLite notices missing pages, but fills a partial page with zeros, which silently changes rows.
+        """
+        page_bytes, pages = int.from_bytes(header[16:18]), int.from_bytes(header[28:32])
+        page_bytes = page_bytes if page_bytes > 1 else 1 << 16
+        if size % page_bytes and size < pages * page_bytes:
+            return f"the file has only {size:,} of its {pages * page_bytes:,} bytes: copy it again"
+        return None
+
+    def _open(self, file: Path | None, *, restored: bool = False) -> None:
+        """Connect to `file` (None: memory), apply the settings and rules, and load the schema information."""
+        self._descriptor = Descriptor(file) if file is not None else None
+        raw = sqlite3.connect(
+            ":memory:" if file is None else file,
+            isolation_level=None,
+            check_same_thread=False,
+            cached_statements=256,
+        )
+        try:
+            if file is not None:
+                keep_temporary_files_in(file.parent, raw)
+            raw.execute(f"pragma hard_heap_limit = {_heap_limit()}")
+            # Page caches stop growing at the soft limit, which leaves the rest to statements.
+            raw.execute(f"pragma soft_heap_limit = {_heap_limit() // 2}")
+            _apply_settings(raw, restored=restored)
+            raw.execute("create temp table raftlog_zero (id integer primary key)")
+        except sqlite3.Error:  # such as a full disk
+            raw.close()
+            raise
+        self._connection.attach(raw, file, partial(_remove, raw, self._descriptor, file))
+        self._statements.on_connect()
+        self._schema.load()
+        self._transactions.prepare_for_commands()
 
     def _publish(self) -> None:
         """Make all commands visible to other connections. An open dry run began with that, and stays open."""
-        if self._trial is None:
-            self._redo_after_disk_error()
+        if self._activity.trial is None:
+            self._transactions.redo_after_disk_error()
             self.commit()
-
-    def _set_autocheckpoint(self, pages: int) -> None:
-        """Checkpoint automatically when the WAL reaches `pages` pages; 0 disables automatic checkpoints."""
-        self._execute_anew(f"pragma wal_autocheckpoint = {pages}")
 
     def _pin(self, file: Path, *, whole: bool = False) -> PinnedDatabase:
         """Return a read view of the current state, and suspend automatic checkpoints while the view is open.
@@ -313,21 +613,18 @@ class Database(Transactions):
             self.end_trial()
         self._publish()
         if whole:  # the other kinds of checkpoint would wait for a long query, and hold up the node
-            busy, logged, copied = self._execute_own("pragma wal_checkpoint(passive)").fetchone()
+            busy, logged, copied = self._connection.execute_own("pragma wal_checkpoint(passive)").fetchone()
             whole = not busy and copied == logged
         assert self._descriptor is not None, f"{file} is already closed"
         pinned = PinnedDatabase(file, self._descriptor, whole=whole)
-        self._pins.append(weakref.ref(pinned))
-        self._set_autocheckpoint(0)
+        self._checkpoints.suspend_for(pinned)
         return pinned
 
     def reader_for_thread(self, max_steps: int) -> "Database":
         """Return a read-only view of the current state for one slow query in another thread. Needs a scratch file."""
-        assert self._file is not None, "an in-memory database cannot have a second connection"
-        reader = Database(None, max_steps, pinned=self._pin(self._file))
-        reader._use_functions(self._class_functions)
-        reader.time, reader.slow = self.time, self.slow
-        reader.max_query_temp_bytes = self.max_query_temp_bytes
+        assert self._connection.file is not None, "an in-memory database cannot have a second connection"
+        reader = Database(None, max_steps, pinned=self._pin(self._connection.file))
+        reader._inherit_settings(self)
         return reader
 
     def reader(self) -> "Database | None":
@@ -335,55 +632,58 @@ class Database(Transactions):
 
         The view does not see later commands. The WAL grows until you pass the view to `return_reader`.
         """
-        if self._file is None:
+        if self._connection.file is None:
             return None
         self._publish()
         if self._idle_readers:
             reader = self._idle_readers.pop()
         else:
-            assert self._descriptor is not None, f"{self._file} is already closed"
+            assert self._descriptor is not None, f"{self._connection.file} is already closed"
             reader = Database(
-                None, self.max_steps, pinned=PinnedDatabase(self._file, self._descriptor, pooled=True)
+                None,
+                self.max_steps,
+                pinned=PinnedDatabase(self._connection.file, self._descriptor, pooled=True),
             )
-            reader._execute_own("commit")
-        reader._use_functions(self._class_functions)
-        if reader._schema_loads != self._schema_loads:
-            # SQLite misses another connection's `analyze`. With other statistics, the reader could return rows in
-            # another order than the commit does.
-            reader._schema_loads = self._schema_loads
-            reader._execute_anew("pragma writable_schema = reset")
-        reader._execute_own("begin")
-        reader._execute_own("select 1 from sqlite_schema").fetchone()
-        if (cookie := reader._execute_own("pragma schema_version").fetchone()[0]) != reader._schema_cookie:
-            reader._schema_cookie = cookie
-            reader._types.clear()
-        reader.time, reader.slow, reader.recorder = self.time, self.slow, self.recorder
-        reader.max_query_temp_bytes = self.max_query_temp_bytes
+            reader.execute_internal("commit")
+        reader._begin_reading(self, self._schema.loads)
         return reader
 
     def return_reader(self, reader: "Database") -> None:
         """End the read transaction of a view from `reader`, and put the view back into the pool."""
-        reader._execute_own("commit")
-        if reader._file == self._file and len(self._idle_readers) < _MAX_IDLE_READERS:
+        reader.execute_internal("commit")
+        if reader._reads_file(self._connection.file) and len(self._idle_readers) < _MAX_IDLE_READERS:
             self._idle_readers.append(reader)
+
+    def _inherit_settings(self, main: "Database") -> None:
+        self._statements.use_functions(main.functions)
+        self.time, self.slow, self.max_query_temp_bytes = main.time, main.slow, main.max_query_temp_bytes
+
+    def _begin_reading(self, main: "Database", schema_loads: int) -> None:
+        """Make this pooled reader see the current state of `main`."""
+        self._inherit_settings(main)
+        self.recorder = main.recorder
+        self._schema.begin_reading(schema_loads)
+
+    def _reads_file(self, file: Path | None) -> bool:
+        return self._connection.file == file
 
     @property
     def log_bytes(self) -> int:
         """The size of the WAL in bytes, after an attempted checkpoint. It grows while readers hold older states."""
         self.commit()
-        _, logged, _ = self._execute_own("pragma wal_checkpoint(passive)").fetchone()
+        _, logged, _ = self._connection.execute_own("pragma wal_checkpoint(passive)").fetchone()
         return max(0, int(logged)) * _PAGE_BYTES
 
     def view(self) -> DatabaseView:
         """Capture the current state for a snapshot, which another thread may then read."""
         commits = self.recent_commits  # empty below feature level 9, whose releases read only format 1
         prefix = msgspec.msgpack.encode([2, self.time, commits.encode()] if commits else [1, self.time])
-        if self._file is not None:
-            return DatabaseView(prefix, self._pin(self._file, whole=True))
+        if self._connection.file is not None:
+            return DatabaseView(prefix, self._pin(self._connection.file, whole=True))
         self.commit()
-        self._connection.set_authorizer(None)  # it would deny SQLite's internal statements
-        content = self._connection.serialize()
-        self._connection.set_authorizer(self._rules.authorize)
+        self._connection.raw.set_authorizer(None)  # it would deny SQLite's internal statements
+        content = self._connection.raw.serialize()
+        self._connection.raw.set_authorizer(self._rules.authorize)
         return DatabaseView(prefix, content)
 
     def replace(self, chunks: Iterable[bytes]) -> None:
@@ -400,13 +700,12 @@ class Database(Transactions):
         self.close()
         if self._folder is None:
             self._open(None)
-            self._connection.set_authorizer(None)
-            self._connection.deserialize(b"".join(pieces))
-            self._apply_settings(restored=True)  # deserializing replaced some settings
-            self._connection.set_authorizer(self._rules.authorize)
-            self._refresh_schema_info()
-            self._record_rowid_columns(self._table_names())
-            self._prepare_for_commands()
+            self._connection.raw.set_authorizer(None)
+            self._connection.raw.deserialize(b"".join(pieces))
+            _apply_settings(self._connection.raw, restored=True)  # deserializing replaced some settings
+            self._connection.raw.set_authorizer(self._rules.authorize)
+            self._schema.load()
+            self._transactions.prepare_for_commands()
         else:
             with scratch_file(self._folder) as file:
                 fill_file(file, pieces)
@@ -416,23 +715,40 @@ class Database(Transactions):
     def close(self) -> None:
         """Close the connection and remove the scratch file."""
         self._idle_readers.clear()
-        self._trial, self._is_light_trial = None, False
+        self._trials.forget()
+        self._transactions.forget()
         self.revision += 1
-        self._uncommitted.clear()
-        self._finalizer()
+        self._connection.close()
         self._descriptor = None  # an open descriptor would keep the disk space in use
 
 
-def _release(pinned: PinnedDatabase, functions: DeterministicFunctions) -> None:
-    pinned.close()
-    functions.close()
+class _AutoCheckpoints:
+    """Suspends automatic WAL checkpoints while a read view is pinned."""
+
+    def __init__(self, connection: RuledConnection) -> None:
+        self._connection = connection
+        self._pins: list[weakref.ref[PinnedDatabase]] = []
+
+    def suspend_for(self, pinned: PinnedDatabase) -> None:
+        self._pins.append(weakref.ref(pinned))
+        self._connection.execute_anew("pragma wal_autocheckpoint = 0")
+
+    def resume_if_unpinned(self) -> None:
+        if self._pins and all((pinned := pin()) is None or pinned.done for pin in self._pins):
+            self._pins.clear()
+            self._connection.execute_anew(f"pragma wal_autocheckpoint = {_WAL_CHECKPOINT_PAGES}")
 
 
-def _remove(
-    connection: sqlite3.Connection, functions: DeterministicFunctions, _: Descriptor | None, file: Path | None
-) -> None:
+def _apply_settings(connection: sqlite3.Connection, *, restored: bool) -> None:
+    application_id = DEFAULT_APPLICATION_ID
+    if restored:
+        (application_id,) = connection.execute("pragma application_id").fetchone()
+    for setting in _SETTINGS:
+        connection.execute(f"pragma {setting.format(application_id=application_id)}")
+
+
+def _remove(connection: sqlite3.Connection, _: Descriptor | None, file: Path | None) -> None:
     connection.close()
-    functions.close()
     if file is not None:
         remove_database(file)
 

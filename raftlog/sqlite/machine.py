@@ -32,7 +32,7 @@ from raftlog.sqlite.database import Database
 from raftlog.sqlite.database_file import DatabaseView
 from raftlog.sqlite.errors import NeedsThread
 from raftlog.sqlite.query_watch import MAX_TEMPORARY_BYTES
-from raftlog.sqlite.statements import SlowStatement
+from raftlog.sqlite.slow_statements import SlowStatement
 from raftlog.sqlite.user_functions import SqlFunction
 
 _INNER_INDEX, _INNER_TABLE, _INDEX, _TABLE = 2, 5, 10, 13

@@ -15,6 +15,7 @@ _TEXT = r"'(?:[^']|'')*+(?:'|\Z)"
 _TOKEN = re.compile(rf"(?P<comment>{_COMMENT})|{_NAME}|{_TEXT}|\w+|[^\s\w]", re.DOTALL)
 _VALUE = re.compile(rf"({_COMMENT}|{_NAME})|[?:@$]\w*|(?:\b[xX])?{_TEXT}|\b\d[\w.]*", re.DOTALL)
 _PLACEHOLDER = re.compile(rf"{_COMMENT}|{_NAME}|{_TEXT}|(\?\d*|[:@$][\w$]+)", re.DOTALL)
+_FIRST_WORD = re.compile(r"(?:[\s;]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
 _TRIGGER = re.compile(r"create\s+(?:temp\s+|temporary\s+)?trigger\b", re.IGNORECASE)
 
 
@@ -41,6 +42,12 @@ def spans(script: str, begin: int = 0) -> Iterator[tuple[int, int]]:
         previous_tokens = previous_tokens[1], text.lower()
     if start >= 0:
         yield start, len(script)
+
+
+def verb(statement: str) -> str:
+    """Return the first word of a statement in lower case, or "" if there is none."""
+    match = _FIRST_WORD.match(statement)
+    return match[1].lower() if match else ""
 
 
 def verb_after_with(statement: str) -> str:

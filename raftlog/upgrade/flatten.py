@@ -157,7 +157,7 @@ def state_leaves(
 
 def _tables(machine: SqlMachine) -> Iterator[tuple[str, str]]:
     """Yield each table's schema and rows, with paths like `stock[0].count`. Long tables are sampled at both ends."""
-    select = machine.db._execute_own
+    select = machine.db.execute_internal
     names = select(
         "select name from main.sqlite_schema where type = 'table' and name not like 'sqlite_%'"
         " and sql not like 'create virtual%' order by name"

@@ -457,17 +457,17 @@ FORMER_PATHS = {
     "raftlog.sqlite.datetime_functions": "raftlog.machine.sql.moments",
     "raftlog.sqlite.deterministic_functions": "raftlog.machine.sql.functions",
     "raftlog.sqlite.errors": "raftlog.machine.sql.errors",
+    "raftlog.sqlite.foreign_keys": "raftlog.machine.sql.references",
     "raftlog.sqlite.machine": "raftlog.machine.sql.machine raftlog.machine.sql.pages",
     "raftlog.sqlite.orm_functions": "raftlog.machine.sql.library_functions",
     "raftlog.sqlite.regexp": "raftlog.machine.sql.regular_expressions",
+    "raftlog.sqlite.row_ids": "raftlog.machine.sql.row_ids",
     "raftlog.sqlite.scripts": "raftlog.machine.sql.dumped raftlog.machine.sql.scripts",
+    "raftlog.sqlite.slow_statements": "raftlog.machine.sql.slow",
     "raftlog.sqlite.sql_text": "raftlog.machine.sql.text",
-    "raftlog.sqlite.statements": """
-        raftlog.machine.sql.row_ids raftlog.machine.sql.slow raftlog.machine.sql.statements
-    """,
-    "raftlog.sqlite.transactions": """
-        raftlog.machine.sql.references raftlog.machine.sql.transactions raftlog.machine.sql.trials
-    """,
+    "raftlog.sqlite.statements": "raftlog.machine.sql.statements",
+    "raftlog.sqlite.transactions": "raftlog.machine.sql.transactions",
+    "raftlog.sqlite.trials": "raftlog.machine.sql.trials",
     "raftlog.storage.atomic_write": "raftlog.storage.whole_files",
     "raftlog.storage.checksummed_file": "raftlog.storage.sealed",
     "raftlog.storage.directory.group_list": "raftlog.storage.directory.listed",
@@ -981,12 +981,12 @@ FORMER_NAMES = {
     "raftlog.sqlite.database_file": "PIECE=CHUNK_BYTES in_memory=read_serialized",
     "raftlog.sqlite.datetime_functions": "FUNCTIONS=DATETIME_FUNCTIONS",
     "raftlog.sqlite.deterministic_functions": "DATES=DATE_FUNCTIONS Functions=DeterministicFunctions",
+    "raftlog.sqlite.foreign_keys": "Broken=BrokenReferences",
     "raftlog.sqlite.orm_functions": "LibraryFunctions=OrmFunctions",
+    "raftlog.sqlite.row_ids": "LAST_ID=MAX_ROWID has_last=has_max_rowid",
+    "raftlog.sqlite.slow_statements": "SLOW=SLOW_SECONDS",
     "raftlog.sqlite.sql_text": "of_row=qualify_columns",
-    "raftlog.sqlite.statements": """
-        LAST_ID=MAX_ROWID SLOW=SLOW_SECONDS SingleCursor=RowByRowCursor has_last=has_max_rowid
-    """,
-    "raftlog.sqlite.transactions": "Broken=BrokenReferences Trials=Transactions",
+    "raftlog.sqlite.statements": "SingleCursor=RowByRowCursor",
     "raftlog.storage": "Compacted=CompactedLog Identity=DirectoryIdentity keep_machine=check_machine_name",
     "raftlog.storage.checksummed_file": """
         load_sealed=load_checksummed save_sealed=save_checksummed seal_file=encode_checksummed

@@ -108,7 +108,7 @@ def test_a_row_that_differs_is_found_by_its_table(length: int) -> None:
 
 
 def change_by_hand(applier: Applier, sql: str, length: int) -> None:
-    connection: sqlite3.Connection = applier.machine.db._connection
+    connection: sqlite3.Connection = applier.machine.db._connection.raw
     applier.machine.db.commit()
     connection.set_authorizer(None)
     connection.execute(sql, (length, length + 2))

@@ -83,9 +83,9 @@ class Careless(Orders):
 
 def test_references_broken_before_a_command_do_not_fail_it() -> None:
     machine = Careless()
-    machine.db._execute_anew("pragma foreign_keys = off")
-    machine.db._execute_own("insert into marks values ('c', 8), ('d', 8)")
-    machine.db._execute_anew("pragma foreign_keys = on")
+    machine.db._connection.execute_anew("pragma foreign_keys = off")
+    machine.db.execute_internal("insert into marks values ('c', 8), ('d', 8)")
+    machine.db._connection.execute_anew("pragma foreign_keys = on")
     machine.run_without_keys(
         """create table new_marks (name text primary key, customer integer references customers);
         insert into new_marks select * from marks;

@@ -81,7 +81,7 @@ def test_writers_build_on_queued_commits_which_readers_do_not_see(leader):
 
 def test_no_statement_is_repeated_for_a_reader_or_the_next_writer(tmp_path):
     leader, statements = Leader(tmp_path), []
-    leader.machine.db._connection.set_trace_callback(statements.append)
+    leader.machine.db._connection.raw.set_trace_callback(statements.append)
     for name in "abc":
         leader.insert(name)
         assert leader.names() == ""

@@ -132,11 +132,11 @@ def test_a_busy_transaction_keeps_the_lock_and_its_dry_run(client: LocalClient) 
     busy.execute("update t set n = 0")
     wait_a_second(other, "update t set n = 1")
     busy.execute("update t set n = 0")
-    trial = client.machine.db._trial
+    trial = client.machine.db._activity.trial
     for _ in range(3 * MAX_IDLE_SECONDS):
         wait_a_second(other, "update t set n = 1")
         busy.execute("insert into t (n) values (1)")
-    assert client.machine.db._trial is trial is not None
+    assert client.machine.db._activity.trial is trial is not None
     busy.commit()
     assert total(busy) == 3 * MAX_IDLE_SECONDS
 

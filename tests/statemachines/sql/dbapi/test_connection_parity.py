@@ -349,7 +349,7 @@ def test_a_deferred_foreign_key_fails_the_commit_with_its_code(both: tuple[Any, 
 def test_the_reported_limits_are_those_of_the_nodes() -> None:
     client = LocalClient()
     connection = connect(client)
-    node = client.machine.db._connection
+    node = client.machine.db._connection.raw
     for category in LIMITS.keys() - {sqlite3.SQLITE_LIMIT_LENGTH, sqlite3.SQLITE_LIMIT_SQL_LENGTH}:
         assert connection.getlimit(category) == node.getlimit(category)
     connection.execute("create table t (x)")

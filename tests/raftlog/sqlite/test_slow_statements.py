@@ -1,6 +1,6 @@
 """The slowest statements of a node."""
 
-from raftlog.sqlite.statements import SlowStatement, SlowStatements
+from raftlog.sqlite.slow_statements import SlowStatement, SlowStatements
 
 
 def test_runs_are_added_up_without_their_values_and_few_are_kept():

@@ -1,0 +1,219 @@
+"""`RuledConnection`: an SQLite connection with raftlog's authorizer, SQL functions and limits."""
+
+import sqlite3
+import weakref
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from raftlog.core.versions import (
+    LEVEL,
+    PROGRAM_FUNCTIONS,
+    SQL_TRANSACTION_OPTIONS,
+)
+from raftlog.machine.applying.faults import CallInterrupted, LocalFailure
+from raftlog.sqlite.activity import Activity
+from raftlog.sqlite.authorizer import (
+    SAME_ON_ALL_BUILDS_LEVEL,
+    STEPS_PER_CHECK,
+    StatementRules,
+)
+from raftlog.sqlite.command_limits import CommandLimits
+from raftlog.sqlite.database_file import DISK_FAILURES
+from raftlog.sqlite.deterministic_functions import DeterministicFunctions
+from raftlog.sqlite.errors import NeedsOwnTransaction, NeedsThread, NotReplicable, TooManySteps, TooMuchGrowth
+from raftlog.sqlite.orm_functions import OrmFunctions
+from raftlog.sqlite.row_ids import MAX_ROWID
+from raftlog.sqlite.slow_statements import SlowStatements
+from raftlog.sqlite.user_functions import SqlFunction, UserFunctions
+
+_MAX_VALUE_BYTES = 16 << 20
+"""Max size of a string, blob or row, in bytes."""
+_NODE_FAILURES = DISK_FAILURES | {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
+"""Result codes for a failure of this node. SQLITE_LOCKED is not one: it is a conflict within one command."""
+_LIMITS = {
+    sqlite3.SQLITE_LIMIT_COLUMN: 2000,
+    sqlite3.SQLITE_LIMIT_COMPOUND_SELECT: 500,
+    sqlite3.SQLITE_LIMIT_EXPR_DEPTH: 1000,
+    sqlite3.SQLITE_LIMIT_FUNCTION_ARG: 127,
+    sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH: 50_000,
+    sqlite3.SQLITE_LIMIT_SQL_LENGTH: 1_000_000_000,
+    sqlite3.SQLITE_LIMIT_TRIGGER_DEPTH: 1000,
+    sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER: 32_766,
+    sqlite3.SQLITE_LIMIT_VDBE_OP: 250_000_000,
+}
+"""SQLite's default limits, set explicitly because distributions raise them."""
+_NO_LIMIT = (1 << 31) - 1
+
+
+class RuledConnection:
+    """Runs raftlog's internal statements, enforces the limits, and translates SQLite's errors.
+
+    The object outlives its `sqlite3.Connection`, which is replaced when a snapshot is restored.
+    """
+
+    raw: sqlite3.Connection
+    file: Path | None
+    """The scratch file; None: the database is in memory."""
+
+    def __init__(self, max_steps: int, max_growth: int) -> None:
+        self.max_steps = max_steps
+        self.max_growth = max_growth
+        self.rules: Final = StatementRules()
+        self.activity: Final = Activity()
+        self.limits = CommandLimits()
+        self.slow = SlowStatements()
+        self.level = LEVEL
+        """The feature level whose functions and limits are installed."""
+        self._last_statement_number = 0
+
+    def attach(self, raw: sqlite3.Connection, file: Path | None, release: Callable[[], object]) -> None:
+        """Install the rules on `raw`. `close`, or else garbage collection, calls `release`, which must close `raw`."""
+        self.raw, self.file = raw, file
+        self._user_functions = UserFunctions(raw)
+        self._functions = DeterministicFunctions(raw, self.rules)
+        self._library_functions = OrmFunctions(raw, self.rules)
+        self._finalizer = weakref.finalize(self, _close, release, self._functions)
+        self.set_level(LEVEL)
+        raw.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _MAX_VALUE_BYTES)
+        raw.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)
+        raw.set_authorizer(self.rules.authorize)
+        raw.set_progress_handler(self.rules.count_steps, STEPS_PER_CHECK)
+
+    def close(self) -> None:
+        self._finalizer()
+
+    def install_functions(self, functions: Sequence[SqlFunction]) -> bool:
+        """Register a class's SQL functions if the feature level has them. Return whether that changed anything."""
+        return self._user_functions.install(functions if self.level >= PROGRAM_FUNCTIONS else ())
+
+    def set_level(self, level: int) -> None:
+        """Install the SQL functions and limits of a feature level."""
+        self.level, uniform = level, level >= SAME_ON_ALL_BUILDS_LEVEL
+        self._library_functions.set_level(level)
+        self._functions.add_dates(self.raw, indexed=uniform)
+        for limit, default in _LIMITS.items():
+            self.raw.setlimit(limit, default if uniform else _NO_LIMIT)
+
+    @property
+    def same_on_all_builds(self) -> bool:
+        """Whether the feature level makes statements behave identically under every SQLite build and Python version."""
+        return self.level >= SAME_ON_ALL_BUILDS_LEVEL
+
+    def execute_own(self, sql: str, *, counted: bool = False) -> sqlite3.Cursor:
+        """Execute an internal statement, which bypasses the authorizer and by default the step limit."""
+        self.rules.privileged, self.rules.counts_steps = True, counted
+        try:
+            return self.raw.execute(sql)
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode & 0xFF in _NODE_FAILURES:
+                raise self.explained(error) from error
+            raise
+        finally:
+            self.rules.privileged, self.rules.counts_steps = False, True
+
+    def execute_anew(self, sql: str) -> sqlite3.Cursor:
+        """Execute an internal statement without the statement cache, as pragmas require. Its steps count from zero."""
+        return self.execute_own(self.uncached(sql), counted=True)
+
+    def uncached(self, sql: str) -> str:
+        """Return a unique text for a statement, so that SQLite prepares it afresh with a step count of zero."""
+        self._last_statement_number += 1
+        return f"-- {self._last_statement_number}\n" + sql
+
+    def stay_in_transaction(self) -> None:
+        """Handle a transaction that `or rollback` has ended: restart the command alone, or begin a new transaction."""
+        if self.activity.in_command and not self.raw.in_transaction:  # undone by `or rollback`
+            if not self.activity.in_own_transaction:
+                raise NeedsOwnTransaction
+            self.execute_own("begin")
+
+    def reset_last_rowid(self) -> None:
+        """Reset `last_insert_rowid()` and `changes()`, whose earlier values a restored replica would not know."""
+        self.execute_own("insert or replace into temp.raftlog_zero values (0)")
+
+    def reset_limits(self) -> None:
+        """Return to the ordinary limits, and count growth from the present size of the database."""
+        limits = CommandLimits()
+        if self.level >= SQL_TRANSACTION_OPTIONS:
+            pages, page_bytes = (
+                self.execute_anew(f"pragma page_{name}").fetchone()[0] for name in ("count", "size")
+            )
+            limits = CommandLimits(self.max_growth, pages, page_bytes)
+        self.set_max_pages(limits.max_pages)
+        self.limits = limits
+
+    def raise_limits(self, *, factor: int = 1, migration: bool = False) -> None:
+        """Raise the limits of the running command or dry run, which must have its own transaction."""
+        if self.level >= SQL_TRANSACTION_OPTIONS:
+            limits = self.limits
+            limits.factor, limits.is_migration = max(limits.factor, factor), limits.is_migration or migration
+            self.rules.max_steps = max(self.rules.max_steps, limits.step_factor * self.max_steps)
+            self.set_max_pages(limits.max_pages)
+
+    def set_max_pages(self, pages: int) -> None:
+        self.execute_anew(f"pragma max_page_count = {pages}").fetchall()
+
+    def explained(self, error: sqlite3.Error) -> BaseException:
+        """Translate an SQLite error into the exception to raise."""
+        failure, self._user_functions.node_failure = self._user_functions.node_failure, None
+        if failure is not None:
+            return failure
+        if self.activity.watch and (stop := self.activity.watch.error()):
+            return stop
+        code = getattr(error, "sqlite_errorcode", 0)
+        if code == sqlite3.SQLITE_FULL and self._is_out_of_rowids():
+            return sqlite3.OperationalError(f"a table has no more ids: its last one was {MAX_ROWID}")
+        if (
+            code == sqlite3.SQLITE_FULL
+            and self.activity.is_growth_limited
+            and self.limits.explain_full(self.file)
+        ):
+            if not self.activity.in_own_transaction:
+                return NeedsOwnTransaction()
+            return TooMuchGrowth(
+                f"stopped after adding {self.limits.max_bytes:,} bytes to the database: do less at once"
+                + self._limit_advice("max_growth")
+            )
+        # A corrupt virtual table is no fault of the node's: someone wrote to the tables behind it.
+        if code & 0xFF in _NODE_FAILURES and code != sqlite3.SQLITE_CORRUPT_VTAB:
+            return LocalFailure(f"the scratch file of the database failed: {error}")
+        # Only exactly counted steps may fail a command. At a provisional limit, restart it alone; restart a slow
+        # query in a thread.
+        if code == sqlite3.SQLITE_INTERRUPT or self.rules.function_exceeded_limit:
+            if not self.rules.exceeded_limit:
+                return CallInterrupted()
+            if self.activity.in_own_transaction or (
+                self.rules.is_query and not self.activity.may_continue_in_thread
+            ):
+                return TooManySteps(
+                    f"stopped after {self.rules.max_steps:,} steps: use an index, or do less at once"
+                    + self._limit_advice("max_steps")
+                )
+            return NeedsThread() if self.rules.is_query else NeedsOwnTransaction()
+        if self.rules.rejection:
+            return NotReplicable(self.rules.rejection)
+        return error
+
+    def _limit_advice(self, attribute: str) -> str:
+        if self.rules.is_query or self.level < SQL_TRANSACTION_OPTIONS:
+            return ""
+        return f"; to raise the limit, set the driver's option limit_factor, or {attribute} in your class"
+
+    def _is_out_of_rowids(self) -> bool:
+        """Return whether a table with AUTOINCREMENT has run out of rowids."""
+        tables = self.execute_own(
+            "select printf('\"%w\"', name) from sqlite_schema where sql like '%autoincrement%'"
+        )
+        return any(
+            self.execute_own(
+                f"select exists (select 1 from sqlite_sequence where cast(seq as integer) = {MAX_ROWID}) "
+                f"or exists (select 1 from {table} where _rowid_ = {MAX_ROWID})"
+            ).fetchone()[0]
+            for (table,) in tables.fetchall()
+        )
+
+
+def _close(release: Callable[[], object], functions: DeterministicFunctions) -> None:
+    release()
+    functions.close()
