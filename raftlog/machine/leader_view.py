@@ -77,7 +77,7 @@ class LeaderView:
         self.on_change: Callable[[], object] | None = None
         """Called on the event loop, while nothing runs, after commands were queued or answered, or a caller left."""
         self.admission_of: Callable[[bytes], Admission | None] | None = None
-        """Returns what a new command must wait for, if anything. May be called while a command runs."""
+        """Returns what a new command must wait for, if anything. Needs `on_change`. May run while a command runs."""
         self.expects_commands: Callable[[], bool] = lambda: False
         """Returns whether more commands are about to arrive, so that the queued commands should wait for them."""
 

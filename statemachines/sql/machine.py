@@ -38,7 +38,7 @@ from statemachines.sql.open_transactions import OpenTransactions
 from statemachines.sql.subscribers import INTERNAL_TABLES
 from statemachines.sql.transaction_steps import Step, StepAnswer, StepOptions, StepRunner, Transaction
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
-from statemachines.sql.write_admission import Commit, decode_call, first_admission
+from statemachines.sql.write_admission import Commit, decode_call
 
 _PART_LIFETIME_MICROSECONDS = 3_600_000_000
 _PARTS_TABLE = """
@@ -335,9 +335,10 @@ class Sql(LinkedTables):
 
     def attach_leader_view(self, view: LeaderView) -> None:
         super().attach_leader_view(view)
-        view.admission_of = partial(first_admission, lambda: self._open_transactions.admission)
-        if self._database is not None:  # restored or inherited, so the cached transactions have another view
-            self._database.kept = None
+        if (
+            self._database is not None
+        ):  # the first transaction must know of the commands that are queued before it
+            self._database.kept = OpenTransactions(self._database, view)
 
     def _run_step(
         self,

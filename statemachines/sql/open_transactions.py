@@ -121,7 +121,7 @@ class OpenTransactions:
         """The transactions that read the current state, and need a snapshot before the next change."""
         self._snapshot_count = 0
         self.write_lock = WriteLock()
-        self.admission = WriteAdmission(self.write_lock, self._view)
+        self.admission = WriteAdmission(self.write_lock, self._view, lambda: bool(db.recent_commits))
         db.before_change = self._snapshot_for_readers
         self._view.on_change, self._view.expects_commands = self._follow_leader, self._expects_commits
 

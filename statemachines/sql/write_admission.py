@@ -81,27 +81,22 @@ def may_conflict(call: _Call | None) -> bool:
 class _CommandAdmission(NamedTuple):
     """The wait of a command for the write lock."""
 
-    owner: Callable[[], "WriteAdmission"]
+    owner: "WriteAdmission"
     transaction: Transaction | None
     """The transaction, if the command asks for the lock on its behalf."""
     max_wait: float | None
     reason: str = LOCKED
 
     def request(self, caller: QueryCaller) -> bool:
-        return self.owner().admit_command(self.transaction, self.max_wait, caller)
-
-
-def first_admission(create: Callable[[], "WriteAdmission"], command: bytes) -> _CommandAdmission | None:
-    """Return what a command waits for on a node that has no `WriteAdmission`, because it has seen no transaction."""
-    if isinstance(call := decode_call(command), Commit) and call.is_lock_request:
-        return _CommandAdmission(create, call.transaction, call.transaction.max_wait)
-    return None
+        return self.owner.admit_command(self.transaction, self.max_wait, caller)
 
 
 class WriteAdmission:
     """The rules around one node's `WriteLock`: only the leader's lock counts, and a new leader prefers old holders."""
 
-    def __init__(self, lock: WriteLock, view: LeaderView) -> None:
+    def __init__(self, lock: WriteLock, view: LeaderView, has_transactions: Callable[[], bool]) -> None:
+        """Without `has_transactions()`, commands need not wait for earlier holders after a failover."""
+        self._has_transactions = has_transactions
         self._lock = lock
         self._view = view
         self._command_ids = WeakKeyDictionary[QueryCaller, int]()
@@ -167,15 +162,12 @@ class WriteAdmission:
                 return None
             max_wait = call.transaction.max_wait
             if call.is_lock_request:
-                return _CommandAdmission(self._itself, call.transaction, max_wait)
-        if self.failover_seconds_left() == 0:
+                return _CommandAdmission(self, call.transaction, max_wait)
+        if self.failover_seconds_left() == 0 or not self._has_transactions():
             must_wait = holder is not None
         else:  # the commits that were lost with the previous leader go first
             must_wait = not (isinstance(call, Commit) and call.is_interactive)
-        return _CommandAdmission(self._itself, None, max_wait) if must_wait and may_conflict(call) else None
-
-    def _itself(self) -> "WriteAdmission":
-        return self
+        return _CommandAdmission(self, None, max_wait) if must_wait and may_conflict(call) else None
 
     def admit_command(
         self, transaction: Transaction | None, max_wait: float | None, caller: QueryCaller
