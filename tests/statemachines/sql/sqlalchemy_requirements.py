@@ -29,7 +29,8 @@ OPTIONAL = """
     foreign_key_constraint_option_reflection_ondelete foreign_key_constraint_option_reflection_onupdate
     index_ddl_if_exists indexes_check_column_order indexes_with_expressions infinity_floats
     inline_check_constraint_reflection intersect isolation_level json_type legacy_unconditional_json_extract
-    nvarchar_types percent_schema_names reflects_pk_names reflect_table_options regexp_match repeated_column_foreign_keys savepoints
+    nvarchar_types percent_schema_names reflects_pk_names reflect_table_options
+    regexp_match repeated_column_foreign_keys savepoints
     server_defaults skip_autocommit_rollback supports_bitwise_and supports_bitwise_not supports_bitwise_or
     supports_bitwise_shift table_ddl_if_exists timestamp_microseconds tuple_in unicode_ddl update_from views
     window_functions

@@ -7,9 +7,9 @@ import os
 import re
 import subprocess
 import sys
+import xml.etree.ElementTree as ET
 from collections import Counter
 from pathlib import Path
-from xml.etree import ElementTree
 
 import pytest
 
@@ -52,7 +52,7 @@ def run_suite(folder: Path, url: str) -> dict[str, str]:
     )
     assert done.returncode in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED), done.stdout + done.stderr
     outcomes = {}
-    for case in ElementTree.parse(folder / "report.xml").iter("testcase"):
+    for case in ET.parse(folder / "report.xml").iter("testcase"):
         # The suite appends the dialect and the driver to the name of a class.
         group = case.get("classname").split(".")[1].partition("_")[0]
         problems = ["skipped" if each.tag == "skipped" else f"failed: {each.get('message')}" for each in case]
