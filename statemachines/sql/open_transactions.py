@@ -23,6 +23,7 @@ A query of a state machine cannot block, so four exceptions redirect a step:
 
 import re
 import sqlite3
+import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -113,6 +114,8 @@ class OpenTransactions:
     """
 
     def __init__(self, db: Database, view: LeaderView | None = None) -> None:
+        # The database owns this object. A cycle would keep the file of a replaced state, because nodes freeze the heap.
+        db = weakref.proxy(db)
         self._db = db
         self._view = view or LeaderView()
         self._pipeline = CommitPipeline(db, self._view)

@@ -36,7 +36,7 @@ class Commit(msgspec.Struct, array_like=True, tag="transact"):
     @property
     def is_interactive(self) -> bool:
         """Whether the client has seen the results of the statements, unlike those of an autocommit write."""
-        return bool(self.steps) and self.steps[-1].digest is not None
+        return self.steps[-1].digest is not None if self.steps else self.parts > 0
 
     @property
     def is_lock_request(self) -> bool:

@@ -42,7 +42,6 @@ from statemachines.sql.dbapi.parameters import Parameters
 from statemachines.sql.dbapi.pragmas import FLAGS, LocalPragmas, is_local, parse_flag
 from statemachines.sql.dbapi.shared_clients import CLIENTS
 from statemachines.sql.dbapi.transaction import (
-    COUNTERS,
     ClientTransaction,
     new_transaction,
     run_autocommit,
@@ -547,6 +546,11 @@ class Connection:
         """Run the last row separately, because `changes()` and `last_insert_rowid()` report on that row alone."""
         earlier_changes = self._run_and_count(Step(sql, rows=rows[:-1]), kind).changes if len(rows) > 1 else 0
         answer = self._run_and_count(Step(sql, rows[-1]), kind)
+        if earlier_changes > 0 and kind.verb in (
+            "insert",
+            "replace",
+        ):  # the last row may have inserted nothing
+            self.last_id = answer.last_id or self.last_id
         answer.changes += earlier_changes
         return answer
 
@@ -589,10 +593,10 @@ class Connection:
 
     def _count(self, step: Step, kind: "StatementInfo", answer: StepAnswer) -> None:
         """Update the counters after a statement that changes rows."""
+        if kind.changes_rows_after_with and (transaction := self._transaction) is not None:
+            self._set_counters(transaction.fetch_counters())
         self._node_has_changes = True
         if kind.changes_rows_after_with:
-            if (transaction := self._transaction) is not None:
-                self._set_counters(transaction.run(COUNTERS))
             self.total_changes += self._changes
             return
         self.total_changes += max(answer.changes, 0)

@@ -259,6 +259,19 @@ class ClientTransaction:
             answer.rows += page.rows
         return answer
 
+    def fetch_counters(self) -> StepAnswer:
+        """Run `COUNTERS` as a part of the previous statement, which is taken back if the request fails."""
+        last = self._steps[-1:]
+        try:
+            return self.run(COUNTERS)
+        except sqlite3.Error:
+            # In this state, the next request begins a new epoch, for which the node forgets both statements.
+            if self._state == "running" and last and self._steps[-1] is last[0]:
+                self._steps, self._sizes = self._steps[:-1], self._sizes[:-1]
+            elif self._state == "open":  # rejected before it was sent, or overtaken by a signal handler
+                self._state = "recording"
+            raise
+
     def _enter(self, state: _State) -> int:
         """Begin a statement or a commit, and return the epoch of its requests."""
         # Python runs no signal handler between these lines, because they contain no call.
@@ -382,7 +395,7 @@ class ClientTransaction:
         """Commit again after an unknown outcome. A failure proves nothing, because the first request may yet arrive."""
         steps = self._steps
         # Only results from feature level 9 on have negative digests. Below that level, nodes would apply both commits.
-        if not any((step.digest or 0) < 0 for step in steps):
+        if (steps or self._parts) and not any((step.digest or 0) < 0 for step in steps):
             raise _unknown_outcome("repeating a commit needs feature level 9; call rollback()")
         self._epoch += 1
         try:

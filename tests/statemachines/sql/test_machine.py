@@ -1,12 +1,14 @@
 """The replicated SQLite database: transactions of several statements, values of every kind, and its errors."""
 
+import gc
 import sqlite3
 from contextlib import closing
 
 import pytest
 
-from raftlog import Context, Kind, check_machine, encode_call
+from raftlog import Context, Kind, LeaderView, check_machine, encode_call
 from statemachines.sql import Blob, Sql, SqlError, Statement
+from tests.statemachines.sql.in_process_client import LocalClient, connect
 
 
 def database(*statements):
@@ -318,3 +320,16 @@ def test_a_slow_command_is_explained_without_the_values_of_its_users():
         machine.explain_slow_command(encode_call(Sql.execute, statements))
         == "update t set name = null where name = null: SCAN t"
     )
+
+
+def test_the_file_of_a_replaced_state_goes_without_garbage_collection(tmp_path) -> None:
+    client = LocalClient(tmp_path)
+    connect(client).execute("create table t (n)")
+    client.machine.attach_leader_view(LeaderView())
+    connect(client).execute("insert into t values (1)")
+    gc.disable()
+    try:
+        client.machine = None
+        assert list(tmp_path.iterdir()) == []
+    finally:
+        gc.enable()

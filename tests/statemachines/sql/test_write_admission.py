@@ -51,7 +51,12 @@ async def client_at(world, place, name, **options):
 
 
 def insert_by_command(client, who):
-    return asyncio.ensure_future(client.call(Sql.execute, [Statement(INSERT, [who])]))
+    return asyncio.get_running_loop().create_task(client.call(Sql.execute, [Statement(INSERT, [who])]))
+
+
+async def within(work, seconds):
+    async with asyncio.timeout(seconds):
+        await work
 
 
 async def keep_busy(holder, seconds):
@@ -62,7 +67,7 @@ async def keep_busy(holder, seconds):
 
 @PLACES
 @pytest.mark.parametrize("holder_place", [leader_of, follower_of])
-@pytest.mark.parametrize(("session", "seconds"), [(True, 12), (False, 3)])
+@pytest.mark.parametrize("session, seconds", [(True, 12), (False, 3)])
 @cluster_test(machine=Sql)
 async def test_a_command_waits_for_the_holder(world, place, holder_place, session, seconds):
     async with client_at(world, holder_place, "a") as a, client_at(world, place, "b", session=session) as b:
@@ -72,7 +77,7 @@ async def test_a_command_waits_for_the_holder(world, place, holder_place, sessio
         await keep_busy(holder, seconds)
         assert not command.done()
         await holder("commit")
-        await asyncio.wait_for(command, 0.5)
+        await within(command, 0.5)
         assert await holder("select who from t") == [("holder",), ("command",)]
 
 
@@ -81,7 +86,7 @@ async def test_a_command_waits_for_the_holder(world, place, holder_place, sessio
 async def test_a_command_outwaits_an_idle_holder(world, place):
     async with client_at(world, leader_of, "a") as a, client_at(world, place, "b") as b:
         await driver(a)(INSERT, "idle")
-        await asyncio.wait_for(insert_by_command(b, "command"), 7)
+        await within(insert_by_command(b, "command"), 7)
 
 
 @cluster_test(machine=Sql)
@@ -148,10 +153,10 @@ async def test_a_closed_connection_frees_the_lock_at_once(world, place):
     async with client_at(world, leader_of, "a") as a:
         async with client_at(world, place, "b") as b:
             await driver(b)(INSERT, "gone")
-            waiter = asyncio.ensure_future(driver(a)(INSERT, "next"))
+            waiter = asyncio.get_running_loop().create_task(driver(a)(INSERT, "next"))
             await asyncio.sleep(0.2)
             assert not waiter.done()
-        await asyncio.wait_for(waiter, 0.1)
+        await within(waiter, 0.1)
 
 
 @cluster_test(machine=Sql)
@@ -160,7 +165,7 @@ async def test_an_interrupted_waiter_never_gets_the_lock(world):
         holder = driver(a)
         await holder(INSERT, "holder")
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(driver(a)(INSERT, "interrupted"), 0.2)
+            await within(driver(a)(INSERT, "interrupted"), 0.2)
         await holder("commit")
         await driver(a, timeout=0)(INSERT, "next")
 
