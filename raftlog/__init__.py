@@ -15,6 +15,7 @@ The public API, by task:
 - Subscribe to events: `Event`, `Subscription`, `Position`, `NOW`, `Compacted`, `HistoryChanged` (`raftlog docs
   events`).
 - Print untrusted text: `printable`. Read users' text files: `decode_text`, `read_lines`, `SqlScript`.
+- Classify SQL: `SqlStatement`.
 - Make a written file durable: `sync_file`.
 - Parse and print durations and sizes like the command line does: `parse_duration`, `parse_size`, `format_duration`,
   `format_size`, the flag type `Seconds`.
@@ -102,6 +103,7 @@ if TYPE_CHECKING:
     from raftlog.server.front_end import OwnNode
     from raftlog.server.http.front_end import FrontEndNode, FrontEndRoute
     from raftlog.server.http.routing import HttpRefused
+    from raftlog.sqlite.classifier import SqlStatement
     from raftlog.sqlite.database import Database
     from raftlog.sqlite.errors import NeedsThread, NotReplicable
     from raftlog.sqlite.machine import SqlMachine
@@ -144,6 +146,7 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "SqlFunction": "raftlog.sqlite.user_functions",
             "SqlMachine": "raftlog.sqlite.machine",
             "SqlScript": "raftlog.sqlite.scripts",
+            "SqlStatement": "raftlog.sqlite.classifier",
             "Subscription": "raftlog.client",
             "SubscriptionRefused": "raftlog.client",
             "TooManySubscribers": "raftlog.client",
@@ -238,6 +241,7 @@ __all__ = [
     "SqlFunction",
     "SqlMachine",
     "SqlScript",
+    "SqlStatement",
     "StateMachine",
     "Subscription",
     "SubscriptionRefused",

@@ -23,7 +23,7 @@ LEVEL = 9
   `FILLS_DEFAULTS`, `BEGINS_HISTORY`, `REPORTS_CLOCK`, `SETS_SQL_HEADER`, `TYPES_OF_RETURNING`,
   `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS`, `KNOWS_CALLERS` and `PLACES_GROUPS`.
 - Level 8: `SHARES_KEYS`, `RECORDS_RESULTS` and `MARKS_BACKUPS`.
-- Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES`, `FINDS_TABLE_COPIES` and `RELOADS_VIEWS`.
+- Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES`, `FINDS_TABLE_COPIES`, `RELOADS_VIEWS` and `TOKENIZES_SQL`.
   SQL commits validate the order of rows.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
@@ -84,6 +84,8 @@ FINDS_TABLE_COPIES = 9
 """The first level at which `Sql` runs no foreign key actions when it drops a table that has a copy."""
 RELOADS_VIEWS = 9
 """The first level at which a change of SQL views reloads the schema, whose order in memory some pragmas reveal."""
+TOKENIZES_SQL = 9
+"""The first level at which commands split and classify SQL statements by SQLite's tokens."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

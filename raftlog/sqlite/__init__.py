@@ -13,6 +13,7 @@
 - `query_watch`: stops a query whose caller has left, or whose temporary files grow too large.
 - `recent_commits`: the transactions that were applied last.
 - `table_copies`: recognizes the copy that a migration tool fills before it drops a table.
-- `scripts`, `sql_text`: split scripts into commands, and tokenize SQL.
+- `tokenizer`, `classifier`: split SQL text and classify statements. `legacy_classifier`: the rules of old logs.
+- `scripts`: splits scripts into commands. `sql_text`: rewrites statements and expressions.
 - `errors`: the exceptions of this package.
 """

@@ -28,6 +28,8 @@ class Activity:
         """Whether the running command has an SQLite transaction to itself."""
         self.is_growth_limited = False
         """Whether the running work may be stopped by the growth limit, which a commit or a redo never is."""
+        self.is_migrating = False
+        """Whether the running command is a migration of the state machine's class."""
         self.trial: Trial | None = None
         """The open dry run. It is rolled back before anything else uses the database."""
         self.is_light_trial = False

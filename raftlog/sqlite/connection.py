@@ -2,7 +2,7 @@
 
 import sqlite3
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -10,6 +10,7 @@ from raftlog.core.versions import (
     LEVEL,
     PROGRAM_FUNCTIONS,
     SQL_TRANSACTION_OPTIONS,
+    TOKENIZES_SQL,
 )
 from raftlog.machine.applying.faults import CallInterrupted, LocalFailure
 from raftlog.sqlite.activity import Activity
@@ -18,10 +19,12 @@ from raftlog.sqlite.authorizer import (
     STEPS_PER_CHECK,
     StatementRules,
 )
+from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.command_limits import CommandLimits
 from raftlog.sqlite.database_file import DISK_FAILURES
 from raftlog.sqlite.deterministic_functions import DeterministicFunctions
 from raftlog.sqlite.errors import NeedsOwnTransaction, NeedsThread, NotReplicable, TooManySteps, TooMuchGrowth
+from raftlog.sqlite.legacy_classifier import LegacyStatement
 from raftlog.sqlite.orm_functions import OrmFunctions
 from raftlog.sqlite.row_ids import MAX_ROWID
 from raftlog.sqlite.slow_statements import SlowStatements
@@ -82,6 +85,16 @@ class RuledConnection:
 
     def close(self) -> None:
         self._finalizer()
+
+    def classifier(self, level: int | None = None) -> type[SqlStatement]:
+        """Return the rules that classify statements at a feature level, by default that of the running work."""
+        if level is None:
+            level = 0 if self.activity.is_migrating else self.rules.context.level
+        return SqlStatement if level >= TOKENIZES_SQL else LegacyStatement
+
+    def split(self, script: str) -> Iterator[str]:
+        """Split a script into statements by the rules of the running work."""
+        return self.classifier().split(script)
 
     def install_functions(self, functions: Sequence[SqlFunction]) -> bool:
         """Register a class's SQL functions if the feature level has them. Return whether that changed anything."""

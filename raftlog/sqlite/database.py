@@ -18,9 +18,9 @@ import msgspec
 
 from raftlog.core.ids import Micros
 from raftlog.machine.state_machine import Context
-from raftlog.sqlite import sql_text
 from raftlog.sqlite.activity import Trial
 from raftlog.sqlite.authorizer import HEADER_PRAGMAS
+from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.command_limits import CACHE_BYTES, MAX_FACTOR, MAX_GROWTH
 from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.database_file import (
@@ -136,6 +136,8 @@ class Database:
             after_commit=self._checkpoints.resume_if_unpinned,
         )
         self.max_query_temp_bytes = max_query_temp_bytes
+        # Commands call the static method through their database, and must replay by the rules of their level.
+        self.statements = self._connection.split  # type: ignore[method-assign]
         self.recorder: Recorder | None = None
         self.revision = 0
         """A counter that increases whenever the state may have changed."""
@@ -203,19 +205,22 @@ class Database:
 
     @staticmethod
     def statements(script: str) -> Iterator[str]:
-        """Split a script into its statements."""
-        return sql_text.statements(script)
+        """Split a script into its statements. A call on an instance follows the current command's feature level."""
+        return SqlStatement.split(script)
 
     @staticmethod
     def verb(statement: str) -> str:
         """Return the first word of a statement in lower case, or "" if there is none."""
-        return sql_text.verb(statement)
+        return SqlStatement.of(statement).verb
 
     @classmethod
     def main_verb(cls, statement: str) -> str:
         """Return the `verb` of a statement, skipping its `with` clause."""
-        verb = cls.verb(statement)
-        return sql_text.verb_after_with(statement) if verb == "with" else verb
+        return SqlStatement.of(statement).main_verb
+
+    def classify(self, statement: str, *, level: int | None = None) -> SqlStatement:
+        """Classify a statement by the rules of a feature level, by default that of the current command."""
+        return self._connection.classifier(level).of(statement)
 
     def part(self) -> AbstractContextManager[None]:
         """Run a block in a savepoint: if it raises, only its changes are rolled back, and the command may go on.
@@ -351,6 +356,23 @@ class Database:
         self.revision += 1
         return self._transactions.command(work, context, fails, size=size)
 
+    def migrate(self, work: Callable[[Context], object], context: Context) -> None:
+        """Run a migration of the state machine's class as a `command`.
+
+        Replicas may disagree on the feature level between two commands, so a migration always classifies statements
+        by the rules of the first level.
+        """
+
+        def run(context: Context) -> None:
+            activity.is_migrating = True
+            try:
+                work(context)
+            finally:
+                activity.is_migrating = False
+
+        activity = self._activity
+        self.command(run, context)
+
     def commit(self) -> None:
         """Commit the shared transaction, which makes all commands so far visible to other connections.
 
@@ -365,10 +387,12 @@ class Database:
         *,
         may_continue_in_thread: bool = False,
         is_wanted: Callable[[], bool] | None = None,
+        limits_files: bool = True,
     ) -> T:
         """Run `work` as a read-only query, and return its result.
 
-        Another thread polls `is_wanted`, which is meant for the work of an `AnswerBeside`.
+        Another thread polls `is_wanted`, which is meant for the work of an `AnswerBeside`. A query that is part of
+        applying a log entry must turn `limits_files` off, because the limit on temporary files depends on the node.
 
         Raises:
             QueryCancelled: `is_wanted` returned False. Let this exception reach the node.
@@ -378,8 +402,9 @@ class Database:
         if self._activity.in_command or self._rules.is_query:  # a command or query that calls it
             return work()
         connection, watch = self._connection, None
-        if connection.file is not None or is_wanted is not None:
-            watch = QueryWatch(connection.raw, connection.file, self.max_query_temp_bytes, is_wanted)
+        file = connection.file if limits_files else None
+        if file is not None or is_wanted is not None:
+            watch = QueryWatch(connection.raw, file, self.max_query_temp_bytes, is_wanted)
         return self._transactions.query(work, watch, may_continue_in_thread=may_continue_in_thread)
 
     def begin_trial(self, context: Context, *, foreign_keys: bool = True) -> Trial:
@@ -504,7 +529,11 @@ class Database:
         Raises:
             sqlite3.OperationalError: the script leaves a transaction open, or rolls back all of its statements.
         """
-        parsed = SqlScript(whole=True, pragmas=self._rules.settable_pragmas if sets_header else ())
+        parsed = SqlScript(
+            whole=True,
+            pragmas=self._rules.settable_pragmas if sets_header else (),
+            classifier=self._connection.classifier(),
+        )
         for statement in self.statements(script):
             parsed.add(statement)
         if parsed.waiting:

@@ -8,11 +8,10 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import Final, NamedTuple
 
 from raftlog.core.versions import FINDS_TABLE_COPIES
-from raftlog.sqlite import sql_text
 from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.errors import NeedsOwnTransaction, NotReplicable
 from raftlog.sqlite.schema import Schema
-from raftlog.sqlite.scripts import foreign_key_pragmas, words
+from raftlog.sqlite.scripts import ForeignKeyPragmas, foreign_key_pragmas
 from raftlog.sqlite.sql_text import quoted
 from raftlog.sqlite.table_copies import TableCopy, advice_for, find_copy
 
@@ -58,8 +57,12 @@ class ForeignKeys:
 
     def before_statement(self, sql: str) -> None:
         """Look for a copy of the table that a statement is about to drop."""
-        if self._copies is not None and self._activity.trial is None and sql_text.verb(sql) == "drop":
-            for table in foreign_key_pragmas([sql]).dropped:
+        if (
+            self._copies is not None
+            and self._activity.trial is None
+            and self._connection.classifier().of(sql).verb == "drop"
+        ):
+            for table in self._scan([sql]).dropped:
                 self._activity.require_own_transaction()
                 self._connection.raise_limits(migration=True)
                 self._rules.begin_statement(sql)
@@ -87,7 +90,7 @@ class ForeignKeys:
     def follow_pragmas(self, statements: Iterable[str], *, keep_rows: bool = False) -> None:
         """Suspend or defer foreign keys for this command if the statements that it is about to run require that."""
         all_statements = list(statements)
-        pragmas = foreign_key_pragmas(all_statements)
+        pragmas = self._scan(all_statements)
         if pragmas.off and len(all_statements) == 1:
             raise NotReplicable(
                 "foreign_keys = off holds for one command: send it with the statements that need it"
@@ -103,20 +106,22 @@ class ForeignKeys:
 
     def drops_parent(self, statement: str) -> bool:
         """Return whether a statement drops a table that other tables reference by foreign key."""
-        dropped = foreign_key_pragmas([statement]).dropped
+        dropped = self._scan([statement]).dropped
         return bool(dropped) and not dropped.isdisjoint(self._schema.referenced_tables())
 
     def rebuilds_parent(self, before: Sequence[str], statement: str) -> bool:
         """Return whether `statement` completes a referenced table's rebuild that the statements `before` it began."""
-        pragmas = foreign_key_pragmas([*before, statement])
+        pragmas = self._scan([*before, statement])
         return pragmas.off and (
             not pragmas.dropped.isdisjoint(self._schema.referenced_tables()) or self.drops_parent(statement)
         )
 
     def allow_cascade(self, statements: Iterable[str]) -> bool:
         """Let this command fall back to foreign key actions if its statements drop a referenced table."""
-        pragmas = foreign_key_pragmas(
-            statement for statement in statements if words(statement)[:2] != ["create", "table"]
+        pragmas = self._scan(
+            statement
+            for statement in statements
+            if self._connection.classifier().of(statement).words[:2] != ("create", "table")
         )
         self._may_cascade = (
             bool(pragmas.dropped)
@@ -167,6 +172,9 @@ class ForeignKeys:
                 self._cascades = True
                 raise NeedsOwnTransaction
             raise sqlite3.IntegrityError(f"FOREIGN KEY constraint failed: {reason}")
+
+    def _scan(self, statements: Iterable[str]) -> ForeignKeyPragmas:
+        return foreign_key_pragmas(statements, self._connection.classifier())
 
     def _remaining_copies(self) -> dict[str, TableCopy]:
         """Return the copies that still exist, of the dropped tables that were not created again."""

@@ -283,7 +283,7 @@ class SqlMachine(Machine):
             database.finish_commands()
         database.set_limits(sys.maxsize, sys.maxsize)
         try:
-            database.command(migrate, context)
+            database.migrate(migrate, context)
         except BaseException:
             database.set_functions(previous_functions)
             raise
@@ -313,7 +313,7 @@ class SqlMachine(Machine):
         self._database.max_query_temp_bytes = self.max_query_temp_bytes
         self._database.reserve_user_version(bool(self.migrations))
         if (migrate := getattr(self, "migrate", None)) is not None:
-            self._database.command(lambda _: migrate(old), old.db.context)
+            self._database.migrate(lambda _: migrate(old), old.db.context)
 
     def snapshot_version(self, version: int) -> int:
         return min(self.version, version)

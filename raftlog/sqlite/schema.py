@@ -1,6 +1,5 @@
 """`Schema`: what one connection knows about its tables, and the temporary triggers that depend on them."""
 
-import re
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterable
@@ -15,8 +14,6 @@ from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.deterministic_functions import DATE_FUNCTIONS
 from raftlog.sqlite.sql_text import qualify_columns
 
-_RETURNING = re.compile(r"\breturning\b", re.IGNORECASE)
-_DATE_CALL = re.compile(rf"\b(?:{'|'.join(DATE_FUNCTIONS)})\W*\(", re.IGNORECASE)
 _DEFINITIONS = (
     "select type, tbl_name, sql from sqlite_schema where type in ('table', 'index') and sql is not null"
 )
@@ -75,8 +72,8 @@ class Schema:
         """Return the declared types of the columns of a SELECT or of a RETURNING clause."""
         if (
             self._rules.context.level >= TYPES_OF_RETURNING
-            and _RETURNING.search(select)
-            and (returned := sql_text.returned_columns(select))
+            and (statement := self._connection.classifier().of(select)).has_returning
+            and (returned := sql_text.returned_columns(statement.tokens()))
         ):
             return self._returned_types(*returned)
         normalised = sql_text.normalise(select)
@@ -122,7 +119,7 @@ class Schema:
     def after_change(self, sql: str) -> None:
         """Update the rowid columns and the date triggers after a statement changed tables or indexes."""
         self._record_rowid_columns(self._rules.changed_definitions)
-        if self._has_date_index or _DATE_CALL.search(sql):
+        if self._has_date_index or self._connection.classifier().of(sql).calls(*DATE_FUNCTIONS):
             self.create_date_triggers()
 
     def create_date_triggers(self) -> None:

@@ -5,11 +5,11 @@ Clients use it to send a dump or script, and `Database.script` uses it for a scr
 """
 
 import re
-from collections.abc import Collection, Iterable, Sequence
-from itertools import islice
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from raftlog.sqlite import sql_text as text
+from raftlog.sqlite import tokenizer
+from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.sql_text import quoted
 
 _NEWER_LITERAL = re.compile(
@@ -22,12 +22,6 @@ _NEWER_LITERAL = re.compile(
 )
 _ESCAPE = re.compile(r"\\(?:u([0-9a-f]{4})|\\)", re.IGNORECASE)
 
-_WORD = re.compile(
-    r"""(?:\s|--[^\n]*|/\*.*?(?:\*/|\Z))*+("(?:[^"]|"")*+"|`[^`]*`|\[[^]]*\]|'(?:[^']|'')*+'|\w+|[^\s\w])""",
-    re.DOTALL,
-)
-_FIRST_WORDS = 10
-"""The number of leading tokens that identify a statement's kind and table."""
 _OFF_VALUES = frozenset(("off", "0", "false", "no"))
 _IGNORED_PRAGMAS = frozenset(
     ("analysis_limit", "application_id", "auto_vacuum", "automatic_index", "busy_timeout", "cache_size", "cache_spill",
@@ -74,14 +68,23 @@ class SqlScript:
             print([step.text for step in script.rest()])
     """
 
-    def __init__(self, *, whole: bool = False, before: int = 0, pragmas: Collection[str] = ()) -> None:
+    def __init__(
+        self,
+        *,
+        whole: bool = False,
+        before: int = 0,
+        pragmas: Collection[str] = (),
+        classifier: type[SqlStatement] = SqlStatement,
+    ) -> None:
         """Start an empty script.
 
         Args:
             whole: treat the entire script as one command.
             before: the number of statements that precede this script, for numbering.
             pragmas: pragmas to keep although scripts skip them by default, such as `user_version`.
+            classifier: the rules by which statements are classified.
         """
+        self._classifier = classifier
         self._pragmas = pragmas
         self._whole = whole
         self._number = before
@@ -109,20 +112,19 @@ class SqlScript:
         """Whether statements wait for the end of a transaction, or for foreign keys to be on."""
         return bool(self._savepoints) or (self._keys_are_off and not self._ended)
 
-    statements = staticmethod(text.statements)
-    spans = staticmethod(text.spans)
+    statements = staticmethod(tokenizer.statements)
+    spans = staticmethod(tokenizer.spans)
     readable = staticmethod(readable)
 
     @staticmethod
     def words(statement: str) -> list[str]:
         """Return the first tokens of a statement, in lower case and without quotes."""
-        return words(statement)
+        return list(SqlStatement.of(statement).words)
 
     @staticmethod
     def pragma(statement: str) -> tuple[str, str]:
         """Return the name and value in `pragma main.name = value`. Missing parts, or both for a non-pragma, are ""."""
-        tokens = words(statement)
-        return _pragma_setting(tokens[1:]) if tokens[:1] == ["pragma"] else ("", "")
+        return SqlStatement.of(statement).pragma
 
     @staticmethod
     def rebuilds(statements: Iterable[str]) -> bool:
@@ -158,7 +160,8 @@ class SqlScript:
 
     def _add_step(self, step: ScriptStep) -> None:
         """Interpret transaction control and pragmas, rewrite dump-specific statements, and queue all others."""
-        match words(step.text):
+        statement = self._classifier.of(step.text)
+        match statement.words:
             case ["begin", *_] if not self._savepoints:
                 self._savepoints.append(("", len(self._steps)))
             case ["savepoint", name, *_]:
@@ -175,15 +178,15 @@ class SqlScript:
             case ["rollback"] | ["rollback", "transaction"] if self._savepoints:
                 self._drop_steps_after(self._savepoints[0][1])
                 self._savepoints.clear()
-            case ["pragma", *rest]:
-                self._follow_pragma(step, *_pragma_setting(rest))
+            case ["pragma", *_]:
+                self._follow_pragma(step, *statement.pragma)
             case ["vacuum", *_]:
                 self.settings.append(step.text)
             case ["insert", "into", "sqlite_stat4", *_]:
                 pass  # planner samples, which not every SQLite build accepts
-            case ["create", "table", *rest] if _table_name(rest) == "sqlite_sequence":
+            case ["create", "table", *_] if statement.table == "sqlite_sequence":
                 self._make_sequence_table(step)
-            case ["create", "table", *rest] if _table_name(rest).startswith("sqlite_stat"):
+            case ["create", "table", *_] if statement.table.startswith("sqlite_stat"):
                 self._steps.append(step._replace(text="analyze sqlite_schema"))
             case ["delete", "from", "sqlite_sequence", *_]:
                 self._make_sequence_table(step)
@@ -239,45 +242,26 @@ class ForeignKeyPragmas(NamedTuple):
     """The dropped tables, in lower case, by their names before any rename."""
 
 
-def foreign_key_pragmas(statements: Iterable[str]) -> ForeignKeyPragmas:
+def foreign_key_pragmas(
+    statements: Iterable[str], classifier: type[SqlStatement] = SqlStatement
+) -> ForeignKeyPragmas:
     """Scan the statements of one command for foreign key pragmas, dropped tables and table rebuilds."""
     off, deferred, dropped, renamed = False, False, set[str](), dict[str, str]()
-    for statement in statements:
-        match words(statement):
-            case ["pragma", *rest]:
-                name, value = _pragma_setting(rest)
+    for statement in map(classifier.of, statements):
+        match statement.words:
+            case ["pragma", *_]:
+                name, value = statement.pragma
                 off |= name == "foreign_keys" and value in _OFF_VALUES
                 deferred |= name == "defer_foreign_keys" and value not in ("", *_OFF_VALUES)
-            case ["drop", "table", *rest]:
-                name = _table_name(rest)
+            case ["drop", "table", *_]:
+                name = statement.table.lower()
                 dropped.add(renamed.get(name, name))
                 off |= name in renamed
-            case ["create", "table", *rest]:
-                off |= _table_name(rest) in dropped
-            case ["alter", "table", *rest, "rename", "to", name]:
-                off |= name in dropped
-                renamed[name] = _table_name(rest)
+            case ["create", "table", *_]:
+                off |= statement.table.lower() in dropped
+            case ["alter", "table", *_, "rename", "to", name]:
+                off |= name.lower() in dropped
+                renamed[name.lower()] = statement.table.lower()
             case _:
                 pass
     return ForeignKeyPragmas(off, deferred, frozenset(dropped))
-
-
-def words(statement: str) -> list[str]:
-    """Return the first tokens of a statement, in lower case and without quotes."""
-    tokens = (match[1] for match in islice(_WORD.finditer(statement), _FIRST_WORDS))
-    return [
-        token.lower() if token[0] not in "\"`['" else token[1:-1].lower() for token in tokens if token != ";"
-    ]
-
-
-def _table_name(after: Sequence[str]) -> str:
-    """Return the table name from tokens such as `if not exists main.name`."""
-    names = [token for token in after if token not in ("if", "not", "exists")]
-    return names[2] if names[1:2] == ["."] else next(iter(names), "")
-
-
-def _pragma_setting(after: Sequence[str]) -> tuple[str, str]:
-    """Return the name and value from tokens such as `main.name = value`."""
-    names = [token for token in after if token not in ("=", "(", ")", "-", "+")]
-    del names[: 2 if names[1:2] == ["."] else 0]
-    return (*names, "", "")[0], (*names, "", "")[1]

@@ -1,7 +1,10 @@
-"""Token-level helpers for SQL text: split scripts, normalize statements, and find names in expressions."""
+"""Rewrites SQL text: replaces values and parameters, and extracts expressions and their names.
+
+Commands of every feature level depend on the exact output, so the patterns here cannot follow `tokenizer`.
+"""
 
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import groupby, pairwise
 from typing import TypeVar
 
@@ -15,51 +18,6 @@ _TEXT = r"'(?:[^']|'')*+(?:'|\Z)"
 _TOKEN = re.compile(rf"(?P<comment>{_COMMENT})|{_NAME}|{_TEXT}|\w+|[^\s\w]", re.DOTALL)
 _VALUE = re.compile(rf"({_COMMENT}|{_NAME})|[?:@$]\w*|(?:\b[xX])?{_TEXT}|\b\d[\w.]*", re.DOTALL)
 _PLACEHOLDER = re.compile(rf"{_COMMENT}|{_NAME}|{_TEXT}|(\?\d*|[:@$][\w$]+)", re.DOTALL)
-_FIRST_WORD = re.compile(r"(?:[\s;]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
-_TRIGGER = re.compile(r"create\s+(?:temp\s+|temporary\s+)?trigger\b", re.IGNORECASE)
-
-
-def statements(script: str) -> Iterator[str]:
-    """Split a script into its statements, without the comments before them."""
-    return (script[start:end] for start, end in spans(script))
-
-
-def spans(script: str, begin: int = 0) -> Iterator[tuple[int, int]]:
-    """Yield the start and end offset of each statement. `begin` must lie between two statements."""
-    start, previous_tokens = -1, ("", "")
-    is_trigger = False
-    for token in _TOKEN.finditer(script, begin):
-        if token["comment"] is not None:
-            continue
-        text = token[0]
-        if start < 0:
-            if text == ";":
-                continue
-            start, is_trigger = token.start(), _TRIGGER.match(script, token.start()) is not None
-        if text == ";" and (not is_trigger or previous_tokens == (";", "end")):
-            yield start, token.end()
-            start = -1
-        previous_tokens = previous_tokens[1], text.lower()
-    if start >= 0:
-        yield start, len(script)
-
-
-def verb(statement: str) -> str:
-    """Return the first word of a statement in lower case, or "" if there is none."""
-    match = _FIRST_WORD.match(statement)
-    return match[1].lower() if match else ""
-
-
-def verb_after_with(statement: str) -> str:
-    """Return the first word after the common table expressions of a statement, in lower case."""
-    depth, previous = 0, ""
-    for token in _tokenize(statement):
-        word = token[0].lower()
-        if depth == 0 and previous == ")" and word not in ("as", ","):
-            return word
-        depth += (word == "(") - (word == ")")
-        previous = word
-    return ""
 
 
 def normalise(statement: str) -> str:
@@ -106,7 +64,7 @@ def by_name(statement: str, values: Sequence[T]) -> tuple[str, Sequence[T] | dic
 
 def calls(code: str, names: Collection[str]) -> Iterator[tuple[str, str]]:
     """Yield the name and argument text of each call of the functions `names` in an expression."""
-    tokens = _tokenize(code)
+    tokens = list(coarse_tokens(code))
     for token, opening in pairwise(tokens):
         if opening[0] == "(" and (name := _unquoted(token[0])) in names:
             yield name, _parenthesized(code, tokens, opening)
@@ -114,7 +72,7 @@ def calls(code: str, names: Collection[str]) -> Iterator[tuple[str, str]]:
 
 def generated_expressions(table: str) -> str:
     """Return the expressions of the generated columns in a CREATE TABLE statement, joined by spaces."""
-    tokens = _tokenize(table)
+    tokens = list(coarse_tokens(table))
     return " ".join(
         _parenthesized(table, tokens, opening)
         for word, opening in pairwise(tokens)
@@ -122,14 +80,14 @@ def generated_expressions(table: str) -> str:
     )
 
 
-def returned_columns(statement: str) -> tuple[str, list[str]] | None:
+def returned_columns(tokens: Iterable[re.Match[str]]) -> tuple[str, list[str]] | None:
     """Return the table that a statement writes and the items of its RETURNING clause, or None without that clause.
 
     An item is the name of a column in lower case, `*`, or "" for any other expression.
     """
     # Keep the tokens outside of parentheses, and the parentheses that enclose them.
     words, depth = list[str](), 0
-    for token in _tokenize(statement):
+    for token in tokens:
         depth -= token[0] == ")"
         if depth == 0 and token[0] != ";":
             words.append(token[0].lower() if token[0].isascii() else token[0])  # SQLite folds only ASCII
@@ -158,7 +116,7 @@ def _column_of(item: list[str]) -> str:
 
 def qualify_columns(code: str, columns: Collection[str], row: str) -> str:
     """Qualify the column names in an expression with `row`, as in `new.price`."""
-    tokens = _tokenize(code)
+    tokens = list(coarse_tokens(code))
     called = {token.start() for token, after in pairwise(tokens) if after[0] == "("}
     return _TOKEN.sub(
         lambda token: (
@@ -170,9 +128,9 @@ def qualify_columns(code: str, columns: Collection[str], row: str) -> str:
     )
 
 
-def _tokenize(code: str) -> list[re.Match[str]]:
-    """Return the tokens of SQL text, without comments."""
-    return [token for token in _TOKEN.finditer(code) if token["comment"] is None]
+def coarse_tokens(code: str, start: int = 0) -> Iterator[re.Match[str]]:
+    """Yield the words, quoted texts and single other characters of SQL text, without comments."""
+    return (token for token in _TOKEN.finditer(code, start) if token["comment"] is None)
 
 
 def _parenthesized(code: str, tokens: list[re.Match[str]], opening: re.Match[str]) -> str:

@@ -3,7 +3,6 @@
 Its `Cursor` translates SQLite's errors and times each statement.
 """
 
-import re
 import sqlite3
 import sys
 import time
@@ -22,7 +21,6 @@ from raftlog.sqlite.errors import NotReplicable, TooManySteps
 from raftlog.sqlite.foreign_keys import ForeignKeys
 from raftlog.sqlite.row_ids import RowIds
 from raftlog.sqlite.schema import Schema
-from raftlog.sqlite.scripts import words
 from raftlog.sqlite.slow_statements import SLOW_SECONDS
 from raftlog.sqlite.user_functions import SqlFunction
 
@@ -32,8 +30,7 @@ Value = None | int | float | str | bytes
 
 DEFAULT_APPLICATION_ID = 1918987894
 """The `application_id` in the file of a new database. It means "not set", so the pragma returns 0 for it."""
-_PRAGMA = re.compile(r"(?:[\s;]|--[^\n]*|/\*.*?\*/)*+pragma\b", re.IGNORECASE | re.DOTALL)
-_READS_APPLICATION_ID = ["pragma", "application_id"], ["pragma", "main", ".", "application_id"]
+_READS_APPLICATION_ID = ("pragma", "application_id"), ("pragma", "main", ".", "application_id")
 _SELECT_APPLICATION_ID = (
     f"select iif(application_id = {DEFAULT_APPLICATION_ID}, 0, application_id) as application_id "
     "from pragma_application_id"
@@ -42,9 +39,6 @@ _QUERY_MARK = "-- query\n"
 """The prefix of a query's statements. It keeps them from reusing prepared statements that were authorized to write."""
 _EXPLAIN_COLUMNS = ["addr", "opcode"]
 """The first columns of the output of EXPLAIN."""
-_NEEDS_SINGLE_ROWS = re.compile(
-    r"\s*(?:insert|update|delete|replace)\b.*(?:\breturning\b|[:@$])", re.IGNORECASE | re.DOTALL
-)
 TRANSACTION_PRAGMAS: Final = ("legacy_alter_table", "recursive_triggers")
 """The pragmas that a transaction can turn on for its own statements."""
 UNCOUNTED_STEPS: Final = 10 * STEPS_PER_CHECK
@@ -163,11 +157,7 @@ class Statements:
 
     def execute(self, sql: str, parameters: Sequence[Value] | dict[str, Value]) -> Cursor:
         self._foreign_keys.before_statement(sql)
-        if (
-            _PRAGMA.match(sql)
-            and words(sql) in _READS_APPLICATION_ID
-            and self._rules.context.level >= SETS_SQL_HEADER
-        ):
+        if "application_id" in str.lower(sql) and self._reads_application_id(sql):
             sql = _SELECT_APPLICATION_ID
         cursor = self._cursor()
         try:
@@ -194,7 +184,7 @@ class Statements:
     def execute_many(self, sql: str, parameters: Iterable[Sequence[Value]]) -> Cursor:
         cursor = self._cursor(
             RowByRowCursor
-            if self._connection.same_on_all_builds and _NEEDS_SINGLE_ROWS.match(sql)
+            if self._connection.same_on_all_builds and self._connection.classifier().of(sql).needs_single_rows
             else Cursor
         )
         cursor.executemany(self._mark_statement(sql), parameters)
@@ -236,6 +226,14 @@ class Statements:
                 cursor.close()
         self._cursors.clear()
 
+    def _reads_application_id(self, sql: str) -> bool:
+        statement = self._connection.classifier().of(sql)
+        return (
+            statement.verb == "pragma"
+            and statement.words in _READS_APPLICATION_ID
+            and self._rules.context.level >= SETS_SQL_HEADER
+        )
+
     def _cursor(self, kind: type[Cursor] = Cursor) -> Cursor:
         self._connection.stay_in_transaction()
         if self._pragmas != self._active_pragmas and not self._rules.is_query:
@@ -262,7 +260,7 @@ class Statements:
                 raise stop
             return _QUERY_MARK + sql
         if self._activity.in_own_transaction:
-            verb = sql_text.verb(sql)
+            verb = self._connection.classifier().of(sql).verb
             if verb in _MIGRATION_VERBS and not self._connection.limits.is_migration:
                 self._connection.raise_limits(migration=True)
             self._activity.is_light_trial &= verb in _ROW_VERBS and self._rules.steps < UNCOUNTED_STEPS

@@ -119,7 +119,7 @@ class FollowedTables(SqlMachine):
         """Apply a command, then enforce the limit on retained changes and wake the waiting subscribers."""
         result = super().apply(command, context)
         if self.db.is_recorded:
-            first, last = self.db.query(lambda: retained_range(self.db))
+            first, last = self.db.query(lambda: retained_range(self.db), limits_files=False)
             if last - first > MAX_CHANGES:
                 self.db.command(lambda _: self._evict_slowest_subscriber(), context)
             self._recorder.wake(last)

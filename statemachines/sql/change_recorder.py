@@ -4,7 +4,6 @@ Because triggers write the records, a change that is rolled back leaves no recor
 every schema change.
 """
 
-import re
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -22,17 +21,6 @@ from statemachines.sql.subscribers import (
 )
 from statemachines.sql.values import quoted
 
-_START = r"(?:\s|--[^\n]*\n|/\*.*?\*/)*"
-_SCHEMA_CHANGE = re.compile(rf"{_START}(?:create|alter|drop)\b", re.IGNORECASE | re.DOTALL)
-_REPLACES = re.compile(
-    rf"{_START}(?:with\b.*?\b)?(?:replace\s+into|(?:insert|update)\s+or\s+replace)\b",
-    re.IGNORECASE | re.DOTALL,
-)
-_REPLACED = re.compile(
-    r"""\b(?:replace\s+into|update\s+or\s+replace)\s+("(?:[^"]|"")*"|`[^`]*`|\[[^]]*\]|\w+)""", re.IGNORECASE
-)
-_ON_CONFLICT = re.compile(r"\bon\s+conflict\s+replace\b", re.IGNORECASE)
-_INTERNAL_TABLE = re.compile(rf"\b(?:{'|'.join(INTERNAL_TABLES)})\b", re.IGNORECASE)
 _MAX_COLUMNS = 990
 """The column limit of a followed table. A change stores each column twice, and SQLite allows 2,000 columns."""
 WAIT_SECONDS = 5.0
@@ -58,9 +46,10 @@ class ChangeRecorder:
         """Run a command's statement through `work`, making sure that the triggers record all its changes."""
         if self._is_paused:
             return work()
-        if _SCHEMA_CHANGE.match(sql):
+        statement = db.classify(sql)
+        if statement.changes_schema:
             return self._change_schema(db, sql, work)
-        if _REPLACES.match(sql):
+        if statement.replaces_rows:
             # SQLite fires delete triggers for replaced rows only if recursive triggers are on.
             with db.recursive_triggers():
                 return work()
@@ -100,7 +89,7 @@ class ChangeRecorder:
 
     def _change_schema(self, db: Database, sql: str, work: Callable[[], sqlite3.Cursor]) -> sqlite3.Cursor:
         """Run a schema change with the triggers removed, because SQLite cannot drop a column that a trigger uses."""
-        if _INTERNAL_TABLE.search(sql):
+        if db.classify(sql).mentions(*INTERNAL_TABLES):
             raise sqlite3.OperationalError(
                 "this table has the changes for subscribers: `Sql.unfollow` ends a subscriber"
             )
@@ -191,14 +180,14 @@ def reject_hidden_replacements(db: Database, followed: set[str]) -> None:
     for kind, name, sql in db.execute(
         "select type, name, sql from sqlite_schema where sql is not null"
     ).fetchall():
-        if kind == "table" and name.lower() in followed and _ON_CONFLICT.search(sql):
+        if kind == "table" and name.lower() in followed and db.classify(sql).contains("on conflict replace"):
             raise sqlite3.OperationalError(
                 f"{name} is followed, and subscribers would not learn of rows that `on conflict replace` removes: "
                 "write `or replace` in the statements instead"
             )
-        for replaced_table in _REPLACED.findall(sql) if kind == "trigger" else ():
-            if replaced_table.strip('"`[]').lower() in followed:
+        for spelling, table in db.classify(sql).replaced_tables() if kind == "trigger" else ():
+            if table.lower() in followed:
                 raise sqlite3.OperationalError(
-                    f"the trigger {name} replaces rows of {replaced_table}, which is followed, "
+                    f"the trigger {name} replaces rows of {spelling}, which is followed, "
                     "and subscribers would not learn of those: write `on conflict do update` there"
                 )

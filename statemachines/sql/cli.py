@@ -28,6 +28,7 @@ from raftlog import (
     Level,
     NotText,
     SqlScript,
+    SqlStatement,
     printable,
 )
 from statemachines.cli_arguments import TextCommand, level_option
@@ -37,6 +38,7 @@ from statemachines.sql.csv_output import CsvPrinter
 from statemachines.sql.dump import dump_file, read_script
 from statemachines.sql.script_runner import ScriptRunner, StatementRejected
 from statemachines.sql.subscribers import INTERNAL_TABLES
+from statemachines.sql.transaction_steps import CHANGE_VERBS
 
 _HELP = """\
 select ...;                     a statement ends with a semicolon, and may have several lines
@@ -47,9 +49,7 @@ begin; ...; commit;             the statements in between run atomically at the 
 .dump                           the database as SQL statements (up to 4 MiB)
 .backup FILE                    the database as an SQLite file (up to 4 MiB; for larger ones: raftlog backup export)
 .quit                           exit the shell"""
-_CHANGES = re.compile(r"(?:insert|update|delete|replace)\b", re.IGNORECASE)
 _COMMAND = re.compile(r"^[ \t]*(\.[a-z].*)", re.IGNORECASE | re.MULTILINE)
-_GAP = re.compile(r"(?:[\s;]|--[^\n]*|/\*.*?(?:\*/|\Z))*+", re.DOTALL)
 _QUIT = (".quit", ".exit")
 _END = re.compile(r";|\*/")
 """Matches in a line that may complete a statement, or the comment that follows a statement."""
@@ -173,8 +173,9 @@ def split_script(script: str) -> Iterator[str]:
 
 def _end_of_gap(script: str, place: int) -> int:
     """Return the offset of the next statement, skipping whitespace, semicolons and comments."""
-    gap = _GAP.match(script, place)
-    return place if gap is None else gap.end()
+    return next(
+        (token.start() for token in SqlStatement(script).tokens(place) if token[0] != ";"), len(script)
+    )
 
 
 def _words(command: str) -> list[str]:
@@ -211,7 +212,9 @@ class Shell:
                     click.echo(line)
         pairs = zip(statements, answers, strict=True)
         changes = [
-            rows.changes for statement, rows in pairs if _CHANGES.match(statement) and not rows.columns
+            rows.changes
+            for statement, rows in pairs
+            if SqlStatement.of(statement).verb in CHANGE_VERBS and not rows.columns
         ]
         if changes:
             self._summarize(None, f"{sum(changes):,} row{'s'[sum(changes) == 1 :]} changed")

@@ -1,13 +1,12 @@
 """The console page of `Sql`: a field for statements, a table browser, and the slowest statements."""
 
-import re
 import secrets
 import time
 from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Any
 
-from raftlog import ConsolePage, SqlMachine, SqlScript
+from raftlog import ConsolePage, SqlMachine, SqlScript, SqlStatement
 from statemachines.sql.errors import Writes
 from statemachines.sql.machine import Sql, Statement
 from statemachines.sql.subscribers import INTERNAL_TABLES
@@ -20,9 +19,6 @@ _TABLES = f"""
     select name, type from sqlite_schema where type in ('table', 'view') and name not like 'sqlite~_%' escape '~'
     and name not in {INTERNAL_TABLES} and name > ? order by name limit {_ROWS}
 """
-_ONLY_ADDS = re.compile(
-    r"(create|insert)\b(?!.*\b(replace|update|delete|drop|alter)\b)", re.IGNORECASE | re.DOTALL
-)
 _DEFINITIONS = "select sql || ';' from sqlite_schema where sql is not null and tbl_name = ?"
 
 
@@ -167,7 +163,7 @@ def _ask_confirmation(page: ConsolePage, sql: str, effect: str) -> None:
             question,
             Sql.execute,
             {"statements": [Statement(sql)]},
-            destructive=not _ONLY_ADDS.match(sql),
+            destructive=not _only_adds(SqlStatement.of(sql)),
             recheck=effect,
         ),
     )
@@ -181,3 +177,9 @@ def _rows(page: ConsolePage, title: str, columns: Sequence[str], rows: Iterable[
 def _transaction() -> Transaction:
     """Return a new transaction that does not use the write lock, and so neither waits nor blocks others."""
     return Transaction(secrets.randbits(63), time.time_ns() // 1000, mode="concurrent")
+
+
+def _only_adds(statement: SqlStatement) -> bool:
+    return statement.main_verb in ("create", "insert") and not statement.contains(
+        "replace", "update", "delete", "drop", "alter"
+    )

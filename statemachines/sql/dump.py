@@ -4,28 +4,16 @@ The shell `raftlog sql`, the rqlite HTTP API and the DB-API driver use this modu
 """
 
 import math
-import re
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
-from itertools import chain, count
+from itertools import chain, count, pairwise
+from typing import NamedTuple
 
-from raftlog import Database, SqlScript, decode_text
+from raftlog import Database, SqlScript, SqlStatement, decode_text
 from statemachines.sql import quoted
 from statemachines.sql.subscribers import INTERNAL_TABLES
 
-_NAME = r"""(?:"(?:[^"]|"")*+"|`[^`]*`|\[[^]]*\]|'(?:[^']|'')*+'|[^\s("'`;]+)"""
-_VIRTUAL = re.compile(
-    rf"create\s+virtual\s+table\s+(?:if\s+not\s+exists\s+)?(?:main\s*\.\s*)?({_NAME})\s+using\s+(\w+)",
-    re.IGNORECASE,
-)
-_TARGET = re.compile(
-    r"(insert\s+(?:or\s+\w+\s+)?into|replace\s+into|create\s+table(?:\s+if\s+not\s+exists)?|delete\s+from"
-    rf"|drop\s+table(?:\s+if\s+exists)?)\s+(?:main\s*\.\s*)?({_NAME})",
-    re.IGNORECASE,
-)
-_LAST_TEXT = re.compile(r"'((?:[^']|'')*+)'\s*\)\s*;?\s*\Z")
-_COMMIT = re.compile(r"(?:commit|end)\b", re.IGNORECASE)
 _FTS = ("content", "segments", "segdir", "docsize", "stat")
 _SHADOW_TABLES = {
     "fts3": _FTS,
@@ -43,6 +31,12 @@ _MAX_PROGRESS_CALLS = 1000
 
 class CannotDump(ValueError):
     """A table cannot be expressed as SQL statements. The message is one sentence for the user."""
+
+
+class _VirtualTable(NamedTuple):
+    sql: str
+    name: str
+    module: str
 
 
 def read_script(content: bytes) -> str:
@@ -64,7 +58,7 @@ def dump(database: sqlite3.Connection) -> Iterator[str]:
         "select type, name, sql from sqlite_schema where sql is not null "
         f"and name not in {INTERNAL_TABLES} and name not like 'raftlog~_changes~_%' escape '~' order by rowid"
     ).fetchall()
-    virtual = [match for _, _, sql in objects if (match := _VIRTUAL.match(sql))]
+    virtual = [match for _, _, sql in objects if (match := _virtual_table(sql))]
     shadow = {table for definition in virtual for table in _shadow_tables(definition)}
     yield "PRAGMA foreign_keys=OFF;"
     yield "BEGIN TRANSACTION;"
@@ -75,10 +69,10 @@ def dump(database: sqlite3.Connection) -> Iterator[str]:
     for kind, name, sql in objects:
         if kind == "table" and name.lower() not in shadow and not name.startswith("sqlite_"):
             yield f"{sql};"
-            if not _VIRTUAL.match(sql):
+            if not _virtual_table(sql):
                 yield from _rows(database, name)
     for definition in virtual:
-        yield from _virtual_rows(database, _unquoted(definition[1]), definition[2].lower())
+        yield from _virtual_rows(database, definition.name, definition.module)
     for name, first in (
         ("sqlite_sequence", "DELETE FROM sqlite_sequence;"),
         ("sqlite_stat1", "ANALYZE sqlite_schema;"),
@@ -115,7 +109,7 @@ def rewrite_virtual_tables(statements: list[str]) -> list[str]:
         CannotDump: the dump lacks the content of a virtual table.
         sqlite3.Error: the dump's statements for a virtual table fail.
     """
-    matches = (_VIRTUAL.match(_schema_statement(statement)) for statement in statements)
+    matches = (_virtual_table(_schema_statement(statement)) for statement in statements)
     definitions = {at: definition for at, definition in enumerate(matches) if definition}
     shadow = {
         table: definition for definition in definitions.values() for table in _shadow_tables(definition)
@@ -125,27 +119,30 @@ def rewrite_virtual_tables(statements: list[str]) -> list[str]:
     for at, statement in enumerate(statements):
         verb, table = verb_and_table(statement)
         if at in definitions:
-            rewritten.append(definitions[at].string)
+            rewritten.append(definitions[at].sql)
         elif table not in shadow:
             rewritten.append(statement)
         elif verb == "insert":
-            inserts.setdefault(_unquoted(shadow[table][1]).lower(), []).append(statement)
+            inserts.setdefault(shadow[table].name.lower(), []).append(statement)
     if rewritten == statements:
         return statements
     # Replace them with inserts into the virtual tables, just before the dump's last commit.
     replaced_inserts = {("insert", table) for table in inserts}
     rewritten = [statement for statement in rewritten if verb_and_table(statement) not in replaced_inserts]
     end = max(
-        (at for at, statement in enumerate(rewritten) if _COMMIT.match(statement)), default=len(rewritten)
+        (
+            at
+            for at, statement in enumerate(rewritten)
+            if SqlStatement.of(statement).verb in ("commit", "end")
+        ),
+        default=len(rewritten),
     )
-    filled = [
-        definition for definition in definitions.values() if _unquoted(definition[1]).lower() in inserts
-    ]
+    filled = [definition for definition in definitions.values() if definition.name.lower() in inserts]
     rows = _rows_from_shadow_tables(filled, chain.from_iterable(inserts.values()))
     return [*rewritten[:end], *rows, *rewritten[end:]]
 
 
-def _rows_from_shadow_tables(virtual: Sequence[re.Match[str]], inserts: Iterable[str]) -> Iterator[str]:
+def _rows_from_shadow_tables(virtual: Sequence[_VirtualTable], inserts: Iterable[str]) -> Iterator[str]:
     """Replay shadow table inserts in a scratch database, and yield equivalent inserts into the virtual tables."""
     with (
         closing(sqlite3.Connection(":memory:")) as database,
@@ -154,7 +151,7 @@ def _rows_from_shadow_tables(virtual: Sequence[re.Match[str]], inserts: Iterable
         strides = count()
         database.set_progress_handler(lambda: next(strides) > _MAX_PROGRESS_CALLS, _PROGRESS_STEPS)
         for definition in virtual:
-            database.execute(definition.string)
+            database.execute(definition.sql)
             for table in _shadow_tables(definition):
                 if database.execute("select 1 from sqlite_schema where lower(name) = ?", (table,)).fetchone():
                     database.execute(f"delete from {quoted(table)}")
@@ -164,7 +161,7 @@ def _rows_from_shadow_tables(virtual: Sequence[re.Match[str]], inserts: Iterable
         fresh.deserialize(database.serialize())  # the first connection has cached the empty tables
         fresh.text_factory = _decode_losslessly
         for definition in virtual:
-            yield from _virtual_rows(fresh, _unquoted(definition[1]), definition[2].lower())
+            yield from _virtual_rows(fresh, definition.name, definition.module)
 
 
 def _virtual_rows(database: sqlite3.Connection, name: str, module: str) -> Iterator[str]:
@@ -180,7 +177,7 @@ def _virtual_rows(database: sqlite3.Connection, name: str, module: str) -> Itera
         yield from _rows(database, name, with_ids=module.startswith("fts"))
     elif database.execute(f"select exists (select 1 from {quoted(f'{name}_docsize')})").fetchone()[0]:
         (sql,) = database.execute("select sql from sqlite_schema where lower(name) = ?", (shadow,)).fetchone()
-        if re.search(r"content\s*=\s*(?:''|\"\"|,|\))", sql):
+        if _is_contentless(sql):
             raise CannotDump(
                 f"{name} is a contentless full-text index, which statements cannot recreate: start a cluster from the "
                 "SQLite file, with `raftlog backup import`"
@@ -221,21 +218,35 @@ def _schema_statement(statement: str) -> str:
     """Return the SQL that an insert into `sqlite_schema` registers. Return any other statement unchanged."""
     if verb_and_table(statement) not in (("insert", "sqlite_schema"), ("insert", "sqlite_master")):
         return statement
-    literal = _LAST_TEXT.search(statement)
-    return statement if literal is None else literal[1].replace("''", "'")
+    *_, literal, closing_mark = (token for token in SqlStatement(statement).tokens() if token[0] != ";")
+    return SqlStatement.unquoted(literal) if literal[0][0] == "'" and closing_mark[0] == ")" else statement
 
 
 def verb_and_table(statement: str) -> tuple[str, str]:
     """Return a statement's verb and target table in lower case, or two empty strings if they are not recognized."""
-    match = _TARGET.match(statement)
-    return ("", "") if match is None else (match[1].split()[0].lower(), _unquoted(match[2]).lower())
+    kind = SqlStatement.of(statement)
+    if kind.verb in ("insert", "replace", "create", "delete", "drop") and kind.table:
+        return kind.verb, kind.table.lower()
+    return "", ""
 
 
-def _shadow_tables(virtual: re.Match[str]) -> list[str]:
-    return [
-        f"{_unquoted(virtual[1])}_{suffix}".lower() for suffix in _SHADOW_TABLES.get(virtual[2].lower(), ())
-    ]
+def _virtual_table(sql: str) -> _VirtualTable | None:
+    """Parse a `create virtual table`. Return None for any other statement."""
+    statement = SqlStatement.of(sql)
+    if statement.verb == "create" and statement.words[1:3] == ("virtual", "table"):
+        for (name, keyword), (_, module) in pairwise(pairwise(statement.tokens())):
+            if keyword[0].lower() == "using":
+                return _VirtualTable(sql, statement.unquoted(name), statement.unquoted(module).lower())
+    return None
 
 
-def _unquoted(name: str) -> str:
-    return name if name[0] not in "\"'`[" else name[1:-1].replace(2 * name[-1], name[-1])
+def _is_contentless(sql: str) -> bool:
+    words = (token[0].lower() for token in SqlStatement(sql).tokens())
+    return any(
+        option == ("content", "=") and value in ("''", '""', ",", ")")
+        for option, (_, value) in pairwise(pairwise(words))
+    )
+
+
+def _shadow_tables(virtual: _VirtualTable) -> list[str]:
+    return [f"{virtual.name}_{suffix}".lower() for suffix in _SHADOW_TABLES.get(virtual.module, ())]

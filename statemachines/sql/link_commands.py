@@ -219,7 +219,7 @@ class LinkedTables(FollowedTables):
     def apply(self, command: bytes, context: Context) -> Result:
         """Apply a command. If it recorded changes for a source, also record its log time and index."""
         result = super().apply(command, context)
-        if self.db.is_recorded and self.db.query(lambda: commits.is_commit_due(self.db)):
+        if self.db.is_recorded and self.db.query(lambda: commits.is_commit_due(self.db), limits_files=False):
             self.db.command(lambda command_context: commits.add_commit(self.db, command_context), context)
         return result
 

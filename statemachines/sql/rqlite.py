@@ -34,6 +34,7 @@ from raftlog import (
     Level,
     NotText,
     SqlScript,
+    SqlStatement,
     decode_text,
     parse_duration,
 )
@@ -51,7 +52,7 @@ _LEVELS = {
     "linearizable": Level.LINEARIZABLE,
     "strong": Level.LINEARIZABLE,
 }
-_READ_STATEMENT = re.compile(r"\s*(?:select|values|explain|pragma)\b", re.IGNORECASE)
+_READ_VERBS = ("select", "values", "explain", "pragma")
 _MAX_TIMEOUT = 60.0
 _SQLITE_MAGIC = b"SQLite format 3\0"
 _HEX = re.compile(r"[xX]'((?:[0-9a-fA-F]{2})*)'")
@@ -167,7 +168,7 @@ async def _write(node: FrontEndNode, request: web.Request, statements: list[Stat
 async def _read_or_write(
     node: FrontEndNode, request: web.Request, statements: list[Statement]
 ) -> list[Rows | str]:
-    only_reads = all(_READ_STATEMENT.match(statement.sql) for statement in statements)
+    only_reads = all(SqlStatement.of(statement.sql).main_verb in _READ_VERBS for statement in statements)
     return await (_read if only_reads else _write)(node, request, statements)
 
 

@@ -12,12 +12,13 @@ from itertools import takewhile
 
 import msgspec
 
-from raftlog import BlockingCalls, Database, SqlScript
+from raftlog import BlockingCalls, Database, SqlScript, SqlStatement
 from statemachines.sql import Rows, Sql, SqlError, Statement
 from statemachines.sql.dump import CannotDump, rewrite_virtual_tables, verb_and_table
 from statemachines.sql.errors import HEADER_PRAGMA_REJECTED
+from statemachines.sql.transaction_steps import CHANGE_VERBS
 
-_QUERY = re.compile(r"(?:select|values|with|explain|pragma)\b", re.IGNORECASE)
+_READ_VERBS = ("select", "values", "explain", "pragma")
 _QUERY_REJECTED = "a query must not change anything"
 _FOREIGN_KEY_FAILED = "FOREIGN KEY"
 _REJECTED_BY_EARLIER_RELEASE = re.compile(r"PRAGMA \w*foreign_keys sets")
@@ -28,11 +29,6 @@ _MAX_COMMAND_BYTES = 1_000_000
 """The size limit of the statements in one command."""
 _MAX_JOINED_BYTES = 1 << 15
 """The size limit of a batch of independent statements that are sent together to save round trips."""
-_CHANGES_ROWS = re.compile(r"(?:insert|replace|update|delete)\b", re.IGNORECASE)
-_DEPENDS_ON_OTHERS = re.compile(
-    r"\b(?:last_insert_rowid|changes|total_changes)\s*\(|\bdo\s+update\b|\breturning\b", re.IGNORECASE
-)
-"""Matches statements whose result may change if they share a command with other statements."""
 
 Steps = Sequence[tuple[int, str]]
 """The statements of one command, each with its number in the script."""
@@ -130,7 +126,13 @@ class ScriptRunner:
 
     def _batch_key(self, statement: str) -> tuple[str, str] | None:
         """Return the key that statements must share to be batched, or None if the statement must run alone."""
-        if _CHANGES_ROWS.match(statement) is None or _DEPENDS_ON_OTHERS.search(statement) is not None:
+        kind = SqlStatement.of(statement)
+        if kind.verb not in CHANGE_VERBS:
+            return None
+        # These results may change if the statement shares a command with other statements.
+        if kind.contains("do update", "returning") or kind.calls(
+            "last_insert_rowid", "changes", "total_changes"
+        ):
             return None
         return verb_and_table(statement) if self._with_ids else ("", "")
 
@@ -240,11 +242,11 @@ class ScriptRunner:
             raise SqlError(error.reason, max(error.statement - setting_count, -1)) from error
 
     def _run_single(self, statement: str) -> Rows:
-        if _QUERY.match(statement):
+        if SqlStatement.of(statement).main_verb in _READ_VERBS:
             try:
                 return self._reader.call(Sql.select, [Statement(statement)])[0]
             except SqlError as error:
-                if error.reason != _QUERY_REJECTED:  # `with` may begin an insert
+                if error.reason != _QUERY_REJECTED:  # a pragma may write
                     raise
         return self._client.call(Sql.execute, [Statement(statement)])[0]
 

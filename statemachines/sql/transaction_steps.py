@@ -15,17 +15,9 @@ from typing import Final, Literal, NamedTuple, Self
 import msgspec
 import xxhash
 
-from raftlog import Database, NotReplicable, SqlScript
+from raftlog import Database, NotReplicable, SqlStatement
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
 
-_SAVEPOINT_STATEMENT = re.compile(
-    r"""(?:\s|--[^\n]*\n|/\*.*?\*/)*
-    (savepoint|release(?:\s+savepoint)?|rollback(?:\s+transaction)?\s+to(?:\s+savepoint)?)\s+
-    ("(?:[^"]|"")*"|'(?:[^']|'')*'|`[^`]*`|\[[^]]*\]|\w+)[\s;]*\Z""",
-    re.IGNORECASE | re.VERBOSE | re.DOTALL,
-)
-_SELECT = re.compile(r"(?:\s|--[^\n]*\n|/\*.*?\*/)*(?:select|values)\b", re.IGNORECASE | re.DOTALL)
-_DEFER = re.compile(r"\s*pragma\s+defer_foreign_keys\s*[=(]\s*(on|1|yes|true)\b", re.IGNORECASE)
 RETURNING = re.compile(r"\breturning\b", re.IGNORECASE)
 _OPTIONS_LEVEL = 7
 """The feature level from which a transaction has its own pragmas."""
@@ -218,28 +210,30 @@ class StepRunner:
                 return number
         return None
 
-    def _run(self, step: Step, pages_any_query: bool) -> StepAnswer:
-        if (savepoint := Savepoint.parse(step.sql)) is not None:
+    def _run(self, step: Step, is_ordered: bool) -> StepAnswer:
+        statement = self._db.classify(step.sql, level=self._level if is_ordered else _ORDERED_LEVEL - 1)
+        if statement.savepoint is not None:
+            savepoint = Savepoint(*statement.savepoint)
             self._savepoints.apply(savepoint)
             if not self._reads:
                 self._db.savepoint(savepoint.statement)
             return StepAnswer(None, [], -1, 0)
-        if _DEFER.match(step.sql):
+        if statement.defers_foreign_keys:
             if not self._reads:
                 self._db.defer_foreign_keys()
             return StepAnswer(None, [], -1, 0)
-        if Database.verb(step.sql) == "pragma" and self._db.level >= _OPTIONS_LEVEL:
-            name, value = SqlScript.pragma(step.sql)
+        if statement.verb == "pragma" and self._db.level >= _OPTIONS_LEVEL:
+            name, value = statement.pragma
             if value and name in Database.TRANSACTION_PRAGMAS:
                 self._pragmas = with_pragma(self._pragmas, name, value)
                 return StepAnswer(None, [], -1, 0)
-        if self._reads or not RETURNING.search(step.sql):
-            return self._execute(step, pages_any_query)
+        if self._reads or not statement.has_returning:
+            return self._execute(step, statement, pages_any_query=is_ordered)
         # With `returning`, SQLite changes all rows before it returns the first. A savepoint undoes those changes if
         # the result turns out to be too large.
         self._db.savepoint("savepoint unanswered")
         try:
-            answer = self._execute(step, pages_any_query)
+            answer = self._execute(step, statement, pages_any_query=is_ordered)
         except _TooLarge:
             self._db.savepoint("rollback to unanswered")
             self._db.savepoint("release unanswered")
@@ -247,7 +241,7 @@ class StepRunner:
         self._db.savepoint("release unanswered")
         return answer
 
-    def _execute(self, step: Step, pages_any_query: bool) -> StepAnswer:
+    def _execute(self, step: Step, statement: SqlStatement, *, pages_any_query: bool) -> StepAnswer:
         if step.rows is not None:
             cursor = self._db.executemany(step.sql, [to_sqlite(row) for row in step.rows])
         else:
@@ -258,8 +252,7 @@ class StepRunner:
             for row in islice(cursor, step.skip, None):
                 bytes_left -= row_bytes(row)
                 if bytes_left < 0 and rows:
-                    is_query = Database.main_verb(step.sql) not in CHANGE_VERBS
-                    if not (is_query if pages_any_query else _SELECT.match(step.sql)):
+                    if statement.changes_rows if pages_any_query else not statement.is_select:
                         raise _TooLarge(
                             f"the answer has more than {MOST_BYTES:,} bytes: return fewer columns, or change fewer rows"
                         )
@@ -281,17 +274,13 @@ class Savepoint(NamedTuple):
     verb: str
     """`savepoint`, `release` or `rollback`."""
     name: str
-    """The savepoint's name in lower case, because SQLite ignores case."""
+    """The savepoint's name with its ASCII letters in lower case, as SQLite compares it."""
 
     @classmethod
     def parse(cls, sql: str) -> Self | None:
         """Parse a savepoint statement. Return None for any other statement."""
-        if (match := _SAVEPOINT_STATEMENT.match(sql)) is None:
-            return None
-        name = match[2]
-        if name[0] in "\"'`":
-            name = name[1:-1].replace(2 * name[0], name[0])
-        return cls(match[1].split()[0].lower(), name.strip("[]").lower())
+        parts = SqlStatement.of(sql).savepoint
+        return None if parts is None else cls(*parts)
 
     @property
     def statement(self) -> str:

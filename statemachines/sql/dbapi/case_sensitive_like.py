@@ -10,15 +10,8 @@ import re
 import sqlite3
 from functools import lru_cache
 
-_TOKEN = re.compile(
-    r"""
-    (?P<comment>--[^\n]* | /\*.*?(?:\*/|\Z))
-    | x?(?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | \[[^]]*\]
-    | 0x\w+ | (?:\d[\d_]*\.?|\.\d)[\d_]*(?:e[+-]?\d+)? | \?\d* | [:@]?[\w$\x80-\U0010ffff]+
-    | \|\| | ->>? | <[<=>] | >[>=] | \S
-    """,
-    re.IGNORECASE | re.VERBOSE | re.DOTALL | re.ASCII,
-)
+from raftlog import SqlStatement
+
 _SIGNS = ("+", "-", "~")
 _TIGHTER_OPERATORS = frozenset(
     (".", "collate", "||", "->", "->>", "*", "/", "%", "+", "-", "&", "|", "<<", ">>", "<", "<=", ">", ">=", "over")
@@ -27,7 +20,7 @@ _TIGHTER_OPERATORS = frozenset(
 _BEFORE_OPERAND = _TIGHTER_OPERATORS | {
     "(", ",", "=", "<>", "~", "all", "and", "as", "between", "by", "case", "distinct", "else", "escape", "from",
     "having", "in", "into", "is", "join", "limit", "on", "or", "returning", "select", "set", "then", "update", "when",
-    "where",
+    "where", "==", "!=",
 }  # fmt: skip
 """The tokens after which `like` is a name, and not the operator."""
 _BEFORE_NAME = _BEFORE_OPERAND | {"not", "like", "glob", "regexp"}
@@ -46,7 +39,7 @@ def replace_like(sql: str) -> str:
     """
     if "like" not in sql.lower():
         return sql
-    tokens = [token for token in _TOKEN.finditer(sql) if not token["comment"]]
+    tokens = list(SqlStatement(sql).tokens())
     words = [*(token[0].lower() for token in tokens), ""]
     for at, word in enumerate(words[:-1]):  # some keywords are also valid names
         if words[at - 1] == "." or (word == "by" and words[at - 1] not in ("group", "order", "partition")):

@@ -1,6 +1,5 @@
 """Converts statement parameters to message values, with the binding rules and adapters of `sqlite3`."""
 
-import re
 import sqlite3
 from collections.abc import Iterator, Mapping, Sized
 from contextlib import suppress
@@ -8,6 +7,7 @@ from functools import lru_cache
 from itertools import islice
 from typing import Any
 
+from raftlog import SqlStatement
 from statemachines.sql.values import Blob, Value
 
 Parameters = list[Value] | dict[str, Value]
@@ -15,14 +15,6 @@ Parameters = list[Value] | dict[str, Value]
 _PLAIN = frozenset((type(None), int, float, str, bytes))
 _PROXIED: tuple[Any, ...] = (int, float, str, bytes)
 _SMALLEST, _LARGEST = -(1 << 63), (1 << 63) - 1
-_PLACEHOLDER = re.compile(
-    r"""
-    --[^\n]* | /\*.*?(?:\*/|\Z) | '[^']*' | "[^"]*" | `[^`]*` | \[[^]]*\]
-    | [\w\x80-\U0010ffff][\w$\x80-\U0010ffff]*
-    | (?P<placeholder>\?\d+ | [:@$\#](?:[\w$\x80-\U0010ffff]|::)+(?:\([^\s)]*\))?)
-    """,
-    re.VERBOSE | re.DOTALL | re.ASCII,
-)
 
 
 def encode_parameters(sql: str, parameters: Any) -> Parameters:
@@ -62,7 +54,8 @@ def _named_values(sql: str, parameters: Mapping[Any, Any]) -> Iterator[tuple[int
 
 @lru_cache(2000)
 def _placeholder_names(sql: str) -> tuple[str, ...]:
-    return tuple(placeholder[1:] for placeholder in dict.fromkeys(_PLACEHOLDER.findall(sql)) if placeholder)
+    placeholders = (token[0] for token in SqlStatement(sql).tokens() if token.lastgroup == "parameter")
+    return tuple(placeholder[1:] for placeholder in dict.fromkeys(placeholders) if placeholder != "?")
 
 
 def _encode(value: Any, number: int) -> Value:

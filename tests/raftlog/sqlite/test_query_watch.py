@@ -102,6 +102,7 @@ def test_a_nearly_full_disk_stops_only_queries_with_temporary_files(db, monkeypa
     with pytest.raises(TooMuchTemporaryData, match="disk has too little space"):
         first_row(db, SORT)
     assert first_row(db, f"{NUMBERS.format(500000)} select count(*) from n") == (500000,)
+    assert first_row(db, SORT.replace("2000", "100"), limits_files=False)[0] == 100
     db.command(lambda _: db.execute(SORT.replace("2000", "100")).fetchone(), Context())
 
 

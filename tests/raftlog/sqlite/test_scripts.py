@@ -4,7 +4,7 @@ import pytest
 
 from raftlog import SqlMachine
 from raftlog.sqlite.scripts import ForeignKeyPragmas, SqlScript, foreign_key_pragmas
-from raftlog.sqlite.sql_text import statements
+from raftlog.sqlite.tokenizer import statements
 
 
 def commands(text: str, *, whole: bool = False) -> list[str]:

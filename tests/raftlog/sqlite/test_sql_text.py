@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftlog.sqlite.sql_text import normalise, statements
+from raftlog.sqlite.sql_text import normalise
+from raftlog.sqlite.tokenizer import statements
 
 STATEMENTS = (
     "select 1;",

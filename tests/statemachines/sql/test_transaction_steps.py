@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 
 from raftlog import Context
-from statemachines.sql import Blob, dbapi, transaction_steps
-from statemachines.sql.transaction_steps import StepAnswer, ordered_digest_of
+from statemachines.sql import Blob, Sql, dbapi, transaction_steps
+from statemachines.sql.transaction_steps import Step, StepAnswer, Transaction, ordered_digest_of
 from tests.statemachines.sql import in_process_client
 from tests.statemachines.sql.in_process_client import LocalClient, connect
 
@@ -97,3 +97,16 @@ def test_a_pooled_reader_returns_rows_in_the_order_of_the_commit_after_analyze(t
         db.return_reader(reader)
         assert orders[-1] == connection.execute(query).fetchall()
     assert orders[0] != orders[1]
+
+
+@pytest.mark.parametrize("level, rows, rejects_comment", [(8, [[1]], True), (9, [], False)])
+def test_savepoints_follow_sqlite_from_level_9_on(level, rows, rejects_comment):
+    script = (
+        "create table t (n); savepoint Ä; insert into t values (1); savepoint ä; rollback to Ä; select n from t;"
+        "savepoint s /* route='orders' */"
+    )
+    machine, steps = Sql(), [Step(sql) for sql in script.split(";")]
+    *_, selected, commented = machine.db.command(
+        lambda _: machine.transact(Transaction(1, 0), steps), Context(level=level)
+    )
+    assert (selected.rows, commented.failure is not None) == (rows, rejects_comment)
