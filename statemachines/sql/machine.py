@@ -53,7 +53,6 @@ _USER_OBJECTS = f"""
 """
 _ABOUT_FOREIGN_KEYS = re.compile(r"foreign_keys|\bdrop\b", re.IGNORECASE)
 """Matches every statement that may need special handling of foreign keys."""
-_DROP = re.compile(r"\bdrop\b", re.IGNORECASE)
 _LEGACY_USER_OBJECTS = """
     select type, name from sqlite_schema where type in ('view', 'table') and name not like 'sqlite~_%' escape '~'
     order by type = 'table'
@@ -168,7 +167,11 @@ class Sql(LinkedTables):
             return self._load_tables_first(script, replace=replace)
         number = 1
         try:
-            if not replace and _DROP.search(script) and self._allow_cascade(self.db.statements(script)):
+            if (
+                not replace
+                and self.db.classify(script).contains("drop")
+                and self._allow_cascade(self.db.statements(script))
+            ):
                 self.db.defer_foreign_keys()
             self.db.suspend_foreign_keys()
             if replace:
@@ -195,7 +198,9 @@ class Sql(LinkedTables):
         if not transaction.foreign_keys:
             self.db.suspend_foreign_keys()
         elif any(
-            self.db.drops_parent(step.sql) for step in steps if step.digest is None and _DROP.search(step.sql)
+            self.db.drops_parent(step.sql)
+            for step in steps
+            if step.digest is None and self.db.classify(step.sql).contains("drop")
         ):
             self._allow_cascade(step.sql for step in steps)
             self.db.suspend_foreign_keys()

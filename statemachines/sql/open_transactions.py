@@ -21,7 +21,6 @@ A query of a state machine cannot block, so four exceptions redirect a step:
 - `AnswerLater`: tells the node to repeat the query once the write lock may be free, or queued commits are applied.
 """
 
-import re
 import sqlite3
 import weakref
 from collections import OrderedDict
@@ -42,6 +41,7 @@ from raftlog import (
     QueryCaller,
     QueuedCommands,
     Result,
+    SqlStatement,
 )
 from statemachines.sql.commit_pipeline import CommitPipeline, QueuedCommit
 from statemachines.sql.errors import Outdated, StepsNeeded
@@ -52,7 +52,6 @@ from statemachines.sql.write_lock import WriteLock
 
 T = TypeVar("T")
 
-_SCHEMA_CHANGE = re.compile(r"(?:\s|--[^\n]*|/\*.*?\*/)*+(?:drop|create|alter)\b", re.IGNORECASE | re.DOTALL)
 _MAX_OPEN = 1000
 """The maximum number of cached transactions. The least recently used transaction is evicted first."""
 _MAX_SNAPSHOTS = 100
@@ -377,7 +376,7 @@ class OpenTransactions:
         # show whether a rebuild follows, so it runs as in SQLite, and the transaction is repeated without foreign keys
         # once the table is created again. A drop that fails may be part of a rebuild too: the commit decides.
         drops_parent = False
-        if txn.transaction.foreign_keys and _SCHEMA_CHANGE.match(step.sql):
+        if txn.transaction.foreign_keys and SqlStatement.of(step.sql).changes_schema:
             earlier_sql = [earlier.sql for earlier in txn.steps]
             drops_parent = self._in_dry_run(txn, partial(db.drops_parent, step.sql))
             if self._in_dry_run(txn, partial(db.rebuilds_parent, earlier_sql, step.sql)):

@@ -5,7 +5,6 @@ the commit. A digest of each result shows whether the two runs agree. The client
 transaction's open savepoints with `Savepoints`.
 """
 
-import re
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
@@ -18,7 +17,6 @@ import xxhash
 from raftlog import Database, NotReplicable, SqlStatement
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
 
-RETURNING = re.compile(r"\breturning\b", re.IGNORECASE)
 _OPTIONS_LEVEL = 7
 """The feature level from which a transaction has its own pragmas."""
 _ORDERED_LEVEL = 9

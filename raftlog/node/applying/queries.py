@@ -290,12 +290,9 @@ class Queries:
             is_dismissed = False
 
             def ask_again(*, timed_out: bool) -> None:
-                if is_dismissed or not caller.is_waiting():
-                    done(ASK_AGAIN)
-                    return
-                if timed_out:
+                if timed_out and caller.is_waiting():
                     later.on_timeout()  # not in the timer's callback, which could race with a command
-                deliver_answer(ASK_AGAIN if is_dismissed else ask(), done)
+                deliver_answer(ask() if caller.is_waiting() and not is_dismissed else ASK_AGAIN, done)
 
             def end_wait(timed_out: bool) -> None:
                 timer.cancel()

@@ -278,9 +278,8 @@ async def _while_connected(request: web.Request, query: Awaitable[Result]) -> Re
     loop = asyncio.get_running_loop()
     try:
         async with asyncio.timeout(None) as scope:
-            timers = [
-                loop.call_later(_DISCONNECT_POLL_SECONDS, lambda: _poll_connection(request, scope, timers))
-            ]
+            timers = list[asyncio.TimerHandle]()
+            timers.append(loop.call_later(_DISCONNECT_POLL_SECONDS, _poll_connection, request, scope, timers))
             try:
                 return await query
             finally:

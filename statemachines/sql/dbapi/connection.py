@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError
 from contextlib import closing, contextmanager, suppress
 from functools import lru_cache, partial
+from itertools import islice
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
@@ -31,6 +32,7 @@ from raftlog import (
     Database,
     Level,
     SqlScript,
+    SqlStatement,
     TlsFiles,
     parse_duration,
 )
@@ -74,7 +76,6 @@ _NON_DML_VERBS = (
     "pragma",
 )
 """First words of the statements that `executemany` rejects."""
-_UPSERT = re.compile(r"\bdo\s+update\b", re.IGNORECASE)
 _DEFAULT_TIMEOUT = 30.0
 _RESPONSE_SECONDS = 0.25
 """How much longer than the wait for the write lock a request may take, so that the node ends the wait."""
@@ -83,20 +84,7 @@ _FACTORY_POSITION = 4
 _MAX_STATEMENT_BYTES = 1_000_000
 """A statement and its parameters must fit into one command."""
 _MODES = ("immediate", "exclusive", "concurrent")
-_CONNECTION_FUNCTION = re.compile(
-    r"""select\s+(?P<call>(?P<name>changes|total_changes|last_insert_rowid|sqlite_version)\s*\(\s*\))
-    (?:\s*(?:as\s+)?(?P<alias>\w+|"[^"]+"))?\s*;?\s*\Z""",
-    re.IGNORECASE | re.VERBOSE,
-)
-_QUERY_VERBS = ("select", "values")
-_TOKEN = re.compile(
-    r"""
-    --[^\n]* | /\*.*?(?:\*/|\Z) | '[^']*' | "[^"]*" | `[^`]*` | \[[^]]*\]
-    | (?P<call>(?P<name>changes|total_changes|last_insert_rowid|sqlite_version)\s*\(\s*\))
-    | [\w$:@]+ | \S
-    """,
-    re.IGNORECASE | re.VERBOSE | re.DOTALL,
-)
+_CONNECTION_FUNCTIONS = ("changes", "total_changes", "last_insert_rowid", "sqlite_version")
 _REPLACED_CALL = re.compile(r"\(/\*raftlog (.*?)\*/.*?/\*\*/\)", re.DOTALL)
 _CLIENTS_WITH_FLAGS = WeakSet[BlockingCalls]()
 """The shared clients whose cluster is known to have the feature level for `FLAGS`."""
@@ -603,7 +591,7 @@ class Connection:
         # For `executemany` outside a transaction, `run_autocommit` has already set the counters.
         if step.rows is None or self._transaction is not None:
             self._changes = max(answer.changes, 0)
-            only_updated = not answer.last_id and _UPSERT.search(step.sql)
+            only_updated = not answer.last_id and SqlStatement.of(step.sql).contains("do update")
             inserted = answer.changes > 0 and kind.verb in ("insert", "replace") and not only_updated
             if inserted and step.rows is None:
                 self.last_id = answer.last_id
@@ -865,37 +853,57 @@ def classify(sql: str) -> StatementInfo:
     """Classify an SQL text by its first statement."""
     statements = list(SqlScript.statements(sql))
     first = statements[0] if statements else ""
-    words = SqlScript.words(first)
-    verb = words[0] if words else ""
-    pragma, value = SqlScript.pragma(first)
-    call = _CONNECTION_FUNCTION.match(first)
-    main_verb = Database.main_verb(first)
+    statement = SqlStatement.of(first)
+    words, (pragma, value) = statement.words, statement.pragma
+    verb = statement.verb or (
+        "?" if words else ""
+    )  # SQLite rejects a text that starts with anything but a word
+    is_query_or_dml = statement.is_select or statement.changes_rows
+    calls_function = is_query_or_dml and statement.calls(*_CONNECTION_FUNCTIONS)
     return StatementInfo(
         verb=verb,
         has_several_statements=len(statements) > 1,
         changes_rows=verb in CHANGE_VERBS,
-        ends_transaction=verb in ("commit", "end") or (verb == "rollback" and "to" not in words[1:3]),
+        ends_transaction=verb in ("commit", "end") or (verb == "rollback" and not statement.contains("to")),
         mode=next((word for word in words[1:2] if word in _MODES), "deferred"),
         foreign_keys=value if pragma == "foreign_keys" else None,
         is_local_pragma=is_local(first),
         sets_header=pragma in Database.HEADER_PRAGMAS and bool(value),
-        function=(call["name"].lower(), (call["alias"] or call["call"]).strip('"')) if call else None,
-        changes_rows_after_with=verb == "with" and main_verb in CHANGE_VERBS,
-        calls_connection_function=main_verb in CHANGE_VERBS + _QUERY_VERBS
-        and any(token["call"] for token in _TOKEN.finditer(first)),
-        is_query_or_dml=main_verb in CHANGE_VERBS + _QUERY_VERBS,
+        function=_selected_function(statement) if calls_function else None,
+        changes_rows_after_with=verb == "with" and statement.changes_rows,
+        calls_connection_function=calls_function,
+        is_query_or_dml=is_query_or_dml,
         flag=pragma if pragma in FLAGS else "",
     )
 
 
+def _selected_function(statement: SqlStatement) -> tuple[str, str] | None:
+    """Return the function and the column name of `select function() [as name]`, or None for any other statement."""
+    tokens = [token for token in islice(statement.tokens(), 8) if token[0] != ";"]
+    match [token[0].lower() for token in tokens]:
+        case ["select", name, "(", ")"] if name in _CONNECTION_FUNCTIONS:
+            return name, statement.sql[tokens[1].start() : tokens[3].end()]
+        case ["select", name, "(", ")", alias] | ["select", name, "(", ")", "as", alias] if (
+            name in _CONNECTION_FUNCTIONS
+            and tokens[-1].lastgroup in ("word", "quoted")
+            and alias not in ("isnull", "notnull")
+        ):
+            return name, statement.unquoted(tokens[-1])
+        case _:
+            return None
+
+
 def replace_calls(sql: str, expressions: Mapping[str, str]) -> str:
     """Replace calls of connection functions with the expressions for their names. `restore_calls` undoes it."""
-
-    def replace(token: re.Match[str]) -> str:
-        expression = expressions.get((token["name"] or "").lower())
-        return token[0] if expression is None else f"(/*raftlog {token['call']}*/{expression}/**/)"
-
-    return _TOKEN.sub(replace, sql)
+    tokens, pieces, end = list(SqlStatement.of(sql).tokens()), [], 0
+    for name, opening, last in zip(tokens, tokens[1:], tokens[2:], strict=False):
+        expression = expressions.get(SqlStatement.unquoted(name).lower())
+        if expression is not None and (opening[0], last[0]) == ("(", ")"):
+            call = sql[name.start() : last.end()]
+            label = f"{name[0]}()" if "*/" in call else call
+            pieces.append(f"{sql[end : name.start()]}(/*raftlog {label}*/{expression}/**/)")
+            end = last.end()
+    return "".join(pieces) + sql[end:]
 
 
 def restore_calls(column: str) -> str:

@@ -6,7 +6,6 @@ commit in batches, called parts.
 """
 
 import os
-import re
 import sqlite3
 import time
 from collections.abc import Callable
@@ -20,10 +19,10 @@ from raftlog import (
     BlockingCalls,
     CallError,
     CallFailed,
-    Database,
     Level,
     MachineError,
     Method,
+    SqlStatement,
 )
 from statemachines.sql.dbapi.errors import Conflict, raise_failure, to_operational_error
 from statemachines.sql.dbapi.locking import ClientLock
@@ -31,7 +30,6 @@ from statemachines.sql.errors import Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.machine import Sql
 from statemachines.sql.transaction_steps import (
     CHANGE_VERBS,
-    RETURNING,
     Savepoint,
     Savepoints,
     Step,
@@ -43,7 +41,6 @@ from statemachines.sql.transaction_steps import (
 T = TypeVar("T")
 
 _SAVEPOINT_VERBS = frozenset(("savepoint", "release", "rollback"))
-_READS_ROWS = re.compile(r"\b(?:select|update|delete|in)\b", re.IGNORECASE)
 _CONFIRMATION = Step("select 1")
 _ID_BITS = 47
 _PART_BYTES = (1 << 20) - 4096
@@ -292,10 +289,11 @@ class ClientTransaction:
 
     def _reveals_no_values(self, sql: str) -> bool:
         """Return whether a statement needs the write lock, and returns nothing but a row count and its own new rows."""
-        verb = Database.verb(sql)
-        if verb in _SAVEPOINT_VERBS:
+        statement = SqlStatement.of(sql)
+        if statement.verb in _SAVEPOINT_VERBS:
             return self._has_writes
-        return verb in CHANGE_VERBS and not (RETURNING.search(sql) and _READS_ROWS.search(sql))
+        returns_stored = statement.has_returning and statement.contains("select", "update", "delete", "in")
+        return statement.verb in CHANGE_VERBS and not returns_stored
 
     def _send_step(self, step: Step, epoch: int, *, speculative: bool = False) -> StepAnswer:
         """Send a statement to a node, with the earlier statements if the node does not know them."""
@@ -355,7 +353,10 @@ class ClientTransaction:
         self._check_process()
         if self._state == "committing":
             self._repeat_commit()
-            return
+        else:
+            self._commit_first()
+
+    def _commit_first(self) -> None:
         self._enter("open")
         if not self._has_writes:
             self._state = "ended"  # before any call, in which a signal handler could add a write
