@@ -44,6 +44,11 @@ class Admission(Protocol):
         """The error message for a command that is not admitted."""
         ...
 
+    @property
+    def max_wait(self) -> float | None:
+        """The seconds after which `request` rejects the command, if there is a limit."""
+        ...
+
     def request(self, caller: QueryCaller) -> bool:
         """Return whether to queue or to reject the command. Runs on the event loop, while no command or query runs.
 
@@ -65,6 +70,8 @@ class LeaderView:
         """Returns how long ago this node took over from a leader, or None unless it leads and has caught up."""
         self.feature_level: Callable[[], int | None] = lambda: None
         """Returns the feature level of the last applied entry, which may be above the last command's."""
+        self.monotonic: Callable[[], float] = lambda: 0.0
+        """Returns the time of this node, in seconds."""
         self.caller = PATIENT_CALLER
         """The sender of the running query."""
         self.queued: deque[QueuedCommands] = deque()

@@ -70,6 +70,7 @@ class ClientFrame(_message.Message):
     FIRST_CALL_FIELD_NUMBER: _builtins.int
     ROUTING_FIELD_NUMBER: _builtins.int
     CANCELLED_FIELD_NUMBER: _builtins.int
+    CLIENT_FIELD_NUMBER: _builtins.int
     protocol_version: _builtins.int
     """Always 1. A client that supports several versions starts with its oldest, and switches to a newer version only if
     a node names that version.
@@ -87,6 +88,8 @@ class ClientFrame(_message.Message):
     """How the client chose the group. 0: the application named it; 1: the client assumes a single state machine; 2: by
     the directory of state machines. With 1 and 2, a node rejects misrouted calls and sends its directory.
     """
+    client: _builtins.int
+    """A random number that all streams of one client share, or 0. The client counts as connected while any of them is open."""
     @_builtins.property
     def cancelled(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The call numbers of queries for which nobody waits any more. The node may end them early, and still answers them."""
@@ -102,10 +105,11 @@ class ClientFrame(_message.Message):
         first_call: _builtins.int = ...,
         routing: _builtins.int = ...,
         cancelled: _abc.Iterable[_builtins.int] | None = ...,
+        client: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "cluster_id", b"cluster_id", "commands", b"commands", "first_call", b"first_call", "group", b"group", "protocol_version", b"protocol_version", "queries", b"queries", "routing", b"routing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "client", b"client", "cluster_id", b"cluster_id", "commands", b"commands", "first_call", b"first_call", "group", b"group", "protocol_version", b"protocol_version", "queries", b"queries", "routing", b"routing"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -122,7 +122,7 @@ class OpenTransactions:
         self._reading_current: dict[_OpenTransaction, None] = {}
         """The transactions that read the current state, and need a snapshot before the next change."""
         self._snapshot_count = 0
-        self.write_lock = WriteLock()
+        self.write_lock = WriteLock(lambda: view.monotonic() if view else 0.0)
         self.admission = WriteAdmission(self.write_lock, self._view, lambda: bool(db.recent_commits))
         db.before_change = self._snapshot_for_readers
         self._view.on_change, self._view.expects_commands = self._follow_leader, self._expects_commits
@@ -181,6 +181,8 @@ class OpenTransactions:
                 raise self.admission.retry_soon() from None
             self.end(transaction.id)
             raise
+        finally:
+            self.write_lock.keep_alive(transaction.id)  # a long statement is no idle time
 
     def on_applied(self, transaction: int) -> None:
         """Forget a transaction whose commit has run."""

@@ -100,7 +100,7 @@ class WriteAdmission:
         self._lock = lock
         self._view = view
         self._command_ids = WeakKeyDictionary[QueryCaller, int]()
-        self._unused_ids = count(-2, -1)
+        self._unused_ids = count(1 << 64)  # beyond the ids that a client can send
         self._remote_holder: tuple[int, QueryCaller] | None = None
         """On a follower, the transaction of its own client that holds the leader's lock."""
         view.admission_of = self._admission_of

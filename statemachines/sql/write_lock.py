@@ -12,6 +12,8 @@ T = TypeVar("T")
 
 MAX_IDLE_SECONDS = 5
 """How long a holder of the write lock may keep others waiting without running a statement."""
+MAX_ABSENT_SECONDS = 15
+"""How long a holder may turn writers away without running a statement, if none of them waits `MAX_IDLE_SECONDS`."""
 MAX_HOLD_SECONDS = 60
 """How long a holder of the write lock may keep others waiting in total."""
 LEASE_SECONDS = 0.1
@@ -19,7 +21,7 @@ LEASE_SECONDS = 0.1
 LEASE_WAIT_SECONDS = 0.5
 """How long a transaction waits for leases to run out, and for the writes under them to be applied."""
 _MIN_WAIT_SECONDS = 0.001
-_LEASES = -1
+_LEASES = -1 << 64
 """The placeholder transaction id that holds the lock on behalf of all leases."""
 _WRITES_BEFORE_LEASE = (16, 128, 1024)
 """Autocommit writes in a row before leases are granted. The number rises when a transaction has had to wait."""
@@ -33,8 +35,7 @@ class _Waiter:
     shared: bool
     caller: QueryCaller
     wake: Callable[..., object]
-    seconds: float = 0.0
-    """How long the waiter has waited."""
+    since: float
 
 
 class WriteLock:
@@ -44,12 +45,17 @@ class WriteLock:
     the lock costs them a round trip, so clients get leases while no transactions write.
 
     The lock lives in the leader's memory and is lost on failover. That is safe: the lock only avoids conflicts, and
-    the commit validates every result again. Time is counted by the waiters' timers, since a state machine has no clock.
+    the commit validates every result again. The waiters' timers count a holder's time, so that long commands, which
+    stop those timers, are not charged to it. The clock covers waiters that leave before their timers fire.
 
     Invariant: if anyone waits, the lock has a holder.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], float] = lambda: 0.0) -> None:
+        self._clock = clock
+        self._active_at = self._leased_at = 0.0
+        self._contended_at: float | None = None
+        """When a writer first found the lock taken, since its holders were last active."""
         self._holders: dict[int, QueryCaller] = {}
         """The holders, each with the caller of its latest request."""
         self._last_exclusive: int | None = None
@@ -83,6 +89,8 @@ class WriteLock:
         """
         if transaction in self._abandoned:
             raise Outdated(0)
+        if self._holders and transaction not in self._holders:
+            self._evict_absent(transaction, max_wait)
         if transaction in self._holders:
             self._holders[transaction] = caller
             self.keep_alive(transaction)
@@ -94,19 +102,17 @@ class WriteLock:
             self.keep_alive(transaction)
         else:
             seconds, on_timeout = self._next_wait(transaction, max_wait)
-            raise AnswerLater(
-                partial(self._enqueue, transaction, shared, caller),
-                seconds,
-                partial(self._count_wait, transaction, seconds, on_timeout),
-            )
+            raise AnswerLater(partial(self._enqueue, transaction, shared, caller), seconds, on_timeout)
         self._writes_in_a_row = self._writes_in_a_row + 1 if shared else 0
 
     def _next_wait(self, transaction: int, max_wait: float | None) -> tuple[float, Callable[[], object]]:
         """Return how long a waiter sleeps, and what happens if nobody wakes it. Raises `Locked` if its time is up."""
         if _LEASES in self._holders:
-            return LEASE_WAIT_SECONDS, partial(self._expire_leases, self._leases_granted)
+            return LEASE_WAIT_SECONDS - (self._clock() - self._leased_at), partial(
+                self._expire_leases, self._leases_granted
+            )
         if max_wait is not None and not self._is_shared:  # autocommit writes are about to end
-            left = max_wait - (waiter.seconds if (waiter := self._waiters.get(transaction)) else 0.0)
+            left = max_wait - self._waited(transaction)
             if not left >= _MIN_WAIT_SECONDS:
                 self.release(transaction)
                 raise Locked
@@ -116,10 +122,27 @@ class WriteLock:
             self._tick, self._generation, self._activity, self._held_seconds, self._idle_seconds
         )
 
-    def _count_wait(self, transaction: int, seconds: float, on_timeout: Callable[[], object]) -> None:
-        if (waiter := self._waiters.get(transaction)) is not None:
-            waiter.seconds += seconds
-        on_timeout()
+    def _waited(self, transaction: int) -> float:
+        return self._clock() - waiter.since if (waiter := self._waiters.get(transaction)) else 0.0
+
+    def _evict_absent(self, transaction: int, max_wait: float | None) -> None:
+        """End expired leases, and evict holders that seem to be gone, for a writer that finds the lock taken."""
+        now = self._clock()
+        if _LEASES in self._holders and now >= self._leased_at + LEASE_WAIT_SECONDS:
+            self.release(_LEASES)
+        if self._contended_at is None:
+            self._contended_at = now
+        if not self._holders or now < self._active_at + MAX_IDLE_SECONDS:
+            return
+        # Only an open connection suggests that a silent holder is alive.
+        is_connected = any(caller is not _UNKNOWN_CALLER for caller in self._holders.values())
+        # A command that its client repeats has a new id, so count from the first waiter, even if that has left.
+        is_patient = max_wait is None or max_wait > MAX_IDLE_SECONDS
+        first = next(iter(self._waiters), transaction) if max_wait is None else transaction
+        if now >= (self._contended_at if is_connected else self._active_at) + MAX_ABSENT_SECONDS or (
+            is_patient and self._waited(first) >= MAX_IDLE_SECONDS
+        ):
+            self._evict()
 
     @property
     def holder(self) -> int | None:
@@ -141,12 +164,14 @@ class WriteLock:
             return False
         self._holders[_LEASES] = _UNKNOWN_CALLER
         self._leases_granted += 1
+        self._leased_at = self._clock()
         return True
 
     def keep_alive(self, transaction: int) -> None:
         """Restart the idle time if the transaction holds the lock."""
         if transaction in self._holders:
             self._activity += 1
+            self._active_at, self._contended_at = self._clock(), None
             self._idle_seconds = 0
 
     def release(self, transaction: int) -> None:
@@ -161,7 +186,7 @@ class WriteLock:
     def restart_wait(self, transaction: int) -> None:
         """Count a waiter's time from zero, because a new statement has replaced the one that waited."""
         if (waiter := self._waiters.get(transaction)) is not None:
-            waiter.seconds = 0.0
+            waiter.since = self._clock()
 
     def release_disconnected(self) -> None:
         """Take the lock from the holders whose connections have closed."""
@@ -182,7 +207,9 @@ class WriteLock:
             wake()
             return
         earlier = self._waiters.get(transaction)
-        self._waiters[transaction] = _Waiter(shared, caller, wake, earlier.seconds if earlier else 0.0)
+        self._waiters[transaction] = _Waiter(
+            shared, caller, wake, earlier.since if earlier else self._clock()
+        )
         self.release_disconnected()
         self._wake_next()
 
@@ -203,6 +230,7 @@ class WriteLock:
         self._holders, self._is_shared = holders, shared
         self._last_exclusive = None if shared else next(iter(holders))
         self._generation += 1
+        self._active_at, self._contended_at = self._clock(), None
         self._held_seconds = self._idle_seconds = 0
 
     def _expire_leases(self, leases_granted: int) -> None:
@@ -222,14 +250,17 @@ class WriteLock:
         if activity == self._activity:
             self._idle_seconds = max(self._idle_seconds, idle_seconds + 1)
         if self._idle_seconds >= MAX_IDLE_SECONDS or self._held_seconds >= MAX_HOLD_SECONDS:
-            self._holders.clear()
-            # Two evictions in a row suggest a frozen client, each of whose waiting threads would stall the lock too.
-            if generation == self._evicted_generation + 1:
-                waiters, self._waiters = self._waiters, {}
-                for waiter in waiters.values():
-                    waiter.wake(dismiss=True)
-            self._evicted_generation = generation
-            self._wake_next()
+            self._evict()
+
+    def _evict(self) -> None:
+        self._holders.clear()
+        # Two evictions in a row suggest a frozen client, each of whose waiting threads would stall the lock too.
+        if self._generation == self._evicted_generation + 1:
+            waiters, self._waiters = self._waiters, {}
+            for waiter in waiters.values():
+                waiter.wake(dismiss=True)
+        self._evicted_generation = self._generation
+        self._wake_next()
 
 
 def _remember(transactions: dict[int, T], transaction: int, value: T) -> None:

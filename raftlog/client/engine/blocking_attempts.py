@@ -69,6 +69,7 @@ class BlockingAttempts:
         """The task that owns each link, and the event that closes the link."""
         self._misses = 0
         self._dial_after = 0.0
+        engine.use_several_links()
         engine.on_disconnect = self._close_links
 
     # The following methods run in callers' threads.

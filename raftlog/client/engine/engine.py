@@ -303,6 +303,10 @@ class Engine:
     def ping_frame(self) -> bytes:
         return encode_client_frame(ClientFrame(group=self._frames.group, cluster_id=self.cluster_id))
 
+    def use_several_links(self) -> None:
+        """Mark all later frames as one client's, so that closing one link does not release what the client holds."""
+        self._frames.client = self._random.getrandbits(64)
+
     def frame_of(self, call: PendingCall, routing: Routing, call_number: int) -> bytes | None:
         """Return the frame of a new call, or None if the call must be queued. Thread-safe.
 
@@ -728,6 +732,7 @@ class FrameBuilder:
         "_queues",
         "_resolve",
         "_sessions",
+        "client",
         "cluster_id",
         "group",
         "held",
@@ -751,6 +756,8 @@ class FrameBuilder:
         self.routing = options.routing
         self.cluster_id = options.cluster_id
         """The only cluster that may respond, or 0 until the first response."""
+        self.client = 0
+        """The value of `ClientFrame.client`."""
         self.held: list[PendingCall] = []
         """Rejected commands of an ordered session. No session command is sent until these are queued again."""
 
@@ -800,6 +807,7 @@ class FrameBuilder:
                 commands=encode_rows(rows),
                 queries=encode_rows([_query(call, reflected) for call in queries]),
                 cancelled=cancelled,
+                client=self.client,
             )
         )
 
@@ -829,6 +837,7 @@ class FrameBuilder:
                 first_call=call_number,
                 commands=commands,
                 queries=queries,
+                client=self.client,
             )
         )
 

@@ -9,11 +9,13 @@ from raftlog.core.ids import Micros
 from raftlog.machine.leader_view import Admission, QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import MACHINE, AnswerLater
+from raftlog.node.calls.batches import batch_size
 
 Proceed = Callable[[Mapping[int, Result]], None]
 """Queues a batch, except for the commands that have an error reply, by position."""
 
 _RETRY: Micros = 1_000
+_FULL = refusal(Kind.FAILED, "busy: too many commands wait here already; try again", retry_after=100_000)
 
 
 class _HeldBatch(QueryCaller):
@@ -50,9 +52,12 @@ class CommandGate:
     Invariants: each batch proceeds exactly once; no command delays the result of a command that it may be waiting for.
     """
 
-    def __init__(self, max_seconds: float, on_change: Callable[[], object]) -> None:
+    def __init__(self, max_seconds: float, max_bytes: int, on_change: Callable[[], object]) -> None:
         """Clients must repeat their commands after `max_seconds`. `on_change` asks for a call of `admit_due`."""
         self._max_seconds = max_seconds
+        self._max_bytes = max_bytes
+        self.size = 0
+        """The bytes of the held commands."""
         self._on_change = on_change
         self._held: dict[_HeldBatch, None] = {}
         self._due: deque[tuple[_HeldBatch, Callable[[], object] | None]] = deque()
@@ -78,7 +83,11 @@ class CommandGate:
         if None in admissions:
             proceed(batch.retries_except(None))
             return True
+        if self._held and self.size + batch_size(commands) > self._max_bytes:
+            proceed(dict.fromkeys(range(len(commands)), _FULL))
+            return True
         self._held[batch] = None
+        self.size += batch_size(commands)
         # Only a repetition shows that a client still waits. A forwarding node needs a reply in any case.
         if is_forwarded or commands[0].client_id:
             batch.expiry = asyncio.get_running_loop().call_later(self._max_seconds, self._expire, batch)
@@ -93,8 +102,10 @@ class CommandGate:
                 continue
             if on_timeout is not None:
                 on_timeout()
-            admission = batch.admissions[0]
-            assert admission is not None, "a batch is held only if all its commands wait"
+            # The other commands get their replies when this wait ends, so choose the shortest wait.
+            admission = min(
+                filter(None, batch.admissions), key=lambda wait: (wait.max_wait is None, wait.max_wait or 0)
+            )
             try:
                 is_admitted = admission.request(batch)
             except AnswerLater as later:
@@ -135,6 +146,7 @@ class CommandGate:
 
     def _release(self, batch: _HeldBatch, replies: Mapping[int, Result]) -> None:
         del self._held[batch]
+        self.size -= batch_size(batch.commands)
         for timer in (batch.retry, batch.expiry):
             if timer is not None:
                 timer.cancel()

@@ -18,15 +18,18 @@ from raftlog.node.context import GroupContext
 class LeaderFeed:
     """Reports the commands that a leader queues and answers, if the state machine has asked for them."""
 
-    def __init__(self, context: GroupContext, raft: Raft, apply_queue: ApplyQueue, max_hold: Micros) -> None:
+    def __init__(
+        self, context: GroupContext, raft: Raft, apply_queue: ApplyQueue, max_hold: Micros, max_bytes: int
+    ) -> None:
         self._context = context
         self._raft = raft
         self._apply_queue = apply_queue
         self.view = apply_queue.applier.leader_view
         self.view.seconds_since_failover = self._seconds_since_failover
         self.view.feature_level = lambda: apply_queue.applier.versions.level
+        self.view.monotonic = lambda: context.clock.monotonic() / 1e6
         self.view.propose_now = context.schedule_run
-        self.gate = CommandGate(max_hold / 1e6, self.notify_soon)
+        self.gate = CommandGate(max_hold / 1e6, max_bytes, self.notify_soon)
         self.elected_at: Micros = 0
         self.has_changes = False
         """Whether the state machine has yet to be notified."""

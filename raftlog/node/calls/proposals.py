@@ -88,7 +88,7 @@ class ProposalQueue:
         self._proposals = Proposals()
         self._forwards = Forwards(context.boot, limits.forwarded, ELECTION_HEARTBEATS * settings.heartbeat)
         self.feed = LeaderFeed(
-            context, raft, apply_queue, int((FORWARD_TIMEOUT - 0.5) * settings.election_timeout)
+            context, raft, apply_queue, int((FORWARD_TIMEOUT - 0.5) * settings.election_timeout), limits.queue
         )
         self.feed.view.submit = self._submit_own
         self._arrivals = ForwardDeduplicator()
@@ -124,7 +124,7 @@ class ProposalQueue:
     @property
     def queues(self) -> Mapping[str, int]:
         """The bytes of queued commands and of forwarded commands, by queue name."""
-        return {"commands": self._queue.size, "forwards": self._forwards.size}
+        return {"commands": self._queue.size + self.feed.gate.size, "forwards": self._forwards.size}
 
     @property
     def deadline(self) -> Micros | None:

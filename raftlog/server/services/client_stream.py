@@ -7,7 +7,7 @@ dispatcher about each call. `StreamQueries` holds queries until their consistenc
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import groupby
@@ -86,7 +86,7 @@ class ClientStream:
         """The cluster's membership when a placed group's members were last sent."""
         self._client_done = False
         """Whether the client has finished sending. Pending results are still delivered."""
-        self._presence = _Presence()
+        self._presence = _Presence(dispatcher.open_streams)
         self._has_work = asyncio.Event()
         self._has_room = asyncio.Event()
         self._checks = CallChecks(dispatcher, permit)
@@ -116,7 +116,8 @@ class ClientStream:
             self._presence.has_ended = True
             # The queries refer back to the stream, and a cycle that `GcTuner` has frozen is never freed.
             del self._queries
-            for group in self._presence.queried:
+            self._presence.leave()
+            for group in self._presence.groups:
                 self._node.on_caller_left(group)
         if protocol_error:
             raise BadFrame(protocol_error)
@@ -165,6 +166,7 @@ class ClientStream:
         if (rejection := self._checks.frame_refusal(frame, calls)) is not None:
             self._answer(received, frame.first_call, [rejection] * calls)
             return
+        self._presence.record(frame)
         if commands:
             self._submit_commands(received, frame.first_call, commands)
         if queries:
@@ -334,12 +336,31 @@ class ClientStream:
 class _Presence:
     """Whether a stream's client is still there. State machines keep this object, so it must not refer to the stream."""
 
-    def __init__(self) -> None:
+    def __init__(self, open_streams: Counter[int]) -> None:
+        self._open_streams = open_streams
+        self._client = 0
         self.has_ended = False
         """Whether the link has ended, so that further results are dropped."""
         self.cancelled: dict[int, None] = {}
         """The call numbers of the queries that the client has given up last."""
-        self.queried: dict[GroupId, None] = {}
+        self.groups: dict[GroupId, None] = {}
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether this stream or another stream of the same client is open."""
+        return not self.has_ended or self._client in self._open_streams
+
+    def record(self, frame: ClientFrame) -> None:
+        self.groups[frame.group] = None
+        if frame.client and not self._client:
+            self._client = frame.client
+            self._open_streams[frame.client] += 1
+
+    def leave(self) -> None:
+        if self._open_streams[self._client] > 1:
+            self._open_streams[self._client] -= 1
+        else:
+            self._open_streams.pop(self._client, None)
 
     def cancel(self, numbers: Sequence[int]) -> None:
         self.cancelled.update(dict.fromkeys(numbers[-_MAX_CANCELLED:]))
@@ -358,7 +379,7 @@ class _StreamCaller(QueryCaller):
         """The call number of the last query, once it is known."""
 
     def is_connected(self) -> bool:
-        return not self._presence.has_ended
+        return self._presence.is_connected
 
     def is_waiting(self) -> bool:
         return not self._presence.has_ended and self.number not in self._presence.cancelled
@@ -533,7 +554,6 @@ class StreamQueries:
             # The replica that confirmed the read may have been replaced by an empty replica.
             self._answer(received, first, [redirect] * len(queries))
             return
-        self._presence.queried[received.group] = None
         caller = _StreamCaller(self._presence, first if len(queries) == 1 else None)
         deliver = partial(
             self._deliver_results, caller, received, first, queries, self._node.position(received.group)

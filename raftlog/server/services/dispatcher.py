@@ -8,6 +8,7 @@ The stream and `OwnNode` serve one known group at high rates. They build no `Req
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import NamedTuple, Protocol
@@ -97,6 +98,8 @@ class Dispatcher:
         self.node = node
         self.limits = limits or ServiceLimits()
         self._gateway = gateway
+        self.open_streams = Counter[int]()
+        """The number of streams of each client that names itself (`ClientFrame.client`)."""
         self.front_end_writes: dict[GroupId, Index] = {}
         """For each group, an index that covers the commands which front ends have had applied on other nodes."""
 

@@ -84,6 +84,8 @@ class ClientFrame(msgspec.Struct, frozen=True, kw_only=True):
     """A `Routing` value that says how the client chose `group`."""
     cancelled: tuple[int, ...] = ()
     """The call numbers of queries for which nobody waits any more."""
+    client: int = 0
+    """A random number that all links of one client share, or 0 if the client has only one link."""
 
 
 class NodeFrame(msgspec.Struct, frozen=True, kw_only=True):

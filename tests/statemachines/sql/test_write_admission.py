@@ -10,8 +10,9 @@ import pytest
 
 from jepsen_like.sim.node.blocking import run_blocking, wait_for
 from raftlog import CallError
+from raftlog.core.settings import Settings
 from statemachines.sql import Sql, Statement, dbapi
-from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
+from tests.support.cluster import client_of, cluster_test, follower_of, leader_of, node_of
 
 INSERT = "insert into t (who) values (?)"
 PLACES = pytest.mark.parametrize("place", [leader_of, follower_of])
@@ -82,7 +83,7 @@ async def test_a_command_waits_for_the_holder(world, place, holder_place, sessio
 
 
 @PLACES
-@cluster_test(machine=Sql)
+@cluster_test(machine=Sql, settings=Settings(election_timeout=200_000, heartbeat=40_000))
 async def test_a_command_outwaits_an_idle_holder(world, place):
     async with client_at(world, leader_of, "a") as a, client_at(world, place, "b") as b:
         await driver(a)(INSERT, "idle")
@@ -183,3 +184,35 @@ async def test_a_held_command_lets_the_holder_finish_at_the_next_leader(world):
         await holder("commit")
         await command
         assert await holder("select who from t") == [("first",), ("holder",), ("command",)]
+
+
+@cluster_test(machine=Sql)
+async def test_impatient_writers_get_past_a_holder_whose_follower_has_died(world):
+    async with client_at(world, leader_of, "a") as a, client_at(world, follower_of, "b") as b:
+        await driver(b)("begin immediate")
+        await follower_of(world).crash()
+        await asyncio.sleep(15)
+        await driver(a, timeout=0)(INSERT, "next")
+
+
+@cluster_test(machine=Sql)
+async def test_an_expired_lease_delays_nobody(world):
+    async with client_at(world, leader_of, "a") as a:
+        autocommit = driver(a, isolation_level=None)
+        for _ in range(25):
+            await autocommit(INSERT, None)
+        await asyncio.sleep(1)
+        await within(driver(a)(INSERT, "next"), 0.05)
+
+
+@cluster_test(machine=Sql)
+async def test_held_commands_are_limited(world):
+    async with client_at(world, leader_of, "a") as a:
+        await driver(a)("begin immediate")
+        for number in range(12):
+            async with client_of(
+                world, f"c{number}", [leader_of(world)], session=False, deadline=0.1
+            ) as client:
+                with pytest.raises(CallError):
+                    await insert_by_command(client, "x" * 1_000_000)
+        assert 7 << 20 < node_of(leader_of(world)).replica(0).proposals.queues["commands"] <= 8 << 20
