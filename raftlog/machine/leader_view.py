@@ -28,6 +28,10 @@ class QueryCaller:
         """Return whether the caller's connection is still open, also after the query was answered."""
         return True
 
+    def may_write(self) -> bool:
+        """Return False if the caller is known to have no role for commands."""
+        return True
+
     def is_waiting(self) -> bool:
         """Return whether the caller still wants the query's result."""
         return self.is_connected()

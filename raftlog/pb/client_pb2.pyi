@@ -71,6 +71,7 @@ class ClientFrame(_message.Message):
     ROUTING_FIELD_NUMBER: _builtins.int
     CANCELLED_FIELD_NUMBER: _builtins.int
     CLIENT_FIELD_NUMBER: _builtins.int
+    MAY_RETURN_FIELD_NUMBER: _builtins.int
     protocol_version: _builtins.int
     """Always 1. A client that supports several versions starts with its oldest, and switches to a newer version only if
     a node names that version.
@@ -90,6 +91,8 @@ class ClientFrame(_message.Message):
     """
     client: _builtins.int
     """A random number that all streams of one client share, or 0. The client counts as connected while any of them is open."""
+    may_return: _builtins.bool
+    """The client closes its streams only to try a leader that it could not reach before, and still counts as connected."""
     @_builtins.property
     def cancelled(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The call numbers of queries for which nobody waits any more. The node may end them early, and still answers them."""
@@ -106,10 +109,11 @@ class ClientFrame(_message.Message):
         routing: _builtins.int = ...,
         cancelled: _abc.Iterable[_builtins.int] | None = ...,
         client: _builtins.int = ...,
+        may_return: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "client", b"client", "cluster_id", b"cluster_id", "commands", b"commands", "first_call", b"first_call", "group", b"group", "protocol_version", b"protocol_version", "queries", b"queries", "routing", b"routing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "client", b"client", "cluster_id", b"cluster_id", "commands", b"commands", "first_call", b"first_call", "group", b"group", "may_return", b"may_return", "protocol_version", b"protocol_version", "queries", b"queries", "routing", b"routing"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -83,7 +83,8 @@ def advice_for(copies: Mapping[str, TableCopy]) -> str:
     table, copy = min(copies.items(), key=lambda item: item[1].is_successor)
     return (
         f"nothing was dropped, because {copy.name} looks like a copy of {table}. To rebuild {table}, send all steps in "
-        "one transaction or request. To remove it, delete its rows first"
+        "one transaction or request, and rename the copy, never the original. To remove it and run its foreign key "
+        "actions, delete its rows first"
     )
 
 

@@ -158,7 +158,7 @@ class OpenTransactions:
             may_read = not (
                 txn.is_writing or options.speculative or options.had_lock or step == txn.blocked_step
             )
-            if may_read and transaction.mode != "immediate":
+            if may_read and (transaction.mode != "immediate" or not self._view.caller.may_write()):
                 with suppress(NotReplicable):  # raised if the statement writes
                     return self._read(txn, step), False
             # The first write leaves the snapshot. `_write` replays the earlier reads on the newest state.

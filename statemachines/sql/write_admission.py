@@ -112,6 +112,8 @@ class WriteAdmission:
             NotLeading: `options` ask for the leader's lock, and this node does not lead.
             AnswerLater, Locked, Outdated: see `WriteLock.acquire`.
         """
+        if not self._view.caller.may_write():  # its commit will be rejected, so nobody should wait for it
+            return
         seconds_left = self.failover_seconds_left()
         if (
             seconds_left is None

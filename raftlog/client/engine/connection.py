@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Protocol
 
 from raftlog.client.address_picker import AddressPicker, ReplicaPicker
@@ -22,6 +23,10 @@ class LinkUser(Protocol):
 
         With `ping`, return an empty frame instead of None.
         """
+        ...
+
+    def farewell_frame(self) -> bytes | None:
+        """Return the ping that sets `ClientFrame.may_return`, or None if the node keeps nothing for this client."""
         ...
 
     def receive(self, frame: bytes) -> None:
@@ -89,7 +94,7 @@ class Connection:
         self._refused_since: float | None = None
         """When the current node's unbroken run of rejections began, if there is such a run."""
         self._received_at = 0.0
-        self._ping_due = False
+        self._ping_due = self._may_return = False
         self._finishing = False
         self._in_use = asyncio.Event() if isinstance(addresses, ReplicaPicker) else None
         """Wakes the watchdog of a placed group. With many shards, polling idle links would keep a client busy."""
@@ -126,7 +131,7 @@ class Connection:
     def move_to(self, leader: str) -> None:
         """Move to the node at `leader` once the calls in flight are answered or the drain timeout passes."""
         if not self.draining:
-            self.draining = True
+            self.draining, self._may_return = True, leader in self._avoid_until
             self._addresses.set_leader_hint(leader)
             self._wakeup.set()
             self._loop.call_later(self._limits.drain, self._on_drain_timeout, self._link_timeout)
@@ -271,6 +276,7 @@ class Connection:
         while self._end_reason is None:
             if not self._user.has_calls_in_flight:
                 if self.draining:
+                    await self._announce_return(link)
                     return
                 if self._only_refuses():
                     self._end("the node rejected every call")
@@ -285,6 +291,16 @@ class Connection:
                 await link.send(frame)
             except LinkBroken as error:
                 self._end(str(error))
+
+    async def _announce_return(self, link: Link) -> None:
+        if self._may_return and (frame := self._user.farewell_frame()) is not None:
+            with suppress(LinkBroken):
+                received_at = self._received_at
+                await link.send(frame)
+                # Closing could discard the frame. The drain timeout limits this wait.
+                while self._received_at == received_at and self._end_reason is None:
+                    self._wakeup.clear()
+                    await self._wakeup.wait()
 
     def _only_refuses(self) -> bool:
         """Return whether the node has rejected all calls for `refusal_timeout`, as a partitioned node would."""

@@ -433,6 +433,12 @@ class Engine:
             self._connection.expect_answer()
         return frame
 
+    def farewell_frame(self) -> bytes | None:
+        frames = self._frames
+        return (
+            encode_client_frame(ClientFrame(group=frames.group, may_return=True)) if frames.client else None
+        )
+
     # Receiving.
 
     @property

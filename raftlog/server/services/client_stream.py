@@ -27,7 +27,7 @@ from raftlog.server.access import AccessRole, Permit
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.responses import pack_frames, too_large
-from raftlog.server.services.routing import is_placed
+from raftlog.server.services.routing import is_placed, name_of
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import (
     MISROUTED,
@@ -52,6 +52,8 @@ _MAX_LIMIT_FACTOR = 8
 
 This keeps the calls of one stalled group from blocking the others.
 """
+_RETURN_SECONDS = 15.0
+"""How long a client counts as connected after it has announced its return."""
 _MAX_CANCELLED = 1024
 """How many cancelled queries a stream remembers."""
 _kind = attrgetter("kind")
@@ -116,7 +118,10 @@ class ClientStream:
             self._presence.has_ended = True
             # The queries refer back to the stream, and a cycle that `GcTuner` has frozen is never freed.
             del self._queries
-            self._presence.leave()
+            if self._presence.may_return:
+                asyncio.get_running_loop().call_later(_RETURN_SECONDS, self._presence.leave)
+            else:
+                self._presence.leave()
             for group in self._presence.groups:
                 self._node.on_caller_left(group)
         if protocol_error:
@@ -154,6 +159,7 @@ class ClientStream:
             raise BadFrame(f"the numbers of {calls} calls from {frame.first_call} on do not fit into 64 bits")
         commands, queries = decode_commands(frame.commands), decode_queries(frame.queries)
         received = ReceivedFrame(frame.group, frame.routing, calls, len(frame.commands) + len(frame.queries))
+        self._presence.may_return = frame.may_return
         if frame.cancelled:
             self._presence.cancel(frame.cancelled)
         # A frame without calls is a ping, which asks for the group's status.
@@ -339,6 +345,7 @@ class _Presence:
     def __init__(self, open_streams: Counter[int]) -> None:
         self._open_streams = open_streams
         self._client = 0
+        self.may_return = False
         self.has_ended = False
         """Whether the link has ended, so that further results are dropped."""
         self.cancelled: dict[int, None] = {}
@@ -371,15 +378,20 @@ class _Presence:
 class _StreamCaller(QueryCaller):
     """The caller of one slice of queries. Only the slice's last query can be slow or postponed."""
 
-    __slots__ = ("_presence", "number")
+    __slots__ = ("_checks", "_group", "_presence", "number")
 
-    def __init__(self, presence: _Presence, number: int | None) -> None:
+    def __init__(self, presence: _Presence, checks: CallChecks, group: GroupId, number: int | None) -> None:
+        self._checks = checks
+        self._group = group
         self._presence = presence
         self.number = number
         """The call number of the last query, once it is known."""
 
     def is_connected(self) -> bool:
         return self._presence.is_connected
+
+    def may_write(self) -> bool:
+        return self._checks.may_write(self._group)
 
     def is_waiting(self) -> bool:
         return not self._presence.has_ended and self.number not in self._presence.cancelled
@@ -435,6 +447,13 @@ class CallChecks:
                 Kind.FAILED, f"{calls} calls in one frame are over the limit of {self._limits.frame_calls}"
             )
         return None
+
+    def may_write(self, group: GroupId) -> bool:
+        """Return whether the client has a role for any command of a group."""
+        permit = self._permit
+        return (
+            permit is None or permit.why_denied_within(AccessRole.WRITE, name_of(self._node, group)) is None
+        )
 
     def redirect(self, group: GroupId) -> Result | None:
         """Return a redirect if this node has no current replica of a placed group."""
@@ -554,7 +573,9 @@ class StreamQueries:
             # The replica that confirmed the read may have been replaced by an empty replica.
             self._answer(received, first, [redirect] * len(queries))
             return
-        caller = _StreamCaller(self._presence, first if len(queries) == 1 else None)
+        caller = _StreamCaller(
+            self._presence, self._checks, received.group, first if len(queries) == 1 else None
+        )
         deliver = partial(
             self._deliver_results, caller, received, first, queries, self._node.position(received.group)
         )

@@ -86,6 +86,8 @@ class ClientFrame(msgspec.Struct, frozen=True, kw_only=True):
     """The call numbers of queries for which nobody waits any more."""
     client: int = 0
     """A random number that all links of one client share, or 0 if the client has only one link."""
+    may_return: bool = False
+    """Whether the client is about to close its links only to try a leader that it could not reach before."""
 
 
 class NodeFrame(msgspec.Struct, frozen=True, kw_only=True):

@@ -215,6 +215,8 @@ class Connection:
         self._node_has_changes = False
         """Whether a statement of the open transaction has set `changes()` on the node."""
         self._last_transaction: ClientTransaction | None = None
+        self._ended_in_doubt = False
+        """Whether a `with` block has ended with an unknown outcome, and nothing has run since."""
         self._release_client: Callable[[], object] = lambda: None
         if isinstance(database, str | bytes | os.PathLike | Sequence):
             key, database = CLIENTS.acquire(_location(database, uri=uri), tls, machine)
@@ -291,6 +293,10 @@ class Connection:
             sqlite3.IntegrityError: a deferred constraint is violated. The transaction stays open.
         """
         with self._exclusive():
+            if self._ended_in_doubt:
+                raise sqlite3.OperationalError(
+                    "it is unknown whether the transaction was committed: its `with` block has ended it"
+                )
             if self._autocommit is not True:
                 self._commit()
 
@@ -379,6 +385,7 @@ class Connection:
 
     def __enter__(self) -> Self:
         self.check()
+        self._ended_in_doubt = False
         return self
 
     def __exit__(
@@ -390,6 +397,7 @@ class Connection:
         try:
             self.commit()
         except BaseException:
+            self._ended_in_doubt = self._transaction is not None and self._transaction.is_in_doubt
             self.rollback()
             raise
         return False
@@ -456,10 +464,27 @@ class Connection:
         with self._exclusive():
             if self._autocommit == LEGACY_TRANSACTION_CONTROL:
                 self._commit()
-            for statement in SqlScript.statements(script.removeprefix("\ufeff")):
+            for statements in _with_rebuilds_together(
+                list(SqlScript.statements(script.removeprefix("\ufeff")))
+            ):
                 if self._autocommit is False:
-                    self.begin_implicitly(statement)
+                    self.begin_implicitly(statements[0])
+                if len(statements) > 1 and self._transaction is None:
+                    self._run_together(statements)
+                    continue
+                for statement in statements:
+                    self._run_and_count(Step(statement), classify(statement))
+
+    def _run_together(self, statements: Sequence[str]) -> None:
+        self._begin("immediate")
+        try:
+            for statement in statements:
                 self._run_and_count(Step(statement), classify(statement))
+            self._commit()
+        except BaseException:
+            if (transaction := self._transaction) is not None:
+                transaction.abandon()
+            raise
 
     def converters(self, answer: StepAnswer) -> list[Convert | None]:
         """Return the converter for each column of a result, according to `detect_types`."""
@@ -544,6 +569,7 @@ class Connection:
 
     def _run_and_count(self, step: Step, kind: "StatementInfo") -> StepAnswer:
         """Run a statement, and update what `changes()`, `total_changes` and `lastrowid` report."""
+        self._ended_in_doubt = False
         if self._trace is not None:
             with suppress(Exception):  # `sqlite3` ignores the errors of this callback too
                 self._trace(step.sql)
@@ -875,6 +901,25 @@ def classify(sql: str) -> StatementInfo:
         is_query_or_dml=is_query_or_dml,
         flag=pragma if pragma in FLAGS else "",
     )
+
+
+def _with_rebuilds_together(statements: Sequence[str]) -> list[list[str]]:
+    """Group a script's statements from each `drop table` to the rename that replaces the table. Others stay single."""
+    groups, dropped = list[list[str]](), dict[str, int]()
+    for sql in statements:
+        groups.append([sql])
+        match (statement := SqlStatement.of(sql)).words:
+            case ("drop", "table", *_):
+                dropped[statement.table] = len(groups) - 1
+            case ("alter", "table", *_, "rename", "to", name) if name in dropped:
+                start = dropped.pop(name)
+                groups[start:] = [[text for group in groups[start:] for text in group]]
+                dropped = {table: min(at, start) for table, at in dropped.items()}
+            case ("begin" | "commit" | "end" | "rollback" | "savepoint" | "release" | "pragma", *_):
+                dropped.clear()
+            case _:
+                pass
+    return groups
 
 
 def _selected_function(statement: SqlStatement) -> tuple[str, str] | None:

@@ -174,6 +174,11 @@ class ClientTransaction:
         return self._state == "ended"
 
     @property
+    def is_in_doubt(self) -> bool:
+        """Whether a commit was sent, and its outcome is unknown."""
+        return self._state == "committing"
+
+    @property
     def is_empty(self) -> bool:
         """Whether the transaction has run no statement yet."""
         return not self._bytes
@@ -403,6 +408,8 @@ class ClientTransaction:
             self._client.call(
                 Sql.transact, msgspec.structs.replace(self._transaction, purpose="repeat"), steps, self._parts
             )
+        except Outdated as error:
+            raise _unknown_outcome("its repetition has a conflict; roll back, and read the data") from error
         except (CallError, MachineError) as error:
             raise _unknown_outcome(error) from error
         self._state, self._steps = "ended", []

@@ -73,3 +73,13 @@ def test_an_old_log_with_a_doubled_commit_replays_as_it_was_applied():
             encode_call(Sql.transact, transaction._transaction, transaction._steps), Context(level=8)
         )
     assert count(client) == 2
+
+
+def test_a_commit_after_a_block_with_an_unknown_outcome_reports_no_success(client):
+    client.lost, connection = None, connect(client)
+    with pytest.raises(KeyboardInterrupt), connection:
+        connection.execute(INCREMENT)
+    with pytest.raises(sqlite3.OperationalError, match="unknown whether"):
+        connection.commit()
+    connection.execute("select n from t")
+    connection.commit()

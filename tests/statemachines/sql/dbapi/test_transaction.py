@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from raftlog import AnswerLater, CallUnknown, LeaderView, Level
+from raftlog import AnswerLater, CallUnknown, LeaderView, Level, QueryCaller
 from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, dbapi, machine
 from tests.statemachines.sql.in_process_client import LocalClient, connect
@@ -131,3 +131,31 @@ def test_foreign_keys_hold_again_after_a_dry_run_without_them() -> None:
     connection.rollback()
     with pytest.raises(sqlite3.IntegrityError, match="FOREIGN KEY"):
         connect(client, isolation_level=None).execute("insert into child values (7)")
+
+
+def test_a_rebuild_in_one_script_keeps_the_children_whatever_the_copy_looks_like() -> None:
+    connection = connect(LocalClient())
+    connection.executescript("""
+        create table p (id integer primary key, a, b); insert into p values (1, 'a', 'b');
+        create table c (p references p on delete cascade); insert into c values (1);
+        create table other (id integer primary key, x, y); insert into other select id, upper(a), upper(b) from p;
+        drop table p; alter table other rename to p;
+    """)
+    assert connection.execute("select x from c join p on p = id").fetchall() == [("A",)]
+    assert not connection.in_transaction
+
+
+def test_a_client_that_may_not_write_takes_no_lock() -> None:
+    class Reader(QueryCaller):
+        def may_write(self) -> bool:
+            return False
+
+    client, view = LocalClient(), LeaderView()
+    client.machine.attach_leader_view(view)
+    writer, reader = with_table(client), connect(client)
+    view.caller = Reader()
+    reader.executescript("begin immediate; select n from t")
+    view.caller = QueryCaller()
+    with writer:
+        writer.execute("update t set n = 1")
+    assert rows(client) == [(1,)]
