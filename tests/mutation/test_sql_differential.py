@@ -14,7 +14,7 @@ from tests.statemachines.sql.differential.simulation import simulate
 
 TABLE = tomllib.loads(Path(__file__).with_name("sql_differential_mutants.toml").read_text())
 MUTANTS = [msgspec.convert({"name": name, "class": "safety", **row}, Mutant) for name, row in TABLE.items()]
-SEEDS = range(1, 40)
+SEEDS = range(1, 150)
 
 pytestmark = pytest.mark.parametrize("mutant", MUTANTS, ids=list(TABLE))
 

@@ -227,6 +227,7 @@ class Program:
                 return
             if isinstance(result, Outcome):
                 self._link.note("deferred violation")
+                self._has_lock = False  # a documented difference: the lock may have passed on
                 transaction.fate = "aborted"
                 so_far = {"statements": transaction.statements.copy(), "end": len(self._history.log)}
                 self._history.transactions.append(replace(transaction, violates_keys=True, **so_far))
