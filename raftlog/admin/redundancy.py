@@ -48,6 +48,10 @@ class GroupRedundancy:
     """A sentence about each pair of counted voters without a connection. Neither could get the other's vote."""
     has_leader: bool
     is_placed: bool = False
+    next_voter_sets: tuple[frozenset[int], ...] = ()
+    """The sets of voters to which a move or a replacement may switch at any moment."""
+    arriving: frozenset[int] = frozenset()
+    """The responding nodes that vote only in those sets."""
 
     @property
     def voters(self) -> frozenset[int]:
@@ -70,6 +74,14 @@ class GroupRedundancy:
         left = self.connected_voters(without)
         return min(len(left & voters) - len(voters) // 2 - 1 for voters in self.voter_sets)
 
+    def needs_soon(self, nodes: Collection[int]) -> bool:
+        """Return whether the next voters may take over, and would then have no majority without these nodes."""
+        present = self.counted | self.arriving
+        return self.has_leader and any(
+            len(present.difference(nodes) & voters) <= len(voters) // 2 < len(present & voters)
+            for voters in self.next_voter_sets
+        )
+
     def connected_voters(self, without: Collection[int] = ()) -> frozenset[int]:
         """Return counted voters that all reach each other, so that whichever has the longest log can be elected."""
         left = self.counted.difference(without)
@@ -88,6 +100,8 @@ class GroupRedundancy:
         """Say why the group has no majority once the nodes `without` have stopped."""
         if not self.has_leader:
             return "no leader responds"
+        if self.spare(without) >= 0:
+            return "the voters are about to change, and the new voters would have no majority"
         if reasons := self.problems(without):
             effect = "no majority would be left" if self.spare() >= 0 else "the majority is lost already"
             return f"{effect}, since {' and '.join(reasons)}"
@@ -185,17 +199,25 @@ class Redundancy:
                 if group.spare(nodes) < 0
                 and (group.voters & nodes or (group is self.groups[0] and not group.has_leader))
             ]
+            losses += [(group, nodes) for group in self.groups if group.needs_soon(nodes)]
         else:
             fragile = [group for group in self.groups if group.spare() < 1]
             losses = [(group, group.critical[:1]) for group in fragile]
             nodes = {node for group in fragile for node in group.critical}
+            for group in self.groups:
+                if needed := [
+                    node for node in sorted(group.counted | group.arriving) if group.needs_soon([node])
+                ]:
+                    losses.insert(0, (group, needed[:1]))
+                    nodes.update(needed)
         affected = [group for group, _ in losses]
         at_risk = {group.name: group.describe_risk(lost) for group, lost in losses}
         return StopVerdict(
             nodes=tuple(sorted(set(map(self._name_of, nodes)), key=natural_key)),
             at_risk=at_risk,
             reason=self._summary({name: [text] for name, text in at_risk.items()}),
-            is_permanent=bool(affected) and all(group.is_complete for group in affected),
+            is_permanent=bool(affected)
+            and all(group.is_complete and not group.next_voter_sets for group in affected),
         )
 
     def verdicts_by_name(self) -> dict[str, bool]:
@@ -262,7 +284,10 @@ class Redundancy:
             for one, other in combinations(followers, 2)
             if other in self._replies[one].disconnected or one in self._replies[other].disconnected
         }
+        next_sets = tuple(ids for ids in _next_voter_sets(view) if ids and ids not in voter_sets)
         return GroupRedundancy(
+            next_voter_sets=next_sets,
+            arriving=frozenset[int]().union(*next_sets).intersection(self._replies).difference(voters),
             name=view.name,
             voter_sets=voter_sets,
             counted=frozenset(counted),
@@ -308,6 +333,13 @@ def _voter_sets(view: GroupView) -> Iterator[Sequence[int]]:
         yield from filter(None, (status.voters, status.outgoing))
     if not view.replicas and view.listed.nodes:
         yield view.listed.nodes
+
+
+def _next_voter_sets(view: GroupView) -> Iterator[frozenset[int]]:
+    yield frozenset(view.listed.wanted)
+    for member in view.newest.members:
+        if member.promote_when_ready and member.replaces:
+            yield frozenset({*view.newest.voters, member.id} - {member.replaces})
 
 
 async def wait_for_verdict(

@@ -134,3 +134,16 @@ def test_nothing_may_stop_without_a_response_and_unknown_names_are_rejected():
     assert "none of the nodes responds" in Redundancy(answers_of(THREE, down=NODES)).may_stop("n1").reason
     with pytest.raises(NoSuchNode, match="name one of n1, n2, n3"):
         Redundancy(answers_of(THREE)).may_stop("n4")
+
+
+@pytest.mark.parametrize("down, may_stop", [([], True), ([3], False)])
+def test_the_target_of_a_move_must_stay_if_the_next_voters_need_it(down, may_stop):
+    answers = answers_of([(list(NODES), []), ([1, 2, 3], [])], down=down)
+    for reply in answers.values():
+        if isinstance(reply, StatusReply):
+            reply.machines[1].wanted.extend([2, 3, 4])
+    redundancy = Redundancy(answers)
+    assert redundancy.may_stop("n4").may_stop == may_stop
+    assert not redundancy.may_stop("n4").is_permanent
+    assert ("n4" in redundancy.may_stop().nodes) != may_stop
+    assert redundancy.may_stop("n5").may_stop
