@@ -8,11 +8,13 @@ exits.
 import asyncio
 import atexit
 import concurrent.futures
+import os
 import signal
 import sys
 import time
 import weakref
 from collections.abc import Callable, Coroutine
+from functools import cache
 from typing import Any, Generic, TypeVar
 
 from raftlog.client.client import ENTERED_TWICE, Client
@@ -127,7 +129,7 @@ class ClientThread:
         # signal. Threads that gRPC starts from here inherit the mask.
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         try:
-            with asyncio.Runner(loop_factory=_uvloop if uses_green_threads() else None) as runner:
+            with asyncio.Runner(loop_factory=_loop_class() if _suits_uvloop() else None) as runner:
                 runner.run(self._serve())
         except BaseException as error:  # noqa: BLE001 - whatever it is, the caller's thread raises it
             self._failure = error
@@ -155,11 +157,27 @@ class ClientThread:
                 await asyncio.wait(leftovers, timeout=_LEFTOVER_SECONDS)
 
 
-def _uvloop() -> asyncio.AbstractEventLoop:
-    """Create a uvloop event loop, because gevent and eventlet monkey-patch the modules that asyncio's own loop uses."""
-    import uvloop  # few programs need it
+def _suits_uvloop() -> bool:
+    try:
+        # libuv aborts the process when it closes a descriptor below 3, which it may get in a daemon.
+        for descriptor in range(3):
+            os.fstat(descriptor)
+    except OSError:
+        return uses_green_threads()
+    return sys.platform != "win32"
 
-    return uvloop.new_event_loop()
+
+@cache
+def _loop_class() -> Callable[[], asyncio.AbstractEventLoop]:
+    """Return uvloop's event loop, which is faster than asyncio's, and which gevent and eventlet do not monkey-patch."""
+    import uvloop
+
+    class Loop(uvloop.Loop):
+        def time(self) -> float:
+            # Callers' threads read this clock, and uvloop's own stands still while the loop sleeps.
+            return time.monotonic()
+
+    return Loop
 
 
 class _Call(Generic[T]):
