@@ -139,7 +139,10 @@ def run(arguments: list[str]) -> int:
         return code if isinstance(code, int) else Exit.OK
     except (click.Abort, KeyboardInterrupt):
         return Exit.INTERRUPTED
-    except Exception as error:  # noqa: BLE001 - every error ends as one sentence and an exit code
+    except Exception as raised:  # noqa: BLE001 - every error ends as one sentence and an exit code
+        error = raised
+        if isinstance(raised, ExceptionGroup) and not raised.message and len(raised.exceptions) == 1:
+            error = raised.exceptions[0]  # before 3.11.4, Python wraps an exception that `except*` raises
         # An error in the flags is raised before --json was evaluated.
         invocation.json |= isinstance(error, click.UsageError) and "--json" in arguments
         with suppress(OSError):  # the exit code still reports the failure
