@@ -60,6 +60,7 @@ MEMBERS: Final[dict[str, dict[Release, str]]] = {
             ask execute execute_each execute_many file leave load select select_each send step transact
         """,
         (0, 3): "admit run_step",
+        (0, 4): "acquire_write_lock",
     },
     "statemachines.sql.rqlite": {
         ORIGINAL: """

@@ -265,7 +265,7 @@ class Sql(LinkedTables):
             raise AnswerBeside(partial(_as_confirmed, slow_read.work)) from None
 
     @query(errors=[Outdated, NotLeading, Locked])
-    def lock(
+    def acquire_write_lock(
         self, transaction: int, options: StepOptions, shared: bool = False, wants_lease: bool = False
     ) -> bool:
         """Acquire the write lock until `transact` or `leave`. Autocommit writes hold the lock `shared`.
@@ -277,7 +277,7 @@ class Sql(LinkedTables):
 
     @query(errors=[Outdated, NotLeading])
     def admit(self, transaction: int, wants_lease: bool = False, needs_leader: bool = False) -> bool:
-        """Acquire a share of the write lock like `lock`, without a limit on the wait."""
+        """Acquire a share of the write lock, without a limit on the wait."""
         self._open_transactions.admission.acquire(
             transaction, StepOptions(needs_leader=needs_leader), shared=True
         )
@@ -399,7 +399,7 @@ class Sql(LinkedTables):
             name = _decode_call_name(query).name
         except (ValueError, RecursionError):
             name = ""
-        if name in ("run_step", "step", "lock", "admit", "leave"):
+        if name in ("run_step", "step", "acquire_write_lock", "admit", "leave"):
             return Machine.query(self, query)
         if name == "file":  # only the main connection can capture the database
             self.db.end_trial()

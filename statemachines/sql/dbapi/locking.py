@@ -131,7 +131,7 @@ class ClientLock:
             needs_leader=needs_leader, max_wait=self.transaction.max_wait, has_leader_lock=not needs_leader
         )
         try:
-            return client.call(Sql.lock, id, options, shared, wants_lease)
+            return client.call(Sql.acquire_write_lock, id, options, shared, wants_lease)
         except BadCommand:  # the node runs an earlier release, where only a statement acquires the whole lock
             return shared and client.call(Sql.admit, id, wants_lease, needs_leader)
 
