@@ -171,8 +171,12 @@ class OpenTransactions:
                 txn.blocked_step = None
             txn.is_writing = True
             if not self._pipeline or transaction.mode == "concurrent":
-                return self._write(txn, step), False
-            return self._run_on_queued_commits(txn, step, options), options.speculative
+                answer, is_unconfirmed = self._write(txn, step), False
+            else:
+                answer, is_unconfirmed = self._run_on_queued_commits(txn, step, options), options.speculative
+            if answer.ended and not options.keeps_lock:
+                self.end(transaction.id)
+            return answer, is_unconfirmed
         except Outdated:
             if options.had_lock and self.admission.failover_seconds_left():
                 # The transaction may have built on commits whose clients have yet to send them to this leader.
@@ -394,7 +398,6 @@ class OpenTransactions:
         # If the dry run is gone, the statement has rolled back the whole transaction, as `or rollback` does.
         if not db.is_on_trial(txn.dry_run):
             answer.ended = True
-            self.end(txn.transaction.id)
         return answer
 
     def _in_dry_run(self, txn: _OpenTransaction, work: Callable[[], T]) -> T:

@@ -129,6 +129,8 @@ class StepOptions(msgspec.Struct, array_like=True, frozen=True):
     """The seconds after which a statement that waits for the write lock raises `Locked`."""
     has_leader_lock: bool = False
     """The client has acquired the leader's lock through a follower (`Transaction.purpose`)."""
+    keeps_lock: bool = False
+    """If the statement rolls back the transaction, the client releases the lock, after a possible repetition."""
 
 
 def ordered_digest_of(answer: StepAnswer) -> int:

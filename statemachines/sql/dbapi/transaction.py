@@ -248,6 +248,8 @@ class ClientTransaction:
         if self._state != "recording":
             raise sqlite3.OperationalError(_REJECTIONS["ended"])
         self._state = "ended" if answer.ended else "open"
+        if answer.ended:
+            self._lock.release()
         if answer.ended and answer.failure is not None and answer.failure.kind == "OperationalError":
             reason = f"{answer.failure.reason}; the whole transaction was undone, begin it again"
             answer.failure = msgspec.structs.replace(answer.failure, reason=reason)
@@ -315,7 +317,8 @@ class ClientTransaction:
                 previous_digest,
                 epoch,
                 max_wait,
-                not needs_leader,
+                has_leader_lock=not needs_leader,
+                keeps_lock=True,
             )
             try:
                 return self._call_step(client, Sql.run_step, *statement, options)
