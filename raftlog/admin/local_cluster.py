@@ -48,6 +48,7 @@ _LOG_END_BYTES = 64 << 10
 """How much of the end of a node's log file is read to find out why the node exited."""
 _TLS_VARIABLES = ("RAFTLOG_TLS_", "RAFTLOG_TOKEN", "RAFTLOG_ACCESS")
 """Prefixes of environment variables that only nodes with TLS can use."""
+_READY_SECONDS = 2.0
 _POLL_SECONDS = 0.05
 _STATUS_SECONDS = 1.0
 _START_SECONDS = 60.0
@@ -362,12 +363,17 @@ class LocalCluster:
         awaited = (
             nodes if nodes is not None else (n for n, node in enumerate(self._processes) if node.should_run)
         )
+        serving_since: dict[str, float] = {}
 
         def is_serving(node: NodeProcess, status: StatusReply | None) -> bool:
             for problem in () if status is None or status.serving else status.impairments:
                 if problem.startswith(REPLAY_DIFFERS_TEXT):
                     raise ReplayDiffers(f"{node.entry.name}: {problem}")
-            return status is not None and status.serving
+            if status is None or not status.serving:
+                return False
+            # Health checks follow a moment later, or never if the node has a fault.
+            since = serving_since.setdefault(node.entry.name, time.monotonic())
+            return not status.why_not_ready or time.monotonic() >= since + _READY_SECONDS
 
         if late := await self._wait_for_nodes(awaited, is_serving, seconds=seconds):
             names = ", ".join(self.names[node] for node in late)
