@@ -524,6 +524,9 @@ class LocalCluster:
         await write_record(plan, self._operator, concurrently=True)
         if plan.waiting:
             self._on_event(f"initialised cluster {plan.cluster:016x} of {len(plan.membership.voters)} nodes")
+        if len(founders) == 1:  # it needs no election, so programs use it without `until_serving`
+            with suppress(ClusterFailed):
+                await self.until_serving(seconds=_READY_SECONDS)
 
     async def _until_answering(self, nodes: Iterable[int]) -> None:
         """Wait until the nodes have read their logs and respond, for as long as they make progress."""
