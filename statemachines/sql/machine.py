@@ -380,9 +380,8 @@ class Sql(LinkedTables):
     def _apply_once(self, commit: Commit, command: bytes, context: Context) -> Result:
         """Apply the commit of an interactive transaction, unless the transaction may have been applied before."""
         recent, transaction = self.db.recent_commits, commit.transaction
-        checksum = xxhash.xxh32_intdigest(
-            msgspec.msgpack.encode([commit.parts, *(step.digest for step in commit.steps)])
-        )
+        statements = [(step.sql, step.parameters, step.rows, step.digest) for step in commit.steps]
+        checksum = xxhash.xxh32_intdigest(msgspec.msgpack.encode((commit.parts, statements)))
         if (earlier := recent.checksum_of(transaction.id, transaction.time)) == checksum:
             return _ALREADY_APPLIED
         if earlier is not None:

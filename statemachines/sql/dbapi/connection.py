@@ -224,9 +224,10 @@ class Connection:
         elif machine:
             database = database.machine(machine)
         self._timeout = _DEFAULT_TIMEOUT if timeout == 0 else timeout  # every request needs time
-        self._shared_client = self._client = database
-        if reads == "lease":
-            self._client = self._client.options(level=Level.LEASE)
+        self._shared_client = database
+        self._base_client = database.options(level=Level.LEASE) if reads == "lease" else database
+        """The client without a deadline. Each view calls its parent, so new deadlines must start from here."""
+        self._client = self._base_client
         self._set_max_wait(timeout)
         self._closed = False
 
@@ -523,7 +524,7 @@ class Connection:
         self._max_wait = seconds
         if seconds is not None:
             deadline = max(self._timeout or self._shared_client.deadline, seconds + _RESPONSE_SECONDS)
-            self._client = self._client.options(deadline=deadline)
+            self._client = self._base_client.options(deadline=deadline)
         if (transaction := self._transaction) is not None:
             transaction.set_timeouts(self._client, seconds)
 

@@ -3,6 +3,7 @@
 import sqlite3
 
 import pytest
+from msgspec.structs import replace
 
 from raftlog import Context, encode_call
 from statemachines.sql import Sql, SqlError
@@ -50,6 +51,12 @@ def test_a_repetition_with_more_statements_is_rejected(client):
     with pytest.raises(SqlError, match="already committed"):
         client.call(Sql.transact, transaction, steps * 2)
     assert count(client) == 1
+
+
+def test_another_statement_with_the_same_id_and_result_is_not_acknowledged(client):
+    transaction, [step], _ = client.lost
+    with pytest.raises(SqlError, match="already committed"):
+        client.call(Sql.transact, transaction, [replace(step, sql="update t set n = 7")])
 
 
 def test_a_forgotten_commit_stays_unknown(client, monkeypatch):

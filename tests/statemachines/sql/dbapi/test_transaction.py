@@ -145,6 +145,20 @@ def test_a_rebuild_in_one_script_keeps_the_children_whatever_the_copy_looks_like
     assert not connection.in_transaction
 
 
+def test_setting_busy_timeout_again_does_not_nest_views_of_the_client() -> None:
+    class View:
+        def __init__(self, depth: int) -> None:
+            self.depth = depth
+
+        def options(self, **_):
+            return View(self.depth + 1)
+
+    connection = connect(View(0))
+    for _ in range(3):
+        connection.execute("pragma busy_timeout = 100")
+    assert connection._client.depth == 1
+
+
 def test_a_client_that_may_not_write_takes_no_lock() -> None:
     class Reader(QueryCaller):
         def may_write(self) -> bool:
