@@ -40,8 +40,8 @@ class QueryCaller:
 PATIENT_CALLER: Final = QueryCaller()
 
 
-class Admission(Protocol):
-    """What a command waits for before the leader queues it. A batch's commands with equal admissions wait together."""
+class CommandAdmission(Protocol):
+    """A condition for queueing a command at the leader. A batch's commands with equal conditions wait together."""
 
     @property
     def reason(self) -> str:
@@ -87,7 +87,7 @@ class LeaderView:
         # The state machine sets these fields.
         self.on_change: Callable[[], object] | None = None
         """Called on the event loop, while nothing runs, after commands were queued or answered, or a caller left."""
-        self.admission_of: Callable[[bytes], Admission | None] | None = None
+        self.admission_of: Callable[[bytes], CommandAdmission | None] | None = None
         """Returns what a new command must wait for, if anything. Needs `on_change`. May run while a command runs."""
         self.expects_commands: Callable[[], bool] = lambda: False
         """Returns whether more commands are about to arrive, so that the queued commands should wait for them."""

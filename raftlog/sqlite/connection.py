@@ -87,7 +87,7 @@ class RuledConnection:
         self._finalizer()
 
     def classifier(self, level: int | None = None) -> type[SqlStatement]:
-        """Return the rules that classify statements at a feature level, by default that of the running work."""
+        """Return the classifier for a feature level, by default for the level of the running command or query."""
         if level is None:
             level = 0 if self.activity.is_migrating else self.rules.context.level
         return SqlStatement if level >= TOKENIZES_SQL else LegacyStatement

@@ -219,7 +219,7 @@ class Database:
         return SqlStatement.of(statement).main_verb
 
     def classify(self, statement: str, *, level: int | None = None) -> SqlStatement:
-        """Classify a statement by the rules of a feature level, by default that of the current command."""
+        """Classify a statement by the rules of a feature level, by default the current command's level."""
         return self._connection.classifier(level).of(statement)
 
     def part(self) -> AbstractContextManager[None]:

@@ -340,9 +340,8 @@ class Sql(LinkedTables):
 
     def attach_leader_view(self, view: LeaderView) -> None:
         super().attach_leader_view(view)
-        if (
-            self._database is not None
-        ):  # the first transaction must know of the commands that are queued before it
+        # The first transaction must know of the commands that are queued before it.
+        if self._database is not None:
             self._database.kept = OpenTransactions(self._database, view)
 
     def _run_step(

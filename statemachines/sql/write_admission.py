@@ -78,7 +78,7 @@ def may_conflict(call: _Call | None) -> bool:
     return bool(call.statements) if isinstance(call, _Execute) else call is None
 
 
-class _CommandAdmission(NamedTuple):
+class _LockWait(NamedTuple):
     """The wait of a command for the write lock."""
 
     owner: "WriteAdmission"
@@ -156,7 +156,7 @@ class WriteAdmission:
         """Return the exception that makes the node repeat a request during a failover."""
         return AnswerLater(lambda wake: None, max(seconds, _FAILOVER_POLL_SECONDS), lambda: None)
 
-    def _admission_of(self, command: bytes) -> _CommandAdmission | None:
+    def _admission_of(self, command: bytes) -> _LockWait | None:
         """Return what a command must wait for. Another thread may be using the lock, so nothing is changed here."""
         call, holder, max_wait = decode_call(command), self._lock.holder, None
         if isinstance(call, Commit):
@@ -164,12 +164,12 @@ class WriteAdmission:
                 return None
             max_wait = call.transaction.max_wait
             if call.is_lock_request:
-                return _CommandAdmission(self, call.transaction, max_wait)
+                return _LockWait(self, call.transaction, max_wait)
         if self.failover_seconds_left() == 0 or not self._has_transactions():
             must_wait = holder is not None
         else:  # the commits that were lost with the previous leader go first
             must_wait = not (isinstance(call, Commit) and call.is_interactive)
-        return _CommandAdmission(self, None, max_wait) if must_wait and may_conflict(call) else None
+        return _LockWait(self, None, max_wait) if must_wait and may_conflict(call) else None
 
     def admit_command(
         self, transaction: Transaction | None, max_wait: float | None, caller: QueryCaller

@@ -171,8 +171,7 @@ class WriteLock:
         """Restart the idle time if the transaction holds the lock."""
         if transaction in self._holders:
             self._activity += 1
-            self._active_at, self._contended_at = self._clock(), None
-            self._idle_seconds = 0
+            self._restart_idle_time()
 
     def release(self, transaction: int) -> None:
         """Release the lock or leave the queue, and wake the next waiters."""
@@ -230,8 +229,11 @@ class WriteLock:
         self._holders, self._is_shared = holders, shared
         self._last_exclusive = None if shared else next(iter(holders))
         self._generation += 1
-        self._active_at, self._contended_at = self._clock(), None
-        self._held_seconds = self._idle_seconds = 0
+        self._held_seconds = 0
+        self._restart_idle_time()
+
+    def _restart_idle_time(self) -> None:
+        self._active_at, self._contended_at, self._idle_seconds = self._clock(), None, 0
 
     def _expire_leases(self, leases_granted: int) -> None:
         if leases_granted == self._leases_granted and _LEASES in self._holders:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import Micros
-from raftlog.machine.leader_view import Admission, QueryCaller
+from raftlog.machine.leader_view import CommandAdmission, QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import MACHINE, AnswerLater
 from raftlog.node.calls.batches import batch_size
@@ -22,7 +22,7 @@ class _HeldBatch(QueryCaller):
     """Commands that are answered together. For the state machine, they stay connected until they leave the gate."""
 
     def __init__(
-        self, commands: Sequence[Command], admissions: Sequence[Admission | None], proceed: Proceed
+        self, commands: Sequence[Command], admissions: Sequence[CommandAdmission | None], proceed: Proceed
     ) -> None:
         self.commands = commands
         self.admissions = admissions
@@ -34,7 +34,7 @@ class _HeldBatch(QueryCaller):
     def is_connected(self) -> bool:
         return self.is_held
 
-    def retries_except(self, admitted: Admission | None) -> dict[int, Result]:
+    def retries_except(self, admitted: CommandAdmission | None) -> dict[int, Result]:
         """Return replies that make clients repeat the commands that wait for something else.
 
         Nobody would repeat a command without a session, so such a command proceeds.
@@ -68,7 +68,7 @@ class CommandGate:
     def hold(
         self,
         commands: Sequence[Command],
-        admission_of: Callable[[bytes], Admission | None],
+        admission_of: Callable[[bytes], CommandAdmission | None],
         proceed: Proceed,
         *,
         is_forwarded: bool,

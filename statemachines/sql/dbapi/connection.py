@@ -560,10 +560,8 @@ class Connection:
         """Run the last row separately, because `changes()` and `last_insert_rowid()` report on that row alone."""
         earlier_changes = self._run_and_count(Step(sql, rows=rows[:-1]), kind).changes if len(rows) > 1 else 0
         answer = self._run_and_count(Step(sql, rows[-1]), kind)
-        if earlier_changes > 0 and kind.verb in (
-            "insert",
-            "replace",
-        ):  # the last row may have inserted nothing
+        # The last row may have inserted nothing.
+        if earlier_changes > 0 and kind.verb in ("insert", "replace"):
             self.last_id = answer.last_id or self.last_id
         answer.changes += earlier_changes
         return answer
@@ -882,9 +880,8 @@ def classify(sql: str) -> StatementInfo:
     first = statements[0] if statements else ""
     statement = SqlStatement.of(first)
     words, (pragma, value) = statement.words, statement.pragma
-    verb = statement.verb or (
-        "?" if words else ""
-    )  # SQLite rejects a text that starts with anything but a word
+    # SQLite rejects a text that starts with anything but a word.
+    verb = statement.verb or ("?" if words else "")
     is_query_or_dml = statement.is_select or statement.changes_rows
     calls_function = is_query_or_dml and statement.calls(*_CONNECTION_FUNCTIONS)
     return StatementInfo(
