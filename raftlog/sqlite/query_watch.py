@@ -5,6 +5,7 @@ steps can write a gigabyte, and a more frequent handler would make every query w
 """
 
 import os
+import re
 import shutil
 import sqlite3
 import threading
@@ -26,6 +27,8 @@ _POLL_SECONDS = 0.02
 _IDLE_POLLS = 10
 """The number of polls without a query after which the thread ends."""
 _PROCESS = Path("/proc/self")
+_TEMPORARY_NAME = re.compile(r"etilqs_|#\d+ \(deleted\)")
+"""Matches a temporary file of SQLite. Newer releases use `O_TMPFILE`, and Linux names such a file after its inode."""
 
 
 class QueryWatch:
@@ -140,7 +143,7 @@ def _temporary_bytes_of_process() -> int:
     size = 0
     for descriptor in (_PROCESS / "fd").iterdir():
         with suppress(OSError):  # closed in the meantime
-            if descriptor.readlink().name.startswith("etilqs_"):
+            if _TEMPORARY_NAME.match(descriptor.readlink().name):
                 size += descriptor.stat().st_size
     return size
 
