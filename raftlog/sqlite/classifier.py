@@ -5,7 +5,7 @@ Commands depend on the classification, so a change needs a feature level. `legac
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache
-from itertools import islice, pairwise, takewhile
+from itertools import dropwhile, islice, pairwise, takewhile
 from typing import Any, Final, Generic, TypeVar
 
 from raftlog.sqlite import tokenizer
@@ -134,6 +134,14 @@ class SqlStatement:
                 return _name(head[at]) if at < len(head) else ""
             case _:
                 return ""
+
+    @lazy
+    def possible_sources(self) -> frozenset[str]:
+        """All names after the `from` of an `insert ... select` or a `create table ... as select`."""
+        may_fill = self.main_verb in ("insert", "replace", "create") and self._may_mention(["select"])
+        if not may_fill or not self.table or self.contains("values"):
+            return frozenset()
+        return frozenset(map(_name, dropwhile(lambda token: folded(token[0]) != "from", self.tokens())))
 
     @lazy
     def pragma(self) -> tuple[str, str]:

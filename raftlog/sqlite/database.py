@@ -87,6 +87,7 @@ class _SnapshotPrefix(msgspec.Struct, array_like=True):
     format: int
     time: int
     recent_commits: bytes = b""
+    fills: list[tuple[str, str]] = []
 
 
 class Database:
@@ -705,8 +706,10 @@ class Database:
 
     def view(self) -> DatabaseView:
         """Capture the current state for a snapshot, which another thread may then read."""
-        commits = self.recent_commits  # empty below feature level 9, whose releases read only format 1
-        prefix = msgspec.msgpack.encode([2, self.time, commits.encode()] if commits else [1, self.time])
+        # Both are empty below feature level 9, whose releases read only format 1.
+        commits, fills = self.recent_commits, sorted(self._foreign_keys.fills)
+        fields = [2, self.time, commits.encode(), fills] if commits or fills else [1, self.time]
+        prefix = msgspec.msgpack.encode(fields)
         if self._connection.file is not None:
             return DatabaseView(prefix, self._pin(self._connection.file, whole=True))
         self.commit()
@@ -740,6 +743,7 @@ class Database:
                 fill_file(file, pieces)
                 self._open(file, restored=True)
         self.time, self.recent_commits = prefix.time, commits
+        self._foreign_keys.fills = set(prefix.fills)
 
     def close(self) -> None:
         """Close the connection and remove the scratch file."""

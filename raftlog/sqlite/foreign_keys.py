@@ -34,6 +34,9 @@ class ForeignKeys:
         """Whether the present command may fall back to foreign key actions, and whether it has (`allow_cascade`)."""
         self._copies: dict[str, TableCopy] | None = None
         """The copies of the tables that the current command has dropped; None without `watch_for_copies`."""
+        self.fills = set[tuple[str, str]]()
+        """Replicated state: each table that a statement has filled from another table, with that source."""
+        self._new_fills = set[tuple[str, str]]()
         self.rebuild_advice = ""
         """The error message for the current command, should it fail after `undo_cascades` has restarted it."""
         self._broken_before: BrokenReferences | None = None
@@ -48,6 +51,13 @@ class ForeignKeys:
 
     def forget_copies(self) -> None:
         self._copies = None
+        self._new_fills.clear()
+
+    def keep_fills(self) -> None:
+        """Remember the fills of a successful command, and forget those of tables that no longer exist."""
+        if self._new_fills or (self.fills and self._rules.changes_schema):
+            tables = self._schema.table_names()
+            self.fills = {fill for fill in self.fills | self._new_fills if tables.issuperset(fill)}
 
     def resume(self) -> None:
         """Turn suspended foreign keys on after a transaction. They stay on if the command restarts to cascade."""
@@ -56,18 +66,27 @@ class ForeignKeys:
             self.are_suspended = not self._cascades
 
     def before_statement(self, sql: str) -> None:
-        """Look for a copy of the table that a statement is about to drop."""
+        """Record from where a statement fills a table, or look for a copy of the table that it is about to drop."""
         if (
-            self._copies is not None
-            and self._activity.trial is None
-            and self._connection.classifier().of(sql).verb == "drop"
+            self._rules.is_query
+            or self._activity.trial is not None
+            or self._activity.is_migrating
+            or self._rules.context.level < FINDS_TABLE_COPIES
         ):
+            return
+        statement = self._connection.classifier().of(sql)
+        if statement.possible_sources and not statement.table.startswith("raftlog_"):
+            self._new_fills.update((statement.table, source) for source in statement.possible_sources)
+        elif self._copies is not None and statement.verb == "drop":
             for table in self._scan([sql]).dropped:
                 self._activity.require_own_transaction()
                 self._connection.raise_limits(migration=True)
                 self._rules.begin_statement(sql)
+                filled = {name for name, source in self.fills | self._new_fills if source == table}
                 try:
-                    if copy := find_copy(self._connection.execute_anew, table, self._rules.shadow_tables):
+                    if copy := find_copy(
+                        self._connection.execute_anew, table, filled, self._rules.shadow_tables
+                    ):
                         self._copies[table] = copy
                 except sqlite3.Error as error:
                     raise self._connection.explained(error) from error

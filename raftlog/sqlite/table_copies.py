@@ -1,7 +1,7 @@
 """`find_copy`: distinguishes the `drop table` of a rebuild from a plain one, by the copy that was filled before it.
 
 Migration tools create a copy of a table, fill it, drop the original and rename the copy. If these steps arrive as
-separate commands, the drop must not run foreign key actions. Only the database's content is consulted, so a restored
+separate commands, the drop must not run foreign key actions. Only replicated state is consulted, so a restored
 replica decides alike. The decision is part of a command's result: changing a rule here needs a feature level.
 """
 
@@ -23,6 +23,7 @@ _TEMPORARY_AFFIX = re.compile(
 _TEMPORARY_NAME = re.compile(r"_knex_temp_alter\d*")
 _SAMPLE_ROWS = 100
 _SAMPLE_BYTES = 64
+_DISTINCTIVE_COLUMNS = 3
 
 
 class TableCopy(NamedTuple):
@@ -39,11 +40,11 @@ class _ForeignKey(NamedTuple):
     parent_columns: list[str]
 
 
-def find_copy(run: Run, table: str, ignored: Collection[str]) -> TableCopy | None:
+def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection[str]) -> TableCopy | None:
     """Return a copy of `table`, or None if there is no copy or no row of another table refers to `table`.
 
-    A copy is younger than its original, and has a temporary name or the original's values.
-    `table` is in lower case, and the tables in `ignored` are never copies.
+    A copy is younger than its original, and has a temporary name or the original's rows. `filled` has the tables that
+    were filled from `table`. Both are in lower case. The tables in `ignored` are never copies.
     """
     listing = "select name from sqlite_schema where type = 'table' and rootpage order by rowid"
     names = {name.lower(): name for (name,) in run(listing).fetchall()}
@@ -69,11 +70,14 @@ def find_copy(run: Run, table: str, ignored: Collection[str]) -> TableCopy | Non
     for name in list(names.values())[list(names).index(table) + 1 :]:
         if name in ignored or name.startswith(("sqlite_", "raftlog_")):
             continue
-        has_same_values = partial(_has_same_values, run, keys[0].parent_columns, original, name)
+        has_same_rows = partial(_has_same_rows, run, keys[0].parent_columns, original, name)
         if _is_named_after(name.lower(), table) and _share_most_columns(run, original, name):
             has_keys = all(_can_take_over(run, key, original, name) for key in keys)
-            copies.append(TableCopy(name, has_keys and has_same_values()))
-        elif _is_named_after(table, name.lower()) or (name not in children and has_same_values()):
+            copies.append(TableCopy(name, has_keys and has_same_rows()))
+        elif _is_named_after(table, name.lower()) or (
+            name not in children
+            and has_same_rows(by_key=name.lower() in filled or _has_same_shape(run, original, name))
+        ):
             copies.append(TableCopy(name, is_successor=False))
     return max(reversed(copies), key=lambda copy: copy.is_successor, default=None)
 
@@ -98,13 +102,27 @@ def _share_most_columns(run: Run, original: str, copy: str) -> bool:
     return 2 * len(old & new) >= min(len(old), len(new))
 
 
+def _has_same_shape(run: Run, original: str, copy: str) -> bool:
+    """Return whether two tables have so many equal column names, and as many rows, that chance is unlikely."""
+    old, new = set(_columns(run, original)), set(_columns(run, copy))
+    if len(old & new) < _DISTINCTIVE_COLUMNS or not (old <= new or new <= old):
+        return False
+    counts = (f"(select count(*) from {quoted(table)})" for table in (original, copy))
+    return run(f"select {' = '.join(counts)}").fetchall() == [(1,)]
+
+
 def _can_take_over(run: Run, key: _ForeignKey, original: str, copy: str) -> bool:
     orphaned = f"{_has_parent(key, original)} and not {_has_parent(key, copy)}"
     return _is_unique(run, copy, key.parent_columns) and not _any_child(run, key, orphaned)
 
 
-def _has_same_values(run: Run, referenced: Sequence[str], original: str, copy: str) -> bool:
-    """Return whether a sample of rows with equal keys agrees in half of the other columns, whatever their names."""
+def _has_same_rows(
+    run: Run, referenced: Sequence[str], original: str, copy: str, *, by_key: bool = False
+) -> bool:
+    """Return whether a sample of rows with equal keys agrees in half of the other columns, whatever their names.
+
+    With `by_key`, equal keys are enough.
+    """
     old, new, new_key = _columns(run, original), _columns(run, copy), _primary_key(run, copy)
     key = _primary_key(run, original) or referenced
     if set(key) <= set(new):
@@ -123,6 +141,8 @@ def _has_same_values(run: Run, referenced: Sequence[str], original: str, copy: s
         select = f"select substr(cast({alias}.{quoted(column)} as blob), 1, {_SAMPLE_BYTES}) from {source}"
         return [value for (value,) in run(select).fetchall()]
 
+    if by_key:
+        return bool(sample("p", key[0], pairs))
     # Unrelated tables often agree in a column that has its default in every row.
     others = [column for column in old if column not in key]
     varying = [column for column in others if len(set(sample("p", column, first_rows))) > 1]

@@ -100,7 +100,7 @@ class Transactions:
         try:
             while True:
                 try:
-                    return (
+                    value = (
                         self._run_in_own_transaction(work, fails)
                         if alone
                         else self._run_shared(work, fails, size)
@@ -108,6 +108,10 @@ class Transactions:
                 except NeedsOwnTransaction:
                     context.begin_again()
                     alone = True
+                    continue
+                if not fails(value):
+                    self._foreign_keys.keep_fills()
+                return value
         except BaseException:
             context.begin_again()  # its events go with its changes
             raise

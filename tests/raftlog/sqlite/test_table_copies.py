@@ -18,6 +18,7 @@ SCHEMA = """
     insert into pet values (1, 2)
 """
 FILLED = "create table {0} (id integer primary key, name not null); insert into {0} select * from person"
+CHANGED = FILLED.format("stash").replace("*", "id, upper(name)")
 
 
 @pytest.fixture
@@ -65,6 +66,10 @@ def test_a_rebuild_in_steps_keeps_the_references(client, run, copy):
         FILLED.format("people") + "; create table posts (author references people)",
         FILLED.format("person_backup").replace("(id", "(number"),
         "create table backup as select id, name as label from person",
+        "create table stash as select id, upper(name) as label from main.[Person]",
+        CHANGED,
+        "alter table person add age; create table stash (id integer primary key, name, age);"
+        "insert into stash values (1, 'x', 5), (2, 'y', 6)",
     ],
 )
 def test_a_doubtful_drop_fails_with_advice_that_works(client, run, script):
@@ -74,6 +79,21 @@ def test_a_doubtful_drop_fails_with_advice_that_works(client, run, script):
     assert references(client) == 3
     connect(client).executescript("delete from person")
     run("drop table person")
+    assert references(client) == 0
+
+
+def test_a_restored_replica_knows_the_source_of_a_copy(client, run):
+    run(CHANGED)
+    chunks = list(client.machine.db.view().chunks())
+    client.replicas[0] = Sql()
+    client.replicas[0].db.replace(chunks)
+    with pytest.raises((sqlite3.IntegrityError, SqlError), match="stash looks like a copy"):
+        run("drop table person")
+
+
+def test_a_dropped_copy_is_forgotten(client, run):
+    run(CHANGED + "; drop table stash; create table stash (id integer primary key, name)")
+    run("insert into stash values (1, 'x'); drop table person")
     assert references(client) == 0
 
 
