@@ -46,8 +46,14 @@ def steps_towards(own: Membership, cluster: Membership) -> Iterator[list[Change]
             yield _addition(member, leaving, is_voter=member.id in cluster.voters)
     # Drop surplus voters only once all the cluster's voters vote in this group.
     if set(cluster.voters) <= set(own.voters):
-        for node in sorted(set(own.voters) - set(cluster.voters)):
-            yield [Remove(node) if cluster.member(node) is None else Demote(node)]
+        surplus = sorted(set(own.voters) - set(cluster.voters))
+        drops: list[Change] = [
+            Remove(node) if cluster.member(node) is None else Demote(node) for node in surplus
+        ]
+        # All at once if possible: in steps, three voters become two, and the group then depends on a surplus voter.
+        if len(drops) > 1:
+            yield drops
+        yield from ([drop] for drop in drops)
 
 
 def _with_cluster_attributes(member: Member, own: Membership, cluster: Membership) -> Member:
