@@ -22,6 +22,8 @@ from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.machine.serialization import map_deep
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, shard_of
+from raftlog.machine.values.models import is_model
+from raftlog.machine.values.ordered_sets import in_order
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -298,16 +300,30 @@ class Recording:
 
 def plain(value: object) -> Any:
     """Return an immutable deep copy of a value, in the form that histories and models require."""
-    if isinstance(value, msgspec.Struct) or hasattr(type(value), "__dataclass_fields__"):
+    if (
+        isinstance(value, msgspec.Struct)
+        or hasattr(type(value), "__dataclass_fields__")
+        or is_model(type(value))
+    ):
         try:
-            value = msgspec.to_builtins(value, builtin_types=(bytes,))
+            value = msgspec.to_builtins(map_deep(value, _sorted_set), builtin_types=(bytes,), enc_hook=_other)
         except TypeError:  # a dict whose keys are objects
-            value = msgspec.to_builtins(map_deep(value, _without_dicts), builtin_types=(bytes,))
+            value = msgspec.to_builtins(
+                map_deep(value, _without_dicts), builtin_types=(bytes,), enc_hook=_other
+            )
     if isinstance(value, list | tuple):
         return tuple(map(plain, value))
     if isinstance(value, dict):
         value = {plain(key): plain(item) for key, item in value.items()}
     return frozen(value)
+
+
+def _sorted_set(value: object) -> object:
+    return tuple(in_order(value)) if isinstance(value, set | frozenset) else value
+
+
+def _other(value: Any) -> object:
+    return map_deep(dict(value), _sorted_set) if is_model(type(value)) else str(value)
 
 
 def _without_dicts(value: object) -> object:

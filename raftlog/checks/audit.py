@@ -12,8 +12,6 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-import msgspec
-
 from raftlog.checks.detectors.global_mutation import OutsideData
 from raftlog.checks.detectors.side_effects import EffectDetector, OutsideEffect
 from raftlog.checks.detectors.timeout import SLOW_ADVICE, TIMEOUT_SECONDS, CommandTimeout, run_limited
@@ -40,8 +38,10 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import difference
 from raftlog.machine.method import changes_when_decoded
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.serialization import has_post_init
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.codec import RESULTS, decoder, own_encoder
 
 _CHANGED_OBJECT = (
     "an object that changes when it is decoded:"
@@ -266,7 +266,10 @@ class Audit:
         """Check that the last entry's events survive encoding and decoding unchanged."""
         kinds = {kind.__name__: kind for kind in original.machine.emits}
         for event in original.emitted:
-            if changes_when_decoded(msgspec.msgpack.Decoder(kinds[event.kind]).decode, event.body):
+            kind = kinds[event.kind]
+            if has_post_init(kind) and changes_when_decoded(
+                decoder(kind, RESULTS), event.body, own_encoder(kind, RESULTS)
+            ):
                 command_text = self._describe_command(original, entry, event.ordinal)
                 self._report("result", f"{command_text} emits {event.kind} with {_CHANGED_OBJECT}")
 
@@ -431,7 +434,8 @@ class Audit:
                 method.call.decode_error(result.body)
             else:
                 method.call.decode_result(result.body)
-                if changes_when_decoded(method.call.decode_result, result.body):
+                encode = None if method.call.has_native_result else method.call.encode_result
+                if changes_when_decoded(method.call.decode_result, result.body, encode):
                     self._report("result", f"{command_text} returns {_CHANGED_OBJECT}{place()}")
         except ValueError as error:
             self._report(

@@ -13,6 +13,8 @@ import msgspec
 from raftlog.checks.command_log import CommandLog
 from raftlog.checks.generate.calls import decode_call
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.models import is_model
+from raftlog.machine.values.ordered_sets import in_order
 
 
 def check_source(machine: type[Machine], log: CommandLog, options: str = "") -> str:
@@ -55,6 +57,11 @@ def value_source(value: Any) -> str:
         case dict():
             pairs = (f"{value_source(key)}: {value_source(item)}" for key, item in value.items())
             return f"{{{', '.join(pairs)}}}"
+        case set() | frozenset():
+            members = f"{{{', '.join(map(value_source, in_order(value)))}}}" if value else ""
+            return f"frozenset({members})" if isinstance(value, frozenset) else members or "set()"
+        case _ if is_model(type(value)):  # its validators have already run
+            return _object_source(value, sorted(value.model_fields_set)).replace("(", ".model_construct(", 1)
         case msgspec.Struct():
             return _object_source(value, value.__struct_fields__)
         case dt.date() | dt.time() | dt.timedelta() | Decimal() | UUID():

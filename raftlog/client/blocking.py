@@ -22,7 +22,7 @@ from raftlog.client.pipeline import Pipeline
 from raftlog.client.subscription import Batch, Subscription, poll_until
 from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.machine.calls import decode_result, encode_call
-from raftlog.machine.event import BEGINNING, Event, Now, Position
+from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
 from raftlog.machine.method import Method
 from raftlog.machine.result import Result
 from raftlog.machine.typed_machine import Machine
@@ -33,7 +33,7 @@ from raftlog.transport.tls import TlsFiles
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
-EventT = TypeVar("EventT", bound=Event)
+EventT = TypeVar("EventT", bound=AnyEvent)
 
 
 class Run(Protocol):

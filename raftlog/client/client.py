@@ -27,7 +27,7 @@ from raftlog.core.group_list import shard_name
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.machine.calls import call_error
 from raftlog.machine.directory import ServedMachine
-from raftlog.machine.event import BEGINNING, Event, Now, Position
+from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
 from raftlog.machine.result import Result
 from raftlog.machine.sessions import LONGEST_TTL, SHORTEST_TTL
 from raftlog.machine.typed_machine import Machine
@@ -151,7 +151,7 @@ class Client(Calls):
         self._is_entered = self._is_closing = False
         """`_is_entered` stays true until closing has finished."""
         self._tasks: asyncio.TaskGroup
-        self._subscriptions: WeakValueDictionary[int, Subscription[Event]] = WeakValueDictionary()
+        self._subscriptions: WeakValueDictionary[int, Subscription[AnyEvent]] = WeakValueDictionary()
         """The subscriptions to close with the client. Held weakly, so that dropped subscriptions are collected."""
         self._subscription_ids = count(1)
         self._loop: asyncio.AbstractEventLoop

@@ -27,7 +27,7 @@ from raftlog.client.subscription_errors import SubscriptionRefused as Subscripti
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.machine.calls import CallError
 from raftlog.machine.directory import ServedMachine, event_name
-from raftlog.machine.event import BEGINNING, NOW, Emitted, Event, Now, Position, history_of
+from raftlog.machine.event import BEGINNING, NOW, AnyEvent, Emitted, Now, Position, history_of
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.shard_key import has_shard_tag, shard_of_key
 from raftlog.transport.client.frames import (
@@ -45,7 +45,7 @@ from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
 
 _POLL_SECONDS = 0.1
-E = TypeVar("E", bound=Event, covariant=True)
+E = TypeVar("E", bound=AnyEvent, covariant=True)
 _NO_RESPONSE = NodeFailure()
 
 

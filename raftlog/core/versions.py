@@ -23,8 +23,8 @@ LEVEL = 9
   `FILLS_DEFAULTS`, `BEGINS_HISTORY`, `REPORTS_CLOCK`, `SETS_SQL_HEADER`, `TYPES_OF_RETURNING`,
   `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS`, `KNOWS_CALLERS` and `PLACES_GROUPS`.
 - Level 8: `SHARES_KEYS`, `RECORDS_RESULTS` and `MARKS_BACKUPS`.
-- Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES`, `FINDS_TABLE_COPIES`, `RELOADS_VIEWS` and `TOKENIZES_SQL`.
-  SQL commits validate the order of rows.
+- Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES`, `FINDS_TABLE_COPIES`, `RELOADS_VIEWS`, `TOKENIZES_SQL`,
+  `ANSWERS_INTERRUPTS` and `ENCODES_MORE_TYPES`. SQL commits validate the order of rows.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -86,6 +86,10 @@ RELOADS_VIEWS = 9
 """The first level at which a change of SQL views reloads the schema, whose order in memory some pragmas reveal."""
 TOKENIZES_SQL = 9
 """The first level at which commands split and classify SQL statements by SQLite's tokens."""
+ANSWERS_INTERRUPTS = 9
+"""The first level at which a `KeyboardInterrupt` that a command raises itself is an ordinary fault."""
+ENCODES_MORE_TYPES = 9
+"""The first level at which a subclass of a declared error may contain the types that msgspec lacks."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

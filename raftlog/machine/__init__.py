@@ -11,7 +11,7 @@ Encoding calls:
 
 - `calls`, `result`: encode a call and decode its result, on the client's side.
 - `json_form`, `json_calls`: values and calls as JSON with names, for callers in other languages.
-- `serialization`, `object_fields`, `invalid_defaults`: which types are allowed, and their deterministic encoding.
+- `serialization`, `values`, `invalid_defaults`: which types are allowed, and their deterministic encoding.
 - `command_catalog`: the commands that a class knows, for rolling upgrades.
 - `shard_key`, `sharding`: the shard of a key and of a call, and which classes can be sharded.
 - `directory`, `naming`: the state machines of a cluster and their names.

@@ -3,17 +3,26 @@
 Clients use this module for every call. Servers use it for calls that arrive over HTTP or from front ends.
 """
 
+import dataclasses
+from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
-from typing import Any, ParamSpec, TypeVar
+from typing import Annotated, Any, ParamSpec, TypeVar
 
 import msgspec
 
-from raftlog.machine.errors import MachineError
+from raftlog.machine.errors import MachineError, sent_fields
 from raftlog.machine.idempotency import KEY_REUSED
+from raftlog.machine.json_form import Form, form_of, inlined_schema, parse_json
 from raftlog.machine.method import Method, QueryMethod
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.machine.serialization import with_private_fields
-from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.serialization import map_deep, with_private_fields
+from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods
+from raftlog.machine.values.models import is_pydantic_dataclass
+from raftlog.machine.values.nodes import PydanticClass
+from raftlog.machine.values.object_fields import SCALAR_TYPES, ObjectChecker
+from raftlog.machine.values.type_tree import is_native
+from raftlog.machine.values.validation import InvalidValue, build_from_fields
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import decode_text
 
@@ -82,6 +91,22 @@ class BadCommand(CallFailed):
     """The call had no effect: the state machine has no such method, or the arguments do not match it."""
 
 
+class InvalidArgument(BadCommand, ValueError):
+    """The call had no effect: an argument breaks a limit or validator of pydantic.
+
+    Example:
+        try:
+            await client.call(Wallet.add, cents=-500)
+        except InvalidArgument as error:
+            assert error.path == "cents"
+    """
+
+    @property
+    def path(self) -> str:
+        """The place of the invalid value, such as `order.lines[2].count`."""
+        return self.refusal.reason.removeprefix(INVALID_ARGUMENT).partition(": ")[0]
+
+
 class IdempotencyKeyReused(CallFailed):
     """The command had no effect: its caller has already used the idempotency key for another method or arguments."""
 
@@ -139,6 +164,7 @@ def encode_call(method: Method[..., P, R], *args: P.args, **kwargs: P.kwargs) ->
 
     Raises:
         TypeError: the arguments do not match the method's signature.
+        InvalidArgument: an argument breaks a limit or validator of pydantic.
 
     Example:
         body = encode_call(Counter.add, 3)
@@ -147,7 +173,12 @@ def encode_call(method: Method[..., P, R], *args: P.args, **kwargs: P.kwargs) ->
         call = method.call
     except AttributeError:
         raise not_a_method_error(method) from None
-    return call.encode(*args, **kwargs)
+    if not call.has_rules:
+        return call.encode(*args, **kwargs)
+    try:
+        return call.encode_validated(*args, **kwargs)
+    except InvalidValue as error:
+        raise InvalidArgument(call.where, Refusal(f"{INVALID_ARGUMENT}{error}")) from None
 
 
 def not_a_method_error(value: object) -> TypeError:
@@ -202,8 +233,13 @@ def decode_arguments(method: Method[..., ..., Any], text: bytes) -> tuple[Any, .
     call, content = method.call, text.strip() or b"[]"
     if not content.startswith((b"[", b"{")):  # a file with a byte-order mark, or in UTF-16
         content = decode_text(text).strip().encode()
+    if call.has_rules or call.own_decoders:
+        try:
+            return _decode_each_argument(method, content)
+        except (ValueError, TypeError, RecursionError) as error:
+            raise ArgumentsRefused(f"{call.where}: {error}") from None
     if content.startswith(b"{"):
-        decode = msgspec.json.Decoder(named_arguments(method)).decode
+        decode: Callable[[bytes], Any] = msgspec.json.Decoder(named_arguments(method)).decode
     elif content.startswith(b"["):
         # The decoder expects the wire format, in which the method's name precedes the arguments.
         decode, rest = call.decode_json, content[1:].lstrip()
@@ -229,11 +265,64 @@ def decode_arguments(method: Method[..., ..., Any], text: bytes) -> tuple[Any, .
     return msgspec.structs.astuple(arguments)
 
 
+def _decode_each_argument(method: Method[..., ..., Any], content: bytes) -> tuple[Any, ...]:
+    """Decode and convert arguments that msgspec does not decode alone."""
+    call = method.call
+    given = msgspec.json.decode(content, type=list[msgspec.Raw] | dict[str, msgspec.Raw])
+    if len(given) > len(call.names):
+        raise ValueError(f"expected at most {len(call.names)} arguments, got {len(given)}")
+    arguments = dict(given if isinstance(given, dict) else zip(call.names, given, strict=False))
+    for field in msgspec.structs.fields(call.shapes[0]):
+        if field.name in arguments:
+            try:
+                arguments[field.name] = _decode_argument(field.type, bytes(arguments[field.name]))
+            except ValueError as error:
+                raise (error if isinstance(error, InvalidValue) else InvalidValue(str(error))).within(
+                    field.name
+                ) from None
+    return msgspec.structs.astuple(call.convert(call.shapes[0](**arguments)))
+
+
+def _decode_argument(annotation: Any, content: bytes) -> Any:
+    """Decode an argument in the older form if its type has one, and otherwise in the form of `json_form`."""
+    # Keys that msgspec would drop may be aliases.
+    if not is_native(annotation) or ObjectChecker.of(annotation).find_data_loss(msgspec.json.decode(content)):
+        return form_of(annotation).read(parse_json(content))
+    return map_deep(msgspec.json.decode(content, type=annotation), _built_by_pydantic)
+
+
+def _built_by_pydantic(value: object) -> object:
+    if not is_pydantic_dataclass(type(value)):
+        return value
+    fields = ((field, getattr(value, field.name)) for field in dataclasses.fields(value))  # type: ignore[arg-type]
+    given = {field.name: item for field, item in fields if field.init and item is not field.default}
+    return build_from_fields(PydanticClass(type(value), ()), given)
+
+
 @cache
 def named_arguments(method: Method[..., ..., Any]) -> type[msgspec.Struct]:
     """Return the struct type of a JSON object that holds a method's arguments by name."""
     shape = method.call.shapes[0]
+    if method.call.own_decoders:
+        fields = [
+            (
+                field.name,
+                older_schema_type(field.type),
+                field.default if field.required or type(field.default) in SCALAR_TYPES else msgspec.UNSET,
+            )
+            for field in msgspec.structs.fields(shape)
+        ]
+        return msgspec.defstruct(f"{method.name}_arguments", fields, forbid_unknown_fields=True)
     return msgspec.defstruct(f"{method.name}_arguments", [], bases=(shape,), array_like=False, tag=False)
+
+
+def older_schema_type(annotation: Any, *, is_input: bool = True) -> Any:
+    """Return the annotation, or a stand-in with the JSON Schema of its form if msgspec has no schema for it."""
+    with suppress(TypeError):
+        if is_native(annotation) and msgspec.json.schema(annotation):
+            return annotation
+    schema = inlined_schema(form_of(annotation), is_input=is_input)
+    return Annotated[Any, msgspec.Meta(extra_json_schema=schema)]
 
 
 def result_json(method: Method[..., ..., Any], result: Result) -> str:
@@ -254,14 +343,30 @@ def result_json(method: Method[..., ..., Any], result: Result) -> str:
             raise call_error(call.where, result)
 
 
+@cache
+def result_form(method: Method[..., ..., Any]) -> Form:
+    """Return the JSON form of a method's return value."""
+    return form_of(method.call.result_type)
+
+
 def plain_value(method: Method[..., P, R], value: R) -> object:
     """Prepare a method's return value for JSON encoding, so that private fields are included."""
+    if not method.call.has_native_result:
+        return result_form(method).write(value)
     return with_private_fields(value) if method.call.has_hidden_fields else value
 
 
 def fields_of(error: MachineError) -> dict[str, object]:
-    """Return the fields of a declared error by name."""
-    return dict(zip(error._fields, error.values, strict=True))
+    """Return the fields of a declared error by name, prepared for JSON encoding."""
+    fields = dict(zip(error._fields, error.values, strict=True))
+    return fields | {
+        name: plain_field(kind, fields[name]) for name, kind, _ in sent_fields(type(error)) if name in fields
+    }
+
+
+def plain_field(annotation: Any, value: object) -> object:
+    """Prepare a value for JSON encoding: in the form of `json_form`, unless msgspec encodes its type."""
+    return value if value is None or is_native(annotation) else form_of(annotation).write(value)
 
 
 def method_named(machine: type[Machine], name: str) -> Method[..., ..., Any]:
@@ -292,6 +397,8 @@ def call_error(method: str, result: Result) -> CallError:
         case Kind.FAULT:
             default_refusal = Refusal("the machine broke while running it; the nodes' logs say how")
             return MachineFault(method, _read_refusal(result) if result.body else default_refusal)
+        case Kind.BAD_COMMAND | Kind.FAILED if _read_refusal(result).reason.startswith(INVALID_ARGUMENT):
+            return InvalidArgument(method, _read_refusal(result))
         case Kind.BAD_COMMAND:
             return (IdempotencyKeyReused if result == KEY_REUSED else BadCommand)(
                 method, _read_refusal(result)

@@ -5,7 +5,7 @@ version of the class. Clients use catalogs to downgrade a call for older nodes.
 
 A catalog is a MessagePack map from each wire id to the shapes of its parameters. A shape describes only what a
 later version can extend: it is a map for an object's fields, a one-element array for a container's items, and nil
-for anything else.
+for anything else. A union with wrappers has the shapes of its members under `$type`.
 """
 
 from collections.abc import Mapping
@@ -19,6 +19,9 @@ from raftlog.machine.method import Call, CommandMethod
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, is_nested_deeper, machine_methods, method_name_in
+from raftlog.machine.values.codec import ARGUMENTS, EXTRA_KEY, TYPE_KEY, UNSET_KEY, UnionCodec, decoder
+from raftlog.machine.values.nodes import OBJECT_TYPES, JsonType, MixedUnion, ModelType, has_node, unwrapped
+from raftlog.machine.values.type_tree import type_tree
 
 Shape: TypeAlias = Any
 """None, a map of field shapes, or a list with the items' shape. Typed `Any`: msgspec has no recursive aliases."""
@@ -59,7 +62,7 @@ def known_parameters(machine: StateMachine, body: bytes) -> dict[str, list[Shape
 
 
 def _parameters(shape: type[msgspec.Struct]) -> list[Shape]:
-    info = types.type_info(shape)
+    info = type_tree(shape)
     assert isinstance(info, types.StructType), f"{shape} is no struct"
     return [_shape(field.type) for field in info.fields]
 
@@ -68,13 +71,26 @@ def _shape(node: types.Type) -> Shape:
     match node:
         case types.Metadata(type=inner):
             return _shape(inner)
+        case ModelType():
+            own_keys = (UNSET_KEY, EXTRA_KEY) if node.extra else (UNSET_KEY,)
+            return {
+                field.name: _shape(field.type) for field in (*node.fields, *node.private)
+            } | dict.fromkeys(own_keys)
+        case MixedUnion() if wrapped := (union := UnionCodec(node, ARGUMENTS)).wrapped:
+            pairs = zip(union.alternatives, node.types, strict=True)
+            # A client with an older class may send the only class that it knows without a wrapper.
+            bare = _bare_shape(node)
+            by_name = {codec.name: _shape(part) for codec, part in pairs if codec in wrapped}
+            return (bare if isinstance(bare, dict) else {}) | {TYPE_KEY: by_name}
+        case MixedUnion():
+            return _bare_shape(node)
         case types.StructType(fields=fields, array_like=False) | types.DataclassType(fields=fields):
             if (tag := getattr(node, "tag_field", None)) is not None:
                 _TAGS.add(tag)
             return {field.encode_name: _shape(field.type) for field in fields}
         case types.TypedDictType(fields=fields):
             return {field.encode_name: _shape(field.type) for field in fields}
-        case types.ListType(item_type=item) | types.VarTupleType(item_type=item):
+        case types.CollectionType(item_type=item):
             return _shape_of_items(_shape(item))
         case types.DictType(value_type=value):
             return _shape_of_items(_shape(value))
@@ -82,6 +98,13 @@ def _shape(node: types.Type) -> Shape:
             return _union_of([_shape(part) for part in parts])
         case _:
             return None
+
+
+def _bare_shape(union: MixedUnion) -> Shape:
+    """Return the shape of a union's values without a wrapper. A dict's keys must not be taken for unknown fields."""
+    containers = [part for part in union.types if has_node(part, (*OBJECT_TYPES, types.DictType, JsonType))]
+    are_objects = all(isinstance(unwrapped(part), OBJECT_TYPES) for part in containers)
+    return _union_of(list(map(_shape, containers))) if are_objects or len(containers) == 1 else None
 
 
 def _shape_of_items(shape: Shape) -> Shape:
@@ -108,7 +131,7 @@ def downgrade_call(call: Call, body: bytes, known: Mapping[str, list[Shape]]) ->
         earlier = call.ids[alias_index + 1 : alias_index + 2]
         return msgspec.msgpack.encode([*earlier, *arguments]) if earlier else None
     reduced = msgspec.msgpack.encode([wire_id, *map(_known_part, known[wire_id], arguments)])
-    decode = msgspec.msgpack.Decoder(call.shapes[alias_index]).decode
+    decode = decoder(call.shapes[alias_index], ARGUMENTS)
     try:
         return reduced if reduced != body and decode(reduced) == decode(body) else None
     except ValueError:  # a required argument or field was dropped
@@ -137,6 +160,10 @@ def unknown_part(calls: Mapping[str, list[Shape]], body: bytes) -> str | None:
 def _known_part(shape: Shape, value: object) -> object:
     """Return a copy of a value without the fields that its shape lacks."""
     match shape, value:
+        case {"$type": dict(members)}, {"$type": str(name), "value": member}:
+            return {TYPE_KEY: name, "value": _known_part(members.get(name), member)}
+        case dict(), {"$type": str(), "value": member} if TYPE_KEY not in _TAGS:
+            return _known_part(shape, member)
         case dict(), dict():
             return {
                 name: _known_part(shape.get(name), child)
@@ -154,6 +181,8 @@ def _known_part(shape: Shape, value: object) -> object:
 def _first_unknown(shape: Shape, value: object) -> str | None:
     """Return the name of the first field in a value that its shape lacks, or None."""
     match shape, value:
+        case {"$type": dict(members)}, {"$type": str(name), "value": member}:
+            return _first_unknown(members[name], member) if name in members else name
         case dict(), dict():
             if new := [name for name in value if name not in shape and not _is_tag(name, value)]:
                 return str(new[0])

@@ -4,15 +4,15 @@ import dataclasses
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import cache
 from inspect import Parameter
-from types import BuiltinMethodType
+from types import BuiltinMethodType, GenericAlias
 from typing import Any, ClassVar, Self, dataclass_transform, get_type_hints
 
 import msgspec
 
-from raftlog.core.versions import SENDS_WHOLE
+from raftlog.core.versions import ENCODES_MORE_TYPES, SENDS_WHOLE
 from raftlog.machine.invalid_defaults import lenient_decoder
-from raftlog.machine.object_fields import SCALAR_TYPES
 from raftlog.machine.serialization import (
     MachineRefused,
     encode_result,
@@ -20,6 +20,9 @@ from raftlog.machine.serialization import (
     split_call,
     why_unsupported,
 )
+from raftlog.machine.values.codec import RESULTS, own_encoder
+from raftlog.machine.values.deferred_imports import with_deferred_imports
+from raftlog.machine.values.object_fields import SCALAR_TYPES
 from raftlog.util.picklable_error import Portable
 
 
@@ -62,6 +65,8 @@ class MachineError(Portable, Exception):
         has_own_init = "__init__" in vars(cls)
         adds_fields = any("ClassVar" not in str(kind) for kind in inspect.get_annotations(cls).values())
         generates_init = not has_own_init and (adds_fields or (bool(cls._fields) and cls._parameters is None))
+        if not generates_init and not cls.__doc__:  # Python 3.11.2 fails to derive one from a built-in base
+            cls.__doc__ = f"{cls.__name__}()"
         dataclasses.dataclass(eq=False, init=generates_init, repr=generates_init)(cls)
         cls._fields = _field_names(cls)
         # If `__init__` does more than set the fields, send its arguments, so that the client can call it again.
@@ -130,7 +135,7 @@ def _has_message(error: MachineError) -> bool:
     return "_fields" in vars(error)
 
 
-def encode_error(error: MachineError, level: int) -> bytes:
+def encode_error(error: MachineError, level: int, *, is_subclass: bool = False) -> bytes:
     """Encode the body of an ERROR result: an array of the class name and the field values.
 
     Raises:
@@ -139,7 +144,19 @@ def encode_error(error: MachineError, level: int) -> bytes:
     if level < SENDS_WHOLE and _has_message(error):
         raise TypeError(f"{type(error).__name__} takes no sentence yet")
     parts = type(error).__name__, *(error.values if level >= SENDS_WHOLE else _attributes(error))
+    # 0.3.0 let the subclasses of a declared error have any fields.
+    if (level >= ENCODES_MORE_TYPES or not is_subclass) and (encode := _own_encoder(type(error))) is not None:  # type: ignore[arg-type]
+        return encode((parts[0], *error.values))
     return encode_result(parts) if SCALAR_TYPES.issuperset(map(type, parts)) else encode_whole(parts, level)
+
+
+@cache
+def _own_encoder(error: type[MachineError]) -> Callable[[Any], bytes] | None:
+    """Return the encoder for an error's name and values, or None if msgspec encodes them."""
+    try:
+        return own_encoder(GenericAlias(tuple, (str, *(kind for _, kind, _ in sent_fields(error)))), RESULTS)
+    except (NameError, TypeError):  # the subclasses of a declared error are not validated
+        return None
 
 
 def is_declared(error: MachineError, errors: tuple[type[MachineError], ...], level: int) -> bool:
@@ -232,7 +249,7 @@ class _ErrorEncoding:
 
 def sent_fields(error: type[MachineError]) -> list[tuple[str, Any, Any]]:
     """Return the name, type and default of each value that is sent for an error class."""
-    hints = get_type_hints(error)
+    hints = with_deferred_imports(error, lambda: get_type_hints(error))
     if error._parameters is not None:
         with suppress(NameError):  # the fields may tell the types as well
             hints |= get_type_hints(error.__init__)
@@ -255,9 +272,9 @@ def sent_fields(error: type[MachineError]) -> list[tuple[str, Any, Any]]:
 def _type_of(parameter: Parameter, hints: Mapping[str, Any]) -> Any:
     """Return a parameter's type: its annotation, else that of the field with its name, else the type of its default."""
     if parameter.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD):
-        return Any
+        return object
     kind = hints.get(
-        parameter.name, Any if parameter.default in (None, *_ABSENT) else type(parameter.default)
+        parameter.name, object if parameter.default in (None, *_ABSENT) else type(parameter.default)
     )
     return kind.type if isinstance(kind, dataclasses.InitVar) else kind
 

@@ -5,9 +5,11 @@ Users subclass `Event`. While an entry is applied, an `EventBuffer` encodes each
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import is_dataclass
 from enum import Enum
-from typing import Any, Final, Self
+from functools import cache
+from typing import Any, ClassVar, Final, Protocol, Self, TypeAlias
 
 import msgspec
 
@@ -20,6 +22,9 @@ from raftlog.machine.serialization import (
     has_private_fields,
     why_unsupported,
 )
+from raftlog.machine.values.codec import RESULTS, own_encoder
+from raftlog.machine.values.deferred_imports import with_deferred_imports
+from raftlog.machine.values.models import is_model
 from raftlog.util.picklable_error import Portable
 
 MAX_BYTES_PER_COMMAND = 4 << 20
@@ -46,6 +51,19 @@ class Event(msgspec.Struct, array_like=True):
             def sell(self, context: Context, item: str, price: int) -> None:
                 context.emit(Sold(item, price), key=item)
     """
+
+
+class _Dataclass(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+class _Model(Protocol):
+    @property
+    def model_fields_set(self) -> set[str]: ...
+
+
+AnyEvent: TypeAlias = Event | _Dataclass | _Model
+"""What a command may emit: an `Event`, a dataclass or a pydantic model."""
 
 
 class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=True):
@@ -228,19 +246,19 @@ class EventBuffer:
     Invariants: `rows` is sorted by position, and `size` is the approximate size of the rows in bytes.
     """
 
-    __slots__ = ("_command_size", "_kinds", "_ordinal", "_owner", "_with_private_fields", "rows", "size")
+    __slots__ = ("_command_size", "_encoders", "_kinds", "_ordinal", "_owner", "rows", "size")
 
-    def __init__(self, owner: str, kinds: Sequence[type[Event]]) -> None:
+    def __init__(self, owner: str, kinds: Sequence[type[AnyEvent]]) -> None:
         """Create a buffer for the state machine named `owner`, which may emit only the event types in `kinds`."""
         self._owner = owner
-        self._kinds: Mapping[type[Event], str] = {kind: kind.__name__ for kind in kinds}
-        self._with_private_fields = [kind.__name__ for kind in kinds if has_private_fields(kind)]
+        self._kinds: Mapping[type[AnyEvent], str] = {kind: kind.__name__ for kind in kinds}
+        self._encoders = {kind.__name__: encode for kind in kinds if (encode := _special_encoder(kind))}
         self.rows: list[Emitted] = []
         self.size = 0
         self._ordinal = -1
         self._command_size = 0
 
-    def add_event(self, event: Event, key: str, index: Index, ordinal: int, level: int) -> None:
+    def add_event(self, event: AnyEvent, key: str, index: Index, ordinal: int, level: int) -> None:
         """Encode an event for the feature level `level`, and append it.
 
         Raises:
@@ -258,8 +276,8 @@ class EventBuffer:
             n = rows[-1].n + 1
         else:
             self._ordinal, self._command_size, n = ordinal, 0, 0
-        if kind in self._with_private_fields:
-            body = encode_whole(event, level)
+        if kind in self._encoders:
+            body = self._encoders[kind](event, level)
         else:
             try:
                 body = encode_result(event)
@@ -294,11 +312,19 @@ class EventBuffer:
         self._ordinal = -1
 
 
+@cache
+def _special_encoder(kind: Any) -> Callable[[Any, int], bytes] | None:
+    """Return the encoder of an event class that `encode_result` cannot encode completely, or None."""
+    if (encode := own_encoder(kind, RESULTS)) is not None:
+        return lambda event, _: encode(event)
+    return encode_whole if has_private_fields(kind) else None
+
+
 _ROW_OVERHEAD = 32
 """The approximate bytes that an event takes in addition to its key and body."""
 
 
-def check_events(machine: str, kinds: Sequence[type[Event]]) -> None:
+def check_events(machine: str, kinds: Sequence[type[AnyEvent]]) -> None:
     """Validate the event types that a state machine declares.
 
     Raises:
@@ -306,9 +332,14 @@ def check_events(machine: str, kinds: Sequence[type[Event]]) -> None:
             type.
     """
     for kind in kinds:
+        if is_model(kind) or is_dataclass(kind):
+            if (why := why_unsupported(kind)) is not None:
+                raise MachineRefused(f"{machine}: event {kind.__name__} {why}")
+            continue
         if Event not in getattr(kind, "__mro__", ()):
             raise MachineRefused(
-                f"{machine} emits {kind!r}, which is not a subclass of Event: derive it from that class"
+                f"{machine} emits {kind!r}, which is not a subclass of Event: derive it from that class, "
+                "or use a dataclass or model"
             )
         for name, type_ in _fields(machine, kind):
             if (why := why_unsupported(type_)) is not None:
@@ -319,9 +350,12 @@ def check_events(machine: str, kinds: Sequence[type[Event]]) -> None:
         )
 
 
-def _fields(machine: str, kind: type[Event]) -> list[tuple[str, Any]]:
+def _fields(machine: str, kind: Any) -> list[tuple[str, Any]]:
     try:
-        return [(field.name, field.type) for field in msgspec.structs.fields(kind)]
+        return [
+            (field.name, field.type)
+            for field in with_deferred_imports(kind, lambda: msgspec.structs.fields(kind))
+        ]
     except NameError as error:
         raise MachineRefused(
             f"{machine}: event {kind.__name__} has an annotation that cannot be resolved: {error}"

@@ -22,6 +22,7 @@ from raftlog.core.entry import Command, KeyId
 from raftlog.core.ids import Micros
 from raftlog.core.versions import KNOWS_CALLERS, LEVEL, SHARES_KEYS
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.values.codec import without_unset_fields
 
 FIRST_KEY_ID: Final = 1 << 63
 """The lowest `client_id` that stands for an idempotency key instead of a session."""
@@ -51,7 +52,8 @@ _RESULT_GONE: Final = Result(Kind.ANSWER_GONE)
 def key_fields(key: str, body: bytes) -> tuple[int, int, int]:
     """Return the `client_id`, `sequence` and `answered_below` of the command `body` with an idempotency key."""
     digest = hashlib.sha256(key.encode(errors="surrogatepass")).digest()
-    call = hashlib.sha256(body).digest()
+    # A repeated request gets other values from a default such as `uuid4`.
+    call = hashlib.sha256(without_unset_fields(body)).digest()
     return (
         int.from_bytes(digest[:8]) | FIRST_KEY_ID,
         int.from_bytes(digest[8:16]) or 1,

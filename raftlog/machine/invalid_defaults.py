@@ -20,7 +20,9 @@ from msgspec import Raw
 from msgspec import inspect as shapes
 from msgspec.msgpack import decode, encode
 
-from raftlog.machine.serialization import walk_type
+from raftlog.machine.values.codec import ARGUMENTS, RESULTS, decoder
+from raftlog.machine.values.nodes import walk_type
+from raftlog.machine.values.type_tree import is_native
 
 _WithFields = shapes.StructType | shapes.DataclassType | shapes.NamedTupleType
 _forbidden_by_class: dict[type, dict[str, bytes]] = {}
@@ -31,12 +33,12 @@ class ForbiddenDefaults:
 
     def __init__(self, shape: type[msgspec.Struct]) -> None:
         """Find the forbidden defaults of a method. `shape` is a struct with a field for each parameter."""
-        self._fields = msgspec.structs.fields(shape)
+        self._fields = msgspec.structs.fields(shape) if is_native(shape) else ()  # a `Codec` needs no help
         self._shape = shape
         self._stand_ins = {
             at: _stand_in(field.default)
             for at, field in enumerate(self._fields)
-            if not field.required and not _allows(field.type, field.default)
+            if field.default is not msgspec.NODEFAULT and not _allows(field.type, field.default)
         }
         """By parameter position, the encoded value sent for a forbidden default that the call cannot omit."""
         self._nested = {
@@ -44,6 +46,7 @@ class ForbiddenDefaults:
             for at, field in enumerate(self._fields)
             if _has_forbidden_defaults(node := shapes.type_info(field.type))
         }
+        self._decoders = [decoder(field.type, ARGUMENTS) for field in self._fields] if self else []
 
     def __bool__(self) -> bool:
         return bool(self._stand_ins or self._nested)
@@ -77,7 +80,7 @@ class ForbiddenDefaults:
     def _decode_argument(self, at: int, data: Raw) -> object:
         field = self._fields[at]
         try:
-            return decode(_omit(self._nested[at], data) if at in self._nested else data, type=field.type)
+            return self._decoders[at](_omit(self._nested[at], data) if at in self._nested else data)
         except ValueError:
             if data == self._stand_ins.get(at):
                 return field.default
@@ -86,8 +89,12 @@ class ForbiddenDefaults:
 
 def lenient_decoder(annotation: Any) -> Callable[[bytes], Any]:
     """Return a decoder that accepts each field's own default, even if the field's annotation forbids that value."""
-    strict, node = msgspec.msgpack.Decoder(annotation).decode, shapes.type_info(annotation)
-    if not _has_forbidden_defaults(node):
+    strict = decoder(annotation, RESULTS)
+    return _lenient(annotation, strict) if is_native(annotation) else strict
+
+
+def _lenient(annotation: Any, strict: Callable[[Any], Any]) -> Callable[[bytes], Any]:
+    if not _has_forbidden_defaults(node := shapes.type_info(annotation)):
         return strict
     return lambda data: strict(_omit(node, Raw(data)))
 
@@ -101,7 +108,7 @@ def _stand_in(default: object) -> Raw:
 
 def _allows(annotation: Any, default: object) -> bool:
     try:
-        lenient_decoder(annotation)(encode(default))
+        _lenient(annotation, msgspec.msgpack.Decoder(annotation).decode)(encode(default))
     except Exception:  # noqa: BLE001 - a user's __post_init__ may raise anything
         return False
     return True

@@ -12,17 +12,14 @@ from functools import cache
 from typing import Any
 
 import msgspec
-from msgspec import inspect as shapes
 
-from raftlog.machine.calls import fields_of
+from raftlog.machine.calls import result_form as result_form
 from raftlog.machine.errors import MachineError
 from raftlog.machine.json_form import (
     BadJson,
-    Form,
     RecordForm,
     default_text,
     error_form,
-    form_of,
     members_of,
     parse_json,
     read_word,
@@ -36,17 +33,12 @@ _NAMED_WORD = re.compile(r"(?P<name>[^\W\d][\w-]*)(?P<is_json>:?)=(?P<value>.*)"
 def arguments_form(method: Method[..., ..., Any]) -> RecordForm:
     """Return the form that reads an object of a method's arguments, and returns them all as a tuple."""
     shape = method.call.shapes[0]
-    node = shapes.type_info(shape)
-    assert isinstance(node, shapes.StructType), "a call is a struct"
     return RecordForm(
-        method.name, shape, members_of(node.fields), lambda fields: msgspec.structs.astuple(shape(**fields))
+        method.name,
+        shape,
+        members_of(method.call.parameters),
+        lambda fields: msgspec.structs.astuple(method.call.convert(shape(**fields))),
     )
-
-
-@cache
-def result_form(method: Method[..., ..., Any]) -> Form:
-    """Return the form of a method's return value."""
-    return form_of(method.call.result_type)
 
 
 def read_arguments(method: Method[..., ..., Any], content: bytes) -> tuple[Any, ...]:
@@ -107,7 +99,7 @@ def read_words(method: Method[..., ..., Any], words: Sequence[bytes]) -> tuple[A
 def error_fields(error: MachineError) -> dict[str, Any]:
     """Return the fields of a declared error in the JSON form."""
     kind: type = type(error)
-    return error_form(kind).write(fields_of(error))
+    return error_form(kind).write(dict(zip(error._fields, error.values, strict=True)))
 
 
 def signature_of(method: Method[..., ..., Any]) -> str:

@@ -9,6 +9,7 @@
 - A dict is an object if its keys are written as strings or integers, and else an array of `{"key", "value"}`.
 - A value that would be read as another member of its union, such as NaN in `float | str`, is wrapped:
   `{"$type": "float", "value": "NaN"}`.
+- A set is a sorted array. A pydantic model has the JSON that pydantic gives it.
 
 Annotations cannot be recursive, so the depth of this module's recursion does not depend on the input.
 """
@@ -26,14 +27,36 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
-from functools import cache, partial
+from functools import cache, cached_property, partial
+from itertools import permutations
 from typing import Annotated, Any, NamedTuple, get_origin
 
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.machine.errors import MachineError, sent_fields
-from raftlog.util.picklable_error import Portable
+from raftlog.machine.errors import MachineError, sent_fields, union_of
+from raftlog.machine.values import models
+from raftlog.machine.values.codec import ARGUMENTS, RESULTS, TYPE_KEY, UnionCodec, build_dataclass, codec_of
+from raftlog.machine.values.nodes import (
+    OBJECT_TYPES,
+    JsonType,
+    MixedUnion,
+    PydanticClass,
+    TextType,
+    Validated,
+    classes_of,
+    has_node,
+    unwrapped,
+)
+from raftlog.machine.values.ordered_sets import in_order
+from raftlog.machine.values.type_tree import type_tree
+from raftlog.machine.values.validation import (
+    InvalidValue,
+    adapter_of,
+    build_from_fields,
+    run_validator,
+    shorten,
+)
 from raftlog.util.text import NotText, decode_text, describe_error, printable
 from raftlog.util.units import parse_duration
 
@@ -43,8 +66,6 @@ MAX_SAFE_INTEGER = 2**53 - 1
 _MIN_INTEGER, _MAX_INTEGER = -(2**63), 2**64 - 1
 _DIGITS = "^-?[0-9]{1,20}$"
 _NON_FINITE = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
-_WRAPPER_TAG = "$type"
-_MAX_QUOTED = 60
 _BOUNDS = {
     "ge": "minimum",
     "gt": "exclusiveMinimum",
@@ -56,19 +77,8 @@ _KEYWORDS = {**_BOUNDS, "min_length": "minLength", "max_length": "maxLength", "p
 """The JSON Schema keyword for each constraint of `msgspec.Meta` on a scalar."""
 
 
-class BadJson(Portable, ValueError):
-    """A text is not JSON, or a JSON value does not match its annotation."""
-
-    def __init__(self, reason: str, path: str = "") -> None:
-        super().__init__(f"{path}: {reason}" if path else reason)
-        self.reason = reason
-        self.path = path
-        """The place of the offending value, such as `order.lines[2].count`; empty for the whole value."""
-
-    def within(self, step: str | int) -> "BadJson":
-        """Return this error as the enclosing value reports it. `step` is a field name, a key or an index."""
-        head = f"[{step}]" if isinstance(step, int) else _shorten(step)
-        return BadJson(self.reason, head + ("." if self.path[:1] not in ("", "[") else "") + self.path)
+BadJson = InvalidValue
+"""A text is not JSON, or a JSON value does not match its annotation."""
 
 
 class Components:
@@ -101,6 +111,8 @@ class Form(ABC):
     """The Python types of the JSON values that this form reads."""
     classes: tuple[type, ...]
     """The Python types of the values that this form writes."""
+    rules: Mapping[str, Any] = {}
+    """The JSON Schema keywords for the limits that pydantic checks after `read`."""
 
     def read(self, data: Any) -> Any:
         """Convert a result of `parse_json` to a value of the type.
@@ -122,6 +134,10 @@ class Form(ABC):
     @abstractmethod
     def schema(self, components: Components, *, is_input: bool) -> Schema:
         """Return the JSON Schema of what `read` accepts or, without `is_input`, of what `write` returns."""
+
+    def ruled_schema(self, components: Components, *, is_input: bool) -> Schema:
+        """Return the `schema`, for input together with the `rules`."""
+        return {**self.schema(components, is_input=is_input), **(self.rules if is_input else {})}
 
     def claims(self, data: Any) -> bool:
         """Return whether a JSON value looks like this member of a union. Nested values are not examined."""
@@ -153,7 +169,25 @@ def parse_json(content: bytes) -> Any:
 
 def form_of(annotation: Any) -> Form:
     """Return the JSON form of a type that commands, results or events may have."""
-    return _form(shapes.type_info(annotation))
+    return _form(type_tree(annotation))
+
+
+def inlined_schema(form: Form, *, is_input: bool) -> Schema:
+    """Return the JSON Schema of a form without any reference."""
+    components = Components()
+
+    def inlined(part: Any) -> Any:
+        match part:
+            case {"$ref": str(reference), **rest}:
+                return inlined(components.schemas[reference.rpartition("/")[2]] | rest)
+            case {"discriminator": {"mapping": _}, **rest}:
+                return inlined(rest)
+            case dict():
+                return {key: inlined(item) for key, item in part.items()}
+            case _:
+                return list(map(inlined, part)) if isinstance(part, list) else part
+
+    return dict(inlined(form.ruled_schema(components, is_input=is_input)))
 
 
 class_form: Callable[[type], Form] = cache(form_of)
@@ -180,6 +214,16 @@ class Member(NamedTuple):
     default: object = msgspec.NODEFAULT
     may_be_absent: bool = False
     """Whether a value can lack the field, as a `TypedDict` with `total=False` can."""
+    takes_raw_input: bool = False
+    """Whether pydantic converts the field afterwards, so that a validator may accept JSON of another type."""
+
+    def read(self, data: Any) -> Any:
+        try:
+            return _read_at(self.key, self.form, data)
+        except BadJson:
+            if not self.takes_raw_input:
+                raise
+            return _read_at(self.key, _JsonValue(), data)
 
 
 class RecordForm(Form):
@@ -227,9 +271,11 @@ class RecordForm(Form):
                 if member.required:
                     raise BadJson(f"missing; expected {member.form.expected}").within(key)
             elif data[key] is not None or member.default is not None:  # `x: int = None` takes null too
-                fields[member.name] = _read_at(key, member.form, data[key])
+                fields[member.name] = member.read(data[key])
         try:
             return self._build(fields)
+        except BadJson:
+            raise
         except Exception as error:  # noqa: BLE001 - a user's __post_init__ may raise anything
             raise BadJson(f"not a valid {self.name}: {printable(describe_error(error))}") from None
 
@@ -255,7 +301,7 @@ class RecordForm(Form):
         """Return the schema itself, where `schema` returns a reference."""
         properties = {key: _choice_schema([tag]) for key, tag in self.tag.items()}
         for key, member in self.members.items():
-            schema = member.form.schema(components, is_input=is_input)
+            schema = member.form.ruled_schema(components, is_input=is_input)
             if member.default is None and not member.form.claims(None):
                 schema = {"anyOf": [schema, {"type": "null"}]}
             # Not the keyword `default`, with which generators make a field required.
@@ -275,7 +321,7 @@ class RecordForm(Form):
         return {"type": "object", "properties": properties, "required": [*self.tag, *required], **closed}
 
 
-def members_of(fields: Iterable[shapes.Field]) -> list[Member]:
+def members_of(fields: Iterable[shapes.Field], *, is_pydantic: bool = False) -> list[Member]:
     """Return the members for the fields of a class."""
     return [
         Member(
@@ -285,6 +331,7 @@ def members_of(fields: Iterable[shapes.Field]) -> list[Member]:
             field.required,
             field.default,
             not field.required and field.default is field.default_factory is msgspec.NODEFAULT,
+            (is_pydantic or isinstance(field.type, Validated)) and not has_node(field.type, OBJECT_TYPES),
         )
         for field in fields
     ]
@@ -509,18 +556,19 @@ class _Array(_Collection):
     def __init__(self, node: shapes.CollectionType) -> None:
         super().__init__(node)
         self._item = _form(node.item_type)
-        self.name = f"list[{self._item.name}]"
-        self.classes = (list,) if isinstance(node, shapes.ListType) else (tuple,)
+        self.classes = classes_of(node)
+        self._is_set = self.classes[0] in (set, frozenset)
+        self.name = f"{self.classes[0].__name__ if self._is_set else 'list'}[{self._item.name}]"
 
     def _read(self, data: list[Any]) -> Any:
         self._check_length(len(data))
         return self.classes[0](_read_at(index, self._item, item) for index, item in enumerate(data))
 
     def write(self, value: Iterable[Any]) -> list[Any]:
-        return list(map(self._item.write, value))
+        return list(map(self._item.write, in_order(value) if self._is_set else value))
 
     def schema(self, components: Components, *, is_input: bool) -> Schema:
-        items = self._item.schema(components, is_input=is_input)
+        items = self._item.ruled_schema(components, is_input=is_input)
         return {"type": "array", "items": items, **self._length_schema("Items")}
 
 
@@ -594,7 +642,7 @@ class _Dict(_Collection):
         return {
             "type": "object",
             **({} if names == {"type": "string"} else {"propertyNames": names}),
-            "additionalProperties": self._value.schema(components, is_input=is_input),
+            "additionalProperties": self._value.ruled_schema(components, is_input=is_input),
             **self._length_schema("Properties"),
         }
 
@@ -623,7 +671,7 @@ class _Union(Form):
 
     def reader(self, data: Any) -> Form | None:
         """Return the alternative that claims a JSON value, the union itself for a wrapper, or None."""
-        if self._wrapped and type(data) is dict and _WRAPPER_TAG in data:
+        if self._wrapped and type(data) is dict and TYPE_KEY in data:
             return self
         for form in self._forms:
             if form.claims(data):
@@ -632,9 +680,9 @@ class _Union(Form):
 
     def _read(self, data: Any) -> Any:
         if (form := self.reader(data)) is self:
-            name = data[_WRAPPER_TAG]
-            if data.keys() != {_WRAPPER_TAG, "value"} or type(name) is not str or name not in self._wrapped:
-                raise BadJson(f'expected "value", and as "{_WRAPPER_TAG}" one of: {", ".join(self._wrapped)}')
+            name = data[TYPE_KEY]
+            if data.keys() != {TYPE_KEY, "value"} or type(name) is not str or name not in self._wrapped:
+                raise BadJson(f'expected "value", and as "{TYPE_KEY}" one of: {", ".join(self._wrapped)}')
             return _read_at("value", self._wrapped[name], data["value"])
         if form is not None:
             return form.read(data)
@@ -653,18 +701,202 @@ class _Union(Form):
             form = next((form for form in self._forms if isinstance(value, form.classes)), self._forms[0])
         data = form.write(value)
         if form.name in self._wrapped and self.reader(data) is not form:
-            return {_WRAPPER_TAG: form.name, "value": data}
+            return {TYPE_KEY: form.name, "value": data}
         return data
 
     def schema(self, components: Components, *, is_input: bool) -> Schema:
         def schema_of(form: Form) -> Schema:
-            return form.schema(components, is_input=is_input)
+            return form.ruled_schema(components, is_input=is_input)
 
         wrappers = (
-            _closed_object(**{_WRAPPER_TAG: _choice_schema([name]), "value": schema_of(form)})
+            _closed_object(**{TYPE_KEY: _choice_schema([name]), "value": schema_of(form)})
             for name, form in self._wrapped.items()
         )
         return {"anyOf": [*map(schema_of, self._forms), *wrappers]}
+
+
+class _MixedUnion(_Union):
+    """Alternatives that may look alike, of which the first that can read a whole JSON value reads it."""
+
+    def __init__(self, node: MixedUnion) -> None:
+        self._codec = UnionCodec(node, ARGUMENTS)
+        self._by_codec = dict(zip(self._codec.alternatives, map(_form, node.types), strict=True))
+        forms = list(self._by_codec.values())
+        for codec, form in self._by_codec.items():
+            if any(other is not form and other.name == form.name for other in forms):  # a list and a tuple
+                form.name = codec.name
+        super().__init__(forms)
+        self._forms = sorted(forms, key=lambda form: 7 if isinstance(form, _JsonValue) else _precedence(form))
+        others = [form for form in forms if form.kinds != (type(None),)]
+        is_ambiguous = any(_overlap(*pair) for pair in permutations(others, 2))
+        self._wrapped = {form.name: form for form in others if is_ambiguous}
+        self.kinds = (*(kind for form in forms for kind in form.kinds), *[dict] * is_ambiguous)
+
+    def reader(self, data: Any) -> Form | None:
+        claiming = [form for form in self._forms if form.claims(data)]
+        if (first := super().reader(data)) is self or len(claiming) < 2:
+            return first
+        for form in claiming:
+            with suppress(BadJson):
+                form.read(data)
+                return form
+        return first
+
+    def write(self, value: Any) -> Any:
+        if value is None:
+            return None
+        form = self._by_codec[self._codec.choose(value)]
+        data = form.write(value)
+        if self._wrapped and self.reader(parse_json(msgspec.json.encode(data))) is not form:
+            return {TYPE_KEY: form.name, "value": data}
+        return data
+
+
+class _Text(_Scalar):
+    """A path, time zone, address or the like."""
+
+    def __init__(self, node: TextType) -> None:
+        about = f'a {node.cls.__name__} such as "{node.example}"'
+        super().__init__(node, node.cls, about, (str,), type="string", description=about)
+        self._parse, self._codec = node.parse, codec_of(node, RESULTS)
+
+    def _read(self, data: str) -> Any:
+        _utf8(data)
+        try:
+            return self._parse(data)
+        except (ValueError, LookupError):
+            raise self._mismatch(data) from None
+
+    def write(self, value: Any) -> Any:
+        return self._codec.plain(value)
+
+
+class _JsonValue(Form):
+    name, expected = "Any", "a JSON value"
+    classes = classes_of(JsonType())
+    kinds = (*classes, Decimal)
+    _codec = codec_of(JsonType(), ARGUMENTS)
+
+    def _read(self, data: Any) -> Any:
+        try:
+            return self._codec.decode(self._codec.encode(json.loads(_as_json(data))))
+        except (ValueError, OverflowError, RecursionError) as error:
+            raise BadJson(str(error).replace("Expected", "expected")) from None
+
+    def write(self, value: Any) -> Any:
+        match value:
+            case float() if not math.isfinite(value):
+                return json.dumps(value)
+            case dict():
+                return dict(zip(value, map(self.write, value.values()), strict=True))
+            case _:
+                return list(map(self.write, value)) if isinstance(value, list) else value
+
+    def schema(self, components: Components, *, is_input: bool) -> Schema:
+        return {}
+
+
+class _Models(Form):
+    """A pydantic model, or a union of models. pydantic reads, writes and describes the values, as in FastAPI."""
+
+    expected = "an object"
+
+    def __init__(self, node: shapes.Type) -> None:
+        self.classes = classes_of(node)
+        self.name = " | ".join("None" if cls is type(None) else cls.__name__ for cls in self.classes)
+        self.kinds = _JsonValue.kinds  # a root model or a validator may take anything
+        self._has_root = any(map(models.is_root_model, self.classes))
+        self._annotation = union_of(self.classes)
+        for rule in models.rules_of(node.annotation) if isinstance(node, Validated) else ():
+            if getattr(rule, "discriminator", None):
+                self._annotation = Annotated[self._annotation, rule]
+
+    @cached_property
+    def _adapter(self) -> Any:
+        return adapter_of.__wrapped__(self._annotation)  # the cache would ignore the order of a union
+
+    def claims(self, data: Any) -> bool:
+        return type(None) in self.classes if data is None else type(data) is dict or self._has_root
+
+    def _read(self, data: Any) -> Any:
+        return run_validator(self._adapter.validate_json, _as_json(data))
+
+    def write(self, value: Any) -> Any:
+        return _JsonValue().write(
+            self._adapter.dump_python(value, mode="json", by_alias=True, warnings=False)
+        )
+
+    def schema(self, components: Components, *, is_input: bool) -> Schema:
+        mode = "validation" if is_input else "serialization"
+        roots, document = self._adapter.json_schemas([(0, mode, self._adapter)], ref_template="{model}")
+        definitions = document.get("$defs", {})
+
+        def expanded(part: Any, seen: tuple[str, ...] = ()) -> Any:
+            if isinstance(part, str) and part in definitions and part not in seen:
+                return expanded(definitions[part], (*seen, part))
+            parts = part.items() if isinstance(part, dict) else part
+            return (
+                tuple(expanded(item, seen) for item in parts)
+                if isinstance(part, dict | list | tuple)
+                else part
+            )
+
+        def refer(name: str) -> str:
+            # Two classes may share a name, so the content identifies a schema.
+            key = expanded(name), is_input
+            return str(
+                components.refer(key, name + "Input" * is_input, lambda: linked(definitions[name]))["$ref"]
+            )
+
+        def linked(part: Any) -> Any:
+            match part:
+                case {"$ref": str(name)} if name in definitions:
+                    return {**part, "$ref": refer(name)}
+                case {"propertyName": str(), "mapping": dict(names)}:
+                    return {
+                        **part,
+                        "mapping": {tag: refer(name) for tag, name in names.items() if isinstance(name, str)},
+                    }
+                case dict():
+                    return {key: linked(item) for key, item in part.items()}
+                case _:
+                    return list(map(linked, part)) if isinstance(part, list) else part
+
+        return dict(linked(roots[0, mode]))
+
+
+class _PydanticDataclass(RecordForm):
+    """A dataclass that pydantic builds. Input may also use the aliases of the fields."""
+
+    def __init__(self, node: PydanticClass) -> None:
+        cls, members = classes_of(node)[0], members_of(node.fields, is_pydantic=True)
+        keys = models.input_keys(cls)
+        self._names = {alias: name for name in keys for alias in keys[name] if alias not in keys}
+        super().__init__(cls.__name__, node.cls, members, partial(build_from_fields, node))
+
+    def _knows(self, data: Mapping[str, Any]) -> bool:
+        return data.keys() - self._names.keys() <= self.members.keys()
+
+    def _read(self, data: dict[str, Any]) -> Any:
+        return super()._read(_unique_keys([(self._names.get(key, key), item) for key, item in data.items()]))
+
+
+def _as_json(data: Any) -> bytes:
+    """Encode a result of `parse_json` again, with sorted keys, so that equal requests become equal commands."""
+    try:
+        return _ENCODER.encode(data)
+    except (ValueError, RecursionError) as error:
+        raise BadJson(printable(str(error))) from None
+
+
+def _rules_of(node: Validated) -> Schema:
+    noun = "Items" if isinstance(unwrapped(node), shapes.CollectionType) else "Length"
+    return {
+        keyword.replace("Length", noun): float(value) if isinstance(value, Decimal) else value
+        for rule in models.rules_of(node.annotation)
+        for name, keyword in {**_KEYWORDS, "description": "description"}.items()
+        if isinstance(value := getattr(rule, name, None), int | float | Decimal | str)
+    }
 
 
 def read_word(form: Form, word: str) -> Any:
@@ -685,6 +917,27 @@ def read_word(form: Form, word: str) -> Any:
 
 
 def _form(node: shapes.Type) -> Form:
+    classes = set(classes_of(node)) - {type(None)}
+    if classes and all(map(models.is_model, classes)):
+        return _Models(node)
+    match node:
+        case Validated():
+            form = _form(node.type)
+            form.rules = {**form.rules, **_rules_of(node)}
+            return form
+        case PydanticClass():
+            return _PydanticDataclass(node)
+        case MixedUnion():
+            return _MixedUnion(node)
+        case TextType():
+            return _Text(node)
+        case JsonType():
+            return _JsonValue()
+        case _:
+            return _msgspec_form(node)
+
+
+def _msgspec_form(node: shapes.Type) -> Form:
     match node:
         case shapes.Metadata(type=inner):
             return _form(inner)
@@ -720,10 +973,10 @@ def _form(node: shapes.Type) -> Form:
         case shapes.EnumType(cls=cls):
             return _Choice(cls.__name__, {member: member.value for member in cls})
         case shapes.LiteralType(values=values):
-            return _Choice("", {value: value for value in values})
+            return _Choice("", {value: getattr(value, "value", value) for value in values})
         case shapes.UnionType(types=types):
             return _Union([_form(member) for member in types])
-        case shapes.ListType() | shapes.VarTupleType():
+        case shapes.CollectionType():
             return _Array(node)
         case shapes.TupleType():
             return _Tuple(node)
@@ -757,12 +1010,11 @@ def _record(
 
 def _build_dataclass(node: shapes.DataclassType, fields: dict[str, Any]) -> object:
     """Build a dataclass or attrs instance as the nodes do, without its `__init__`."""
-    value: Any = msgspec.convert(fields, node.cls)
-    # msgspec would not encode a default that only the class has, and replicas may differ in their classes' defaults.
-    for field in node.fields if hasattr(value, "__dict__") else ():
-        if field.default is not msgspec.NODEFAULT:
-            vars(value).setdefault(field.name, field.default)
-    return value
+    for field in node.fields:
+        if field.name not in fields:
+            default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
+            fields[field.name] = msgspec.UNSET if default is msgspec.NODEFAULT else default
+    return build_dataclass(classes_of(node)[0], fields)
 
 
 def _precedence(form: Form) -> int:
@@ -817,12 +1069,8 @@ def _describe(data: object) -> str:
     if isinstance(data, dict | list):
         return "an object" if isinstance(data, dict) else "an array"
     if isinstance(data, str):
-        return f'"{_shorten(data)}"'
-    return _shorten(str(data) if isinstance(data, Decimal) else json.dumps(data))
-
-
-def _shorten(text: str) -> str:
-    return printable(text[:_MAX_QUOTED]) + ("..." if len(text) > _MAX_QUOTED else "")
+        return f'"{shorten(data)}"'
+    return shorten(str(data) if isinstance(data, Decimal) else json.dumps(data))
 
 
 def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -837,6 +1085,7 @@ def _reject_constant(name: str) -> None:
     raise BadJson(f'not JSON: write {name} as the string "{name}"')
 
 
+_ENCODER = msgspec.json.Encoder(decimal_format="number", order="sorted")
 _DECODER = json.JSONDecoder(
     object_pairs_hook=_unique_keys, parse_float=Decimal, parse_constant=_reject_constant
 )

@@ -4,20 +4,30 @@ When a `Machine` subclass is defined, each of its methods gets a `Call`, which v
 encoders and decoders for arguments, results and errors.
 """
 
+import copy
 import inspect
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from types import MethodType, SimpleNamespace
-from typing import Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar, get_type_hints, overload
+from typing import (
+    Annotated,
+    Any,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    TypeAlias,
+    TypeVar,
+    get_type_hints,
+    overload,
+)
 
 import msgspec
+from msgspec.inspect import StructType
 
 from raftlog.machine.errors import MachineError, error_decoder, union_of
 from raftlog.machine.invalid_defaults import ForbiddenDefaults, lenient_decoder
-from raftlog.machine.object_fields import ObjectChecker
 from raftlog.machine.serialization import (
-    OBJECT_TYPES,
     MachineRefused,
     as_tuple,
     contains,
@@ -33,6 +43,13 @@ from raftlog.machine.serialization import (
 )
 from raftlog.machine.shard_key import ShardBy, ShardRule
 from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.values.codec import ARGUMENTS, RESULTS, decoder, own_decoder, own_encoder
+from raftlog.machine.values.deferred_imports import with_deferred_imports
+from raftlog.machine.values.models import default_of, is_field_info
+from raftlog.machine.values.nodes import OBJECT_TYPES, CallerDefault
+from raftlog.machine.values.object_fields import ObjectChecker
+from raftlog.machine.values.type_tree import is_native, type_tree
+from raftlog.machine.values.validation import checker, converter, has_rules
 
 Direct = ParamSpec("Direct")
 """A method's parameters as written, without `self`: what a caller in the same process passes."""
@@ -76,7 +93,7 @@ class Method(Generic[Direct, Wire, R_co]):
         self.merge = merge
         self.__doc__ = function.__doc__
         self.__name__ = function.__name__
-        self.__signature__ = inspect.signature(function)
+        self.__signature__ = with_deferred_imports(function, lambda: inspect.signature(function))
         """The signature as written, for `help` and editors."""
         self.__module__ = function.__module__
         self.__qualname__ = function.__qualname__
@@ -182,15 +199,15 @@ def command(
     The first parameter after `self` may be `context: Context`, which clients do not pass.
 
     Arguments and results are encoded as MessagePack according to their annotations. `MachineRefused` is raised for
-    sets, `Any`, `object`, a bare `list`, recursive types, pydantic's `BaseModel`, `*args`, `**kwargs`, mutable
-    defaults, coroutines and generators. Other rules for values:
+    `object`, a bare `list`, recursive types, `*args`, `**kwargs`, mutable defaults, coroutines and generators
+    (`raftlog docs types`). Other rules for values:
 
     - Integers have 64 bits, and a limit in `msgspec.Meta` must be between `-(2**63)` and `2**63 - 1`.
     - A float keeps its exact bits, including NaN. A `datetime` with a time zone arrives as the same moment in UTC.
       A `dict` in a result arrives sorted by key.
     - An object is sent as its declared fields, and arrives as the declared class. The client raises `TypeError` if
       that would lose data, as with a subclass that has more fields, or if `__post_init__` would change the object
-      again. To accept several classes, annotate a union of `msgspec.Struct` types with `tag=True`.
+      again. To accept several classes, annotate their union.
     - Prefer `x: int | None = None` to `x: int = None`. The short form works, but a timer must pass a valid value for
       such a parameter, and in a `NamedTuple` only the last fields can keep such a default.
 
@@ -202,7 +219,7 @@ def command(
             (`raftlog docs class-upgrades`).
         shard_by: the parameter that selects the shard, if the state machine is sharded (`raftlog docs sharding`).
             Also a field, as in `"order.user"`; several names, whose values must be in one shard; or a function
-            that gets the arguments as attributes of one object, and returns a list of keys.
+            that gets the arguments as attributes of one object, and returns a key or a list of keys.
 
     Example:
         class Counter(Machine):
@@ -292,6 +309,7 @@ class Call:
             parameters = parameters[1:]
         for parameter in parameters:
             _check_parameter(self.where, parameter, hints)
+        parameters = _without_field_infos(parameters, hints)
         self.result_type = _result_type(self.where, function, hints)
         self.signature = method.__signature__.replace(parameters=parameters)
         """The signature that clients see, without `self` and the context."""
@@ -308,11 +326,23 @@ class Call:
             )
             for wire_id in self.ids
         )
-        self.decode = msgspec.msgpack.Decoder(self.shapes[0]).decode
+        self.is_native = is_native(self.shapes[0])
+        """Whether msgspec alone encodes the arguments."""
+        self.own_decoders: dict[str, Callable[[bytes], Any]] = {
+            wire_id: decode
+            for wire_id, shape in zip(self.ids, self.shapes, strict=True)
+            if (decode := own_decoder(shape, ARGUMENTS))
+        }
+        """The decoder for each wire id; empty if msgspec alone decodes the arguments."""
+        self.decode = self.own_decoders.get(method.name) or msgspec.msgpack.Decoder(self.shapes[0]).decode
         """Decodes a call that uses the method's current name."""
-        self.decode_any_name = (
-            msgspec.msgpack.Decoder(union_of(self.shapes)).decode if method.aliases else self.decode
-        )
+        self.decode_any_name = calls_decoder([self]) if method.aliases else self.decode
+        tree = type_tree(self.shapes[0])
+        assert isinstance(tree, StructType), "a call is a struct"
+        self.parameters = tree.fields
+        self.has_rules = has_rules(tree)
+        """Whether pydantic has limits or validators for the arguments."""
+        self.convert, self.check_rules = converter(tree), checker(tree)
         self.shard_rule = (
             None if method.shard_by is None else ShardRule(self.where, self.shapes[0], method.shard_by)
         )
@@ -320,7 +350,7 @@ class Call:
         # Arguments: objects need a check for data loss, and forbidden defaults must be omitted.
         self.skips_unknown = any(skips_unknown(hints[name]) for name in self.names)
         has_objects = any(contains(hints[name], OBJECT_TYPES) for name in self.names)
-        self._objects = ArgumentEncoder(self.shapes[0]) if has_objects else None
+        self._objects = ArgumentEncoder(self.shapes[0]) if has_objects or not self.is_native else None
         self._encode: Callable[[Any], bytes] = (
             msgspec.msgpack.encode if self._objects is None else self._objects.encode
         )
@@ -337,9 +367,20 @@ class Call:
         """The fast encoder for results. It raises TypeError for a result that needs `encode_other`."""
         self.encode_other: Callable[[Any, int], bytes] = encode_whole if has_private else encode_sorted
         """The fallback encoder for results, whose output depends on the feature level."""
+        encode_own_result = own_encoder(self.result_type, RESULTS)
+        self.has_native_result = encode_own_result is None
+        if encode_own_result is not None:
+            self.encode_result, self.encode_other = (
+                encode_own_result,
+                lambda value, _: encode_own_result(value),
+            )
         self.decode_result = lenient_decoder(self.result_type)
         self.decode_error = error_decoder(method.errors, self.where)
-        self.decode_json = msgspec.json.Decoder(union_of(self.shapes)).decode
+
+    @cached_property
+    def decode_json(self) -> Callable[[bytes], Any]:
+        """Decodes a native call from a JSON array."""
+        return msgspec.json.Decoder(union_of(self.shapes)).decode
 
     def explain_mismatch(self, parts: Sequence[object] | None, error: Exception) -> str:
         """Explain a decoding error in terms of the method's parameters. `parts` is the call as an array, or None."""
@@ -348,9 +389,12 @@ class Call:
         if not self.required <= count <= len(self.names):
             return f"{signature} got {count} argument{'s' if count != 1 else ''}"
         text = re.sub(r" \(byte \d+\)", "", str(error))  # byte offsets mean nothing to the caller
+        return f"{signature}: {self._with_names(text)}"
+
+    def _with_names(self, text: str) -> str:
         for position, name in enumerate(self.names, 1):
             text = text.replace(f"`$[{position}]", f"`{name}")
-        return f"{signature}: {text}"
+        return text
 
     def reject_unknown_fields(self, arguments: Mapping[str, object]) -> None:
         """Raise ValueError if decoding would drop any part of these JSON arguments."""
@@ -374,6 +418,25 @@ class Call:
         except (TypeError, OverflowError, UnicodeEncodeError) as error:  # the last for a lone surrogate
             raise self._cannot_encode(error) from None
 
+    def encode_validated(self, /, *args: Any, **kwargs: Any) -> bytes:
+        """Convert a caller's arguments by pydantic's rules, and encode the call.
+
+        Raises:
+            InvalidValue: an argument breaks a rule.
+            TypeError: as for `encode`.
+        """
+        try:
+            arguments = self.shapes[0](*args, **kwargs)
+        except TypeError as error:
+            raise self._cannot_encode(error) from None
+        body = self.encode(*msgspec.structs.astuple(self.convert(arguments)))
+        try:
+            decoded = self.decode(body)
+        except (ValueError, LookupError):  # the node explains the mismatch
+            return body
+        self.check_rules(decoded)
+        return body
+
     def encode_for_timer(self, *args: Any) -> bytes:
         """Encode a timer's call, without omitting defaults. The bytes are replicated, so no release may change them."""
         try:
@@ -383,7 +446,55 @@ class Call:
 
     def _cannot_encode(self, error: Exception) -> TypeError:
         hint = ": convert it to the type that is annotated" if str(error).endswith("is unsupported") else ""
-        return TypeError(f"{self.where}: {error}{hint}")
+        return TypeError(f"{self.where}: {self._with_names(str(error))}{hint}")
+
+
+class _NoCall(msgspec.Struct, array_like=True, tag="", forbid_unknown_fields=True):
+    """The type that a decoder without methods decodes to. It matches no call, because no method has an empty name."""
+
+
+class _CallName(msgspec.Struct, array_like=True):
+    wire_id: str
+
+
+def calls_decoder(calls: Sequence[Call]) -> Callable[[bytes], Any]:
+    """Return a function that decodes a call of any of these methods, and raises ValueError for other bytes."""
+    shapes = tuple(shape for call in calls if not call.own_decoders for shape in call.shapes)
+    native: Callable[[bytes], Any] = msgspec.msgpack.Decoder(union_of(shapes) if shapes else _NoCall).decode
+    own: dict[str, Callable[[bytes], Any]] = {
+        wire_id: decode for call in calls for wire_id, decode in call.own_decoders.items()
+    }
+    if not own:
+        return native
+    read_name = msgspec.msgpack.Decoder(_CallName).decode
+    return lambda body: own.get(read_name(body).wire_id, native)(body)
+
+
+def _without_field_infos(
+    parameters: Sequence[inspect.Parameter], hints: dict[str, Any]
+) -> list[inspect.Parameter]:
+    """Rewrite `cents: int = Field(1, gt=0)` as `cents: Annotated[int, Field(gt=0)] = 1`, which changes `hints`."""
+    rewritten = list[inspect.Parameter]()
+    for parameter in parameters:
+        if not is_field_info(info := parameter.default):
+            rewritten.append(parameter)
+            continue
+        hints[parameter.name] = Annotated[(hints[parameter.name], None, *info.metadata)]
+        default, factory = default_of(info)
+        if type(default).__hash__ is None:
+            factory = partial(copy.deepcopy, default)
+        if factory is msgspec.NODEFAULT is default and any(p.default is not p.empty for p in rewritten):
+            factory = CallerDefault(partial(_missing_argument, parameter.name))
+        if factory is not msgspec.NODEFAULT:
+            default = msgspec.field(default_factory=factory)
+        rewritten.append(
+            parameter.replace(default=parameter.empty if default is msgspec.NODEFAULT else default)
+        )
+    return rewritten
+
+
+def _missing_argument(name: str) -> None:
+    raise TypeError(f"Missing required argument {name!r}")
 
 
 def _refuse_private_fields(result: object) -> bytes:
@@ -392,7 +503,9 @@ def _refuse_private_fields(result: object) -> bytes:
 
 def _hints(owner: type, function: Callable[..., Any], where: str) -> dict[str, Any]:
     try:
-        return get_type_hints(function, localns=dict(vars(owner)), include_extras=True)
+        return with_deferred_imports(
+            function, lambda: get_type_hints(function, localns=dict(vars(owner)), include_extras=True)
+        )
     except NameError as error:
         raise MachineRefused(f"{where} has an annotation that cannot be resolved: {error}") from None
 
@@ -453,10 +566,13 @@ class ArgumentEncoder:
 
     def __init__(self, shape: type[msgspec.Struct]) -> None:
         """Create the encoder. `shape` is a struct with a field for each parameter."""
-        checkers = ((field.name, ObjectChecker.of(field.type)) for field in msgspec.structs.fields(shape))
-        self._checkers = [(name, checker) for name, checker in checkers if checker]
-        self._encode = _encode_whole if has_private_fields(shape) else msgspec.msgpack.encode
-        self._decode = msgspec.msgpack.Decoder(shape).decode if has_post_init(shape) else None
+        own = own_encoder(shape, ARGUMENTS)  # it finds data loss itself
+        fields = () if own else msgspec.structs.fields(shape)
+        checkers = ((field.name, ObjectChecker.of(field.type)) for field in fields)
+        self._checkers = [(name, objects) for name, objects in checkers if objects]
+        self._encode = own or (_encode_whole if has_private_fields(shape) else msgspec.msgpack.encode)
+        self._own_encoder = own
+        self._decode = decoder(shape, ARGUMENTS) if has_post_init(shape) else None
 
     def encode(self, call: msgspec.Struct) -> bytes:
         """Encode a call.
@@ -467,7 +583,7 @@ class ArgumentEncoder:
         if (why := self.find_data_loss(call)) is not None:
             raise TypeError(why)
         body = self._encode(call)
-        if self._decode is not None and changes_when_decoded(self._decode, body):
+        if self._decode is not None and changes_when_decoded(self._decode, body, self._own_encoder):
             raise TypeError(f"an argument {CHANGES_WHEN_DECODED}")
         return body
 
@@ -476,8 +592,8 @@ class ArgumentEncoder:
 
         `call` has the arguments as attributes.
         """
-        for name, checker in self._checkers:
-            if (why := checker.find_data_loss(getattr(call, name, None))) is not None:
+        for name, objects in self._checkers:
+            if (why := objects.find_data_loss(getattr(call, name, None))) is not None:
                 return f"argument '{name}' {why}"
         return None
 
@@ -488,10 +604,12 @@ CHANGES_WHEN_DECODED = (
 )
 
 
-def changes_when_decoded(decode: Callable[[bytes], Any], body: bytes) -> bool:
+def changes_when_decoded(
+    decode: Callable[[bytes], Any], body: bytes, encode: Callable[[Any], bytes] | None = None
+) -> bool:
     """Return whether an encoded call or result contains an object that decoding changes, as `__post_init__` may do."""
     try:
-        reencoded = _encode_whole(decode(body))
+        reencoded = (encode or _encode_whole)(decode(body))
     except ValueError:  # the receiver will reject the body
         return False
     return reencoded != body and _split_body(reencoded) != _split_body(body)  # 3 may arrive as 3.0

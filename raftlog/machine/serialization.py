@@ -9,7 +9,7 @@ import copy
 import dataclasses
 import datetime as dt
 import uuid
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from decimal import Decimal
 from functools import cache, partial
 from typing import Any
@@ -18,7 +18,9 @@ import msgspec
 from msgspec import inspect as shapes
 
 from raftlog.core.versions import SENDS_WHOLE
-from raftlog.machine.object_fields import field_names
+from raftlog.machine.values.nodes import OBJECT_TYPES, has_node, walk_type
+from raftlog.machine.values.object_fields import field_names
+from raftlog.machine.values.type_tree import UnsupportedType, is_native, type_tree
 
 USER_ERRORS = (Exception, SystemExit)
 """What decoding a call may raise. It runs the user's code, such as `__post_init__` or an enum's `_missing_`."""
@@ -33,44 +35,20 @@ def as_tuple(value: Any) -> tuple[Any, ...]:
     return tuple(value) if isinstance(value, Iterable) and not isinstance(value, str | type) else (value,)
 
 
-SETS = "is a set, whose order differs between processes: use a sorted tuple, a list or dict[K, None]"
-OPAQUE = "has no concrete type: name the exact type, or take bytes and decode them yourself"
-RECURSIVE = (
-    "contains itself, so decoding could overflow the stack on one replica only: take bytes, or flatten it"
-)
-RECURSIVE_ALIAS = f"uses a type alias that {RECURSIVE}"
-WIDE_LIMIT = "has a limit that no signed integer of 64 bits holds: write at most le=2**63 - 1, and at least ge=-(2**63)"
-BORROWED = "would point into the log's own bytes: use bytes"
-_ACCEPTED = (
-    "a dataclass, a msgspec.Struct, a NamedTuple, a TypedDict or a class of attrs; None, bool, int, float, str, bytes, "
-    "Decimal, UUID, enums, dates and times; lists, tuples, dicts and unions of these"
-)
-CUSTOM = f"is not a type that can be encoded: use {_ACCEPTED}"
-PYDANTIC = (
-    "is a model of pydantic, whose validators and default factories would run on each replica and may differ there: "
-    "declare it with @pydantic.dataclasses.dataclass or @dataclass instead of BaseModel, which FastAPI accepts as "
-    f"well. Accepted are {_ACCEPTED}"
-)
-
-
 def why_unsupported(annotation: Any) -> str | None:
     """Return why a type cannot be encoded safely and deterministically, or None if the type is allowed."""
     try:
-        root = shapes.type_info(annotation)
-    except RecursionError:  # an alias made by the `type` statement
-        return RECURSIVE_ALIAS
-    except (TypeError, NameError) as error:
-        # `typing` resolves every forward reference, except one that it meets again while resolving it.
-        is_recursive = isinstance(error, TypeError) and "Type 'ForwardRef(" in str(error)
-        return RECURSIVE_ALIAS if is_recursive else f"cannot be encoded: {error}"
-    except ValueError as error:
-        return WIDE_LIMIT if "int64" in str(error) else f"cannot be encoded: {error}"
-    return _find_unsupported(root, ())
+        type_tree(annotation)
+    except UnsupportedType as error:
+        return str(error)
+    return None
 
 
 def skips_unknown(annotation: Any) -> bool:
     """Return whether decoding this type skips unknown fields of objects. Such fields may be nested to any depth."""
-    objects = (node for node in walk_type(shapes.type_info(annotation)) if isinstance(node, OBJECT_TYPES))
+    if not is_native(annotation):
+        return True
+    objects = (node for node in walk_type(type_tree(annotation)) if isinstance(node, OBJECT_TYPES))
     # A strict struct that is encoded as a map may still skip fields, while the decoder looks for its tag.
     return not all(
         isinstance(node, shapes.StructType) and node.array_like and node.forbid_unknown_fields
@@ -80,70 +58,7 @@ def skips_unknown(annotation: Any) -> bool:
 
 def contains(annotation: Any, kinds: type | tuple[type, ...]) -> bool:
     """Return whether an annotation contains, at any depth, one of these `msgspec.inspect` types."""
-    return any(isinstance(node, kinds) for node in walk_type(shapes.type_info(annotation)))
-
-
-OBJECT_TYPES = (shapes.StructType, shapes.DataclassType, shapes.TypedDictType, shapes.NamedTupleType)
-
-
-def _find_unsupported(node: shapes.Type, ancestors: tuple[Any, ...]) -> str | None:
-    problem = _why_node_unsupported(node)
-    if problem is not None:
-        return problem
-    if isinstance(node, OBJECT_TYPES):
-        if node.cls in ancestors:
-            return f"({node.cls.__name__}) {RECURSIVE}"
-        ancestors = (*ancestors, node.cls)
-    return next(
-        (
-            nested_problem
-            for child in _children(node)
-            if (nested_problem := _find_unsupported(child, ancestors))
-        ),
-        None,
-    )
-
-
-def _why_node_unsupported(node: shapes.Type) -> str | None:
-    match node:
-        case shapes.SetType() | shapes.FrozenSetType():
-            return SETS
-        case shapes.AnyType() | shapes.RawType() | shapes.ExtType():
-            return OPAQUE
-        case shapes.MemoryViewType():
-            return BORROWED
-        case shapes.CustomType(cls=cls) if hasattr(cls, "model_fields") or hasattr(cls, "parse_obj"):
-            return f"({cls.__name__}) {PYDANTIC}"
-        case shapes.CustomType(cls=cls):
-            return f"({getattr(cls, '__name__', cls)}) {OPAQUE if cls is object else CUSTOM}"
-        case _:
-            return None
-
-
-def _children(node: shapes.Type) -> Iterator[shapes.Type]:
-    match node:
-        case shapes.Metadata(type=inner):
-            yield inner
-        case shapes.UnionType(types=inner):
-            yield from inner
-        case shapes.TupleType(item_types=inner):
-            yield from inner
-        case shapes.CollectionType(item_type=inner):
-            yield inner
-        case shapes.DictType(key_type=key, value_type=value):
-            yield key
-            yield value
-        case shapes.StructType() | shapes.DataclassType() | shapes.TypedDictType() | shapes.NamedTupleType():
-            yield from (field.type for field in node.fields)
-        case _:
-            return
-
-
-def walk_type(node: shapes.Type) -> Iterator[shapes.Type]:
-    """Yield a type and all types nested in it."""
-    yield node
-    for child in _children(node):
-        yield from walk_type(child)
+    return has_node(type_tree(annotation), kinds)
 
 
 encode_result = msgspec.msgpack.Encoder(order="deterministic").encode
@@ -180,13 +95,13 @@ def has_private_fields(annotation: Any) -> bool:
         isinstance(node, shapes.DataclassType)
         and hasattr(node.cls, "__attrs_attrs__")
         and any(field.name.startswith("_") for field in node.fields)
-        for node in walk_type(shapes.type_info(annotation))
+        for node in walk_type(type_tree(annotation))
     )
 
 
 def has_post_init(annotation: Any) -> bool:
     """Return whether a type contains classes that run a post-init hook when they are decoded."""
-    classes = (getattr(node, "cls", None) for node in walk_type(shapes.type_info(annotation)))
+    classes = (getattr(node, "cls", None) for node in walk_type(type_tree(annotation)))
     return any(hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_post_init__") for cls in classes)
 
 

@@ -15,9 +15,11 @@ from msgspec import inspect as shapes
 from xxhash import xxh64_intdigest
 
 from raftlog.machine.serialization import USER_ERRORS, MachineRefused, as_tuple
+from raftlog.machine.values.nodes import unwrapped
+from raftlog.machine.values.type_tree import type_tree
 
 ShardKey: TypeAlias = str | bytes | int | UUID | Enum
-ShardBy: TypeAlias = str | Sequence[str] | Callable[[Any], Iterable[ShardKey]]
+ShardBy: TypeAlias = str | Sequence[str] | Callable[[Any], ShardKey | Iterable[ShardKey]]
 
 BY_FUNCTION = "a function"
 """The stored form of every rule that is a function."""
@@ -105,7 +107,8 @@ class ShardRule:
 
     def keys_of(self, arguments: Any) -> Sequence[Any]:
         """Return the keys of a decoded call. Raises whatever the rule's function raises."""
-        return [self._read(arguments)] if self._has_one_key else list(self._read(arguments))
+        keys = self._read(arguments)
+        return [keys] if self._has_one_key or isinstance(keys, ShardKey | _Path) else list(keys)
 
     def shard_of(self, arguments: msgspec.Struct, shards: int) -> int | None:
         """Return the shard of a decoded call, or None if the call has no key.
@@ -115,7 +118,7 @@ class ShardRule:
         """
         if self._has_one_key:
             return shard_of_key(self._read(arguments), shards)
-        keys = {shard_of_key(key, shards): key for key in self._read(arguments)}
+        keys = {shard_of_key(key, shards): key for key in self.keys_of(arguments)}
         if len(keys) > 1:
             first, second, *_ = keys.values()
             raise NotShardable(
@@ -140,11 +143,11 @@ class _Path:
 
 def _locate(where: str, shape: type[msgspec.Struct], path: str) -> str:
     """Validate a path such as `order.user`, and describe the path in terms that survive a parameter's renaming."""
-    node, steps, problem = shapes.type_info(shape), [], f"{where} has shard_by={path!r}, but"
+    node, steps, problem = type_tree(shape), [], f"{where} has shard_by={path!r}, but"
     for name in path.split("."):
         if not isinstance(node, shapes.StructType | shapes.DataclassType | shapes.NamedTupleType):
             raise MachineRefused(
-                f"{problem} only a dataclass, Struct or NamedTuple has fields such as {name!r}"
+                f"{problem} only a dataclass, model, Struct or NamedTuple has fields such as {name!r}"
             )
         names = [field.name for field in node.fields]
         if name not in names:
@@ -156,7 +159,7 @@ def _locate(where: str, shape: type[msgspec.Struct], path: str) -> str:
             raise MachineRefused(f"{problem} {name!r} may be None: every call needs a key")
         is_array = isinstance(node, shapes.NamedTupleType) or getattr(node, "array_like", False)
         steps.append(str(names.index(name) + 1) if is_array else field.encode_name)
-        node = field.type.type if isinstance(field.type, shapes.Metadata) else field.type
+        node = unwrapped(field.type)
     if not _is_key_type(node):
         raise MachineRefused(f"{problem} a shard key must be {_KEY_TYPES}")
     return f"argument {'.'.join(steps)}"

@@ -13,7 +13,7 @@ from typing import Any, ClassVar, TypeAlias
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 from raftlog.core.versions import HAS_TIMERS, KEEPS_TIME, KNOWS_CALLERS, LEVEL, SEEDS_BY_TIME
-from raftlog.machine.event import MAX_BYTES_PER_COMMAND, Event, EventBuffer, check_events
+from raftlog.machine.event import MAX_BYTES_PER_COMMAND, AnyEvent, EventBuffer, check_events
 from raftlog.machine.protocols import Detail
 from raftlog.machine.result import Result
 from raftlog.machine.saving.attributes import ClassState
@@ -118,7 +118,7 @@ class Context:
         self._random: Random | None = None
         self._seeded_for = -1
         self._outlet = outlet
-        self.emitted: list[Event] = []
+        self.emitted: list[AnyEvent] = []
         """The events emitted through this context, if it was created without an `outlet`."""
         self.timer_changes: list[TimerChange] = []
         """The timers set or cancelled through this context that the node has not processed yet."""
@@ -177,7 +177,7 @@ class Context:
             self._seeded_for = identity
         return self._random
 
-    def emit(self, event: Event, key: str = "") -> None:
+    def emit(self, event: AnyEvent, key: str = "") -> None:
         """Send an event to subscribers, who can filter events by a prefix of `key`.
 
         The event is sent once the command's whole entry is applied. A declared error discards the events of its
@@ -392,7 +392,7 @@ class StateMachine(ABC):
 
     A shorter body must be unable to stop a replica, and must get the same result from `apply` on every replica.
     """
-    emits: ClassVar[Sequence[type[Event]]] = ()
+    emits: ClassVar[Sequence[type[AnyEvent]]] = ()
     """The event types that commands may emit. Without any, nodes keep no event stream."""
 
     same_releases: ClassVar[Sequence[str]] = ()
@@ -406,7 +406,7 @@ class StateMachine(ABC):
     def __init_subclass__(
         cls,
         *,
-        emits: Sequence[type[Event]] | None = None,
+        emits: Sequence[type[AnyEvent]] | None = None,
         predecessor: type["StateMachine"] | None = None,
     ) -> None:
         """Validate a subclass, and record its class keywords.

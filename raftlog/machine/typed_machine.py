@@ -5,6 +5,7 @@ serializer. The module also guards against deeply nested arguments, which could 
 only.
 """
 
+import copy
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
@@ -15,15 +16,19 @@ import msgspec
 from raftlog.core.entry import Command
 from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
 from raftlog.machine import inheritance
-from raftlog.machine.errors import MachineError, encode_error, is_declared, union_of
-from raftlog.machine.event import Event
-from raftlog.machine.method import Call, CommandMethod, Method, QueryMethod
+from raftlog.machine.errors import MachineError, encode_error, is_declared
+from raftlog.machine.event import AnyEvent
+from raftlog.machine.method import Call, Method, calls_decoder
 from raftlog.machine.ready_made import ORIGINAL, added_in
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.saving.attributes import ClassState
 from raftlog.machine.saving.strategy import choose_state
 from raftlog.machine.serialization import MachineRefused, encode_result, split_call
 from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.values.deferred_imports import with_deferred_imports
+from raftlog.machine.values.ordered_sets import order_attributes
+from raftlog.machine.values.type_tree import UnknownZone
+from raftlog.machine.values.validation import InvalidValue
 
 NO_MATCHING_METHOD = refusal(Kind.BAD_COMMAND, "no such method, or arguments that do not fit it")
 """The result of a command that matches no method.
@@ -31,6 +36,9 @@ NO_MATCHING_METHOD = refusal(Kind.BAD_COMMAND, "no such method, or arguments tha
 The text is replicated and hashed, so it must never change or include details that depend on a library's version.
 `Machine.check` gives the detailed reason.
 """
+
+INVALID_ARGUMENT: Final = "invalid argument "
+"""The prefix of the reason for which a call breaks a rule of pydantic. The path of the value follows."""
 
 _OK = Kind.OK
 _RETURNED_NONE = Result(_OK, encode_result(None))
@@ -46,10 +54,11 @@ _MAX_DEPTH: int | None = 500 if sys.version_info >= (3, 12) else None
 class _DispatchTable:
     """The dispatch table for the commands, or the queries, of one class. A single decoder handles all of them."""
 
-    def __init__(self, calls: Iterable[Call]) -> None:
+    def __init__(self, calls: Sequence[Call]) -> None:
         self.rows: dict[type, Call] = {shape: call for call in calls for shape in call.shapes}
-        shapes = tuple(self.rows)
-        self.decode = msgspec.msgpack.Decoder(union_of(shapes) if shapes else _NoCall).decode
+        self.decode = calls_decoder(calls)
+        self.needs_check = any(call.has_rules or not call.is_native for call in calls)
+        """Whether the validity of a call may depend on the node or the time, so that replicas must not decide it."""
         self.calls = {wire_id: call for call in self.rows.values() for wire_id in call.ids}
         self.skips_unknown = any(call.skips_unknown for call in self.rows.values())
         self.has_forbidden_defaults = any(call.forbidden_defaults for call in self.rows.values())
@@ -64,10 +73,6 @@ class _DispatchTable:
             return call.forbidden_defaults.decode(body)
         except ValueError:
             return None
-
-
-class _NoCall(msgspec.Struct, array_like=True, tag="", forbid_unknown_fields=True):
-    """The type that an empty table decodes to. It matches no call, because no method has an empty name."""
 
 
 class Machine(StateMachine):
@@ -94,8 +99,8 @@ class Machine(StateMachine):
     - A node rejects an unannotated attribute, unless a base has its own snapshot methods, as `KeyValue`, `Queue`,
       `Lists`, `GrowSet`, `Sql` and `Topics` do. Then the attribute is reset on every restore, with a warning in the
       log, so no result may depend on it.
-    - With such a base, an annotated `set` is saved, but no result may depend on its order. An attribute whose type
-      cannot be encoded counts as unannotated. `Sql` and `Topics` reject annotated attributes.
+    - With such a base, some types of attributes count as unannotated (`raftlog docs types`). `Sql` and `Topics`
+      reject annotated attributes.
 
     Example:
         class Counter(Machine):
@@ -141,7 +146,7 @@ class Machine(StateMachine):
     def __init_subclass__(
         cls,
         *,
-        emits: Sequence[type[Event]] | None = None,
+        emits: Sequence[type[AnyEvent]] | None = None,
         predecessor: type[StateMachine] | None = None,
     ) -> None:
         super().__init_subclass__(emits=emits, predecessor=predecessor)
@@ -152,10 +157,14 @@ class Machine(StateMachine):
             if method._call is None:
                 method._call = Call(cls, method)
         _check_method_names(cls, methods)
-        cls._commands = _DispatchTable(m.call for m in methods.values() if isinstance(m, CommandMethod))
-        cls._queries = _DispatchTable(m.call for m in methods.values() if isinstance(m, QueryMethod))
         inheritance.join_bases(cls, Machine)
-        cls._state = choose_state(cls, Machine, _state_hints)
+        calls = [method.call for method in methods.values()]
+        is_native = all(call.is_native and call.has_native_result for call in calls)
+        cls._state = choose_state(cls, Machine, _state_hints, has_native_calls=is_native)
+        if cls._state is not None and cls._state.with_sets:
+            calls = [_ordering_sets(call, cls._state.with_sets) for call in calls]
+        cls._commands = _DispatchTable([call for call in calls if not call.is_query])
+        cls._queries = _DispatchTable([call for call in calls if call.is_query])
         cls.checked_from = _checked_from(cls)
 
     def apply(self, command: bytes, context: Context) -> Result:
@@ -231,6 +240,8 @@ class Machine(StateMachine):
             if (call := table.decode_with_defaults(query)) is None:
                 return NO_MATCHING_METHOD
         row = table.rows[type(call)]
+        if row.has_rules and _broken_rule(table, query) is not None:
+            return NO_MATCHING_METHOD
         try:
             value = row.run(self, *msgspec.structs.astuple(call))
         except MachineError as error:
@@ -248,12 +259,14 @@ class Machine(StateMachine):
                 _decode_deeper(_EXTRA_FRAMES, table.decode, body)
             else:
                 table.decode(body)
+        except UnknownZone as error:
+            return f"{INVALID_ARGUMENT}ZoneInfo: {error}"
         except RecursionError:
             return f"{self.name}: the arguments are nested too deep"
         except ValueError as error:
             if table.decode_with_defaults(body) is None:
                 return _explain(self.name, "query" if query else "command", table, body, error)
-        return None
+        return _broken_rule(table, body) if table.needs_check else None
 
     def method_of(self, body: bytes) -> str:
         """Return `Class.method` for an encoded call, whether or not the class has that method."""
@@ -336,15 +349,37 @@ def _checked_from(cls: type[Machine]) -> int:
     Malformed arguments are harmless, as every replica rejects them. Only unknown fields, which decoding skips, can
     nest deep enough to overflow the stack.
     """
-    if cls.check is not Machine.check or cls.apply is not Machine.apply:
+    if cls.check is not Machine.check or cls.apply is not Machine.apply or cls._commands.needs_check:
         return 0
     return _MIN_DEEP_BYTES if cls._commands.skips_unknown else sys.maxsize
+
+
+def _broken_rule(table: _DispatchTable, body: bytes) -> str | None:
+    """Return which limit or validator of pydantic a well-formed call breaks, or None."""
+    call = table.decode_with_defaults(body) or table.decode(body)
+    try:
+        table.rows[type(call)].check_rules(call)
+    except InvalidValue as error:
+        return f"{INVALID_ARGUMENT}{error}"
+    return None
+
+
+def _ordering_sets(call: Call, attributes: Sequence[str]) -> Call:
+    """Return a copy of a call whose method finds ordered sets in these attributes, whatever was assigned earlier."""
+
+    def run(machine: Machine, *arguments: Any) -> Any:
+        order_attributes(machine, attributes)
+        return call.run(machine, *arguments)
+
+    ordering = copy.copy(call)
+    ordering.run = run
+    return ordering
 
 
 def _declared_error(row: Call, error: MachineError, level: int) -> Result:
     if not is_declared(error, row.errors, level):
         raise error
-    return Result(Kind.ERROR, encode_error(error, level))
+    return Result(Kind.ERROR, encode_error(error, level, is_subclass=type(error) not in row.errors))
 
 
 def _decode_deeper(frames: int, decode: Callable[[bytes], object], body: bytes) -> None:
@@ -436,7 +471,9 @@ def _check_method_names(cls: type[Machine], methods: Mapping[str, Method[..., ..
 def _state_hints(cls: type[Machine]) -> dict[str, Any]:
     """Return the type of each state attribute. Raises MachineRefused for a bad annotation or a mutable default."""
     try:
-        hints = get_type_hints(cls, localns=dict(vars(cls)), include_extras=True)
+        hints = with_deferred_imports(
+            cls, lambda: get_type_hints(cls, localns=dict(vars(cls)), include_extras=True)
+        )
     except (NameError, TypeError) as error:
         raise MachineRefused(f"{cls.__name__} has an annotation that cannot be resolved: {error}") from None
     state = {

@@ -14,9 +14,10 @@ from typing import Any, Final, TypeAlias, TypeVar
 import msgspec
 
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.object_fields import field_names
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import Machine, method_name_in
+from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, method_name_in
+from raftlog.machine.values.object_fields import field_names
+from raftlog.machine.values.ordered_sets import in_order
 from raftlog.sqlite.machine import SqlMachine
 from raftlog.sqlite.sql_text import quoted
 
@@ -51,6 +52,8 @@ def leaves(
             yield place, repr(int(value) if value.is_integer() and abs(value) < _EXACT else value)
         case Mapping():
             yield from _leaves_of_dict(value, place, typed_dicts)
+        case set() | frozenset():
+            yield from leaves(in_order(value), place, typed_dicts)
         case tuple() if hasattr(value, "_fields"):
             for name in value._fields:
                 yield from leaves(getattr(value, name), f"{place}.{name}", typed_dicts)
@@ -97,7 +100,7 @@ def _leaves_of_object(
         if (tag := value.__struct_config__.tag) is not None:
             yield f"{place}.{value.__struct_config__.tag_field or 'tag'}", repr(tag)
         names = tuple(zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True))
-    elif dataclasses.is_dataclass(value) or hasattr(kind, "__attrs_attrs__"):
+    elif dataclasses.is_dataclass(value) or hasattr(kind, "__attrs_attrs__") or field_names(kind):
         names = tuple((name, name) for name in field_names(kind))
     else:
         yield place, repr(value)
@@ -132,7 +135,8 @@ def pending_timers(applier: Applier) -> Iterator[tuple[str, str]]:
         method_name_in(timer.call): timer.call for timer in islice(applier.timers.in_order(), _MAX_PENDING)
     }
     for name, call in calls.items():
-        yield f"{PENDING}{name}", applier.machine.check(call) or "fit"
+        problem = applier.machine.check(call)  # a timer runs without validation
+        yield f"{PENDING}{name}", "fit" if not problem or problem.startswith(INVALID_ARGUMENT) else problem
 
 
 COLUMNS = " (columns)"

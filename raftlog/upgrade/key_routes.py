@@ -56,9 +56,7 @@ def route_of(machine: type[StateMachine], body: bytes) -> Route:
 def _arguments(call: Call, body: bytes) -> Any:
     with suppress(*USER_ERRORS):
         return call.decode_any_name(body)
-    shape = types.type_info(call.shapes[0])
-    assert isinstance(shape, types.StructType), f"{call.where} is not encoded as a struct"
-    return _valid_fields(split_call(body)[1:], shape.fields)
+    return _valid_fields(split_call(body)[1:], call.parameters)
 
 
 def _valid_fields(value: Any, fields: tuple[types.Field, ...]) -> SimpleNamespace:

@@ -23,6 +23,9 @@ from msgspec import inspect as types
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.values.nodes import TextType
+from raftlog.machine.values.ordered_sets import OrderedSet
+from raftlog.machine.values.type_tree import type_tree
 
 _NOT_THE_USERS: Final = sys.stdlib_module_names | {"raftlog"}
 _CONSTANTS: Final = (int, float, str, bytes, Decimal, dt.date, dt.timedelta, tuple, list, dict)
@@ -126,18 +129,16 @@ def schema_of(machine: type[StateMachine]) -> Schema:
 
 def _call(machine: type[Machine], method: Method[..., ..., Any]) -> MethodSchema:
     call, function = method.call, inspect.unwrap(method.function)
-    shape = types.type_info(call.shapes[0])
-    assert isinstance(shape, types.StructType), f"{call.where} is not encoded as a struct"
     return MethodSchema(
         name=method.name,
         is_query=call.is_query,
         revision=method.revision,
-        parameters=[(field.name, _type_schema(field.type)) for field in shape.fields],
+        parameters=[(field.name, _type_schema(field.type)) for field in call.parameters],
         required=call.required,
         result=_type_of(call.result_type),
         code=code_fingerprint(function.__code__),
         place=location_of(function.__code__),
-        defaults={field.name: repr(field.default) for field in shape.fields if _has_default(field)},
+        defaults={field.name: _default_text(field) for field in call.parameters if _has_default(field)},
         uses=dependencies_of(machine, function),
         lines=line_hashes(function.__code__),
         key_paths=None if call.shard_rule is None else call.shard_rule.paths,
@@ -151,7 +152,7 @@ def _with_parts(schemas: Iterable[TypeSchema]) -> Iterator[TypeSchema]:
 
 
 def _type_of(hint: Any) -> TypeSchema:
-    return _type_schema(types.type_info(hint))
+    return _type_schema(type_tree(hint))
 
 
 def _type_schema(node: types.Type) -> TypeSchema:
@@ -173,10 +174,12 @@ def _type_schema(node: types.Type) -> TypeSchema:
                 "object",
                 node.cls.__name__,
                 {field.encode_name: _type_schema(field.type) for field in fields},
-                {field.encode_name: repr(field.default) for field in fields if _has_default(field)},
+                {field.encode_name: _default_text(field) for field in fields if _has_default(field)},
                 by_position=isinstance(node, types.NamedTupleType) or getattr(node, "array_like", False),
                 is_dict=isinstance(node, types.TypedDictType),
             )
+        case TextType(cls=cls):
+            return TypeSchema(cls.__name__)
         case types.TupleType(item_types=inner) | types.UnionType(types=inner):
             return _container(node, inner)
         case types.CollectionType(item_type=item):
@@ -192,7 +195,11 @@ def _container(node: types.Type, inner: Iterable[types.Type]) -> TypeSchema:
 
 
 def _kind(node: types.Type) -> str:
-    return type(node).__name__.removesuffix("Type").lower()
+    return "union" if isinstance(node, types.UnionType) else type(node).__name__.removesuffix("Type").lower()
+
+
+def _default_text(field: types.Field) -> str:
+    return repr(OrderedSet(field.default) if isinstance(field.default, set | frozenset) else field.default)
 
 
 def _has_default(field: types.Field) -> bool:

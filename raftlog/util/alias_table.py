@@ -343,7 +343,7 @@ FORMER_PATHS = {
     "raftlog.machine.applying.state_parts": "raftlog.machine.applying.parts",
     "raftlog.machine.command_catalog": "raftlog.machine.known_calls",
     "raftlog.machine.method": "raftlog.machine.arguments",
-    "raftlog.machine.object_fields": "raftlog.machine.objects",
+    "raftlog.machine.values.object_fields": "raftlog.machine.object_fields raftlog.machine.objects",
     "raftlog.machine.saving.attributes": "raftlog.machine.saving.comparison raftlog.machine.saving.state",
     "raftlog.machine.saving.plain_data": "raftlog.machine.plain raftlog.machine.saving.plain",
     "raftlog.machine.saving.shared_file": "raftlog.machine.saving.shared",
@@ -888,7 +888,7 @@ FORMER_NAMES = {
     "raftlog.machine.inheritance": "attributes_beside=attributes_outside",
     "raftlog.machine.method": "CHANGES=CHANGES_WHEN_DECODED",
     "raftlog.machine.naming": "name_objection=why_invalid_name",
-    "raftlog.machine.object_fields": "ObjectPlace=ObjectChecker PLAIN=SCALAR_TYPES",
+    "raftlog.machine.values.object_fields": "ObjectPlace=ObjectChecker PLAIN=SCALAR_TYPES",
     "raftlog.machine.result": """
         Unfamiliar=UnknownCallRefusal undeliverable=result_too_large unfamiliar=unknown_call_refusal
     """,

@@ -25,6 +25,7 @@ TESTS = (
     "tests/raftlog/sqlite",
     "tests/raftlog/upgrade",
     "tests/jepsen_like/user",
+    "tests/jepsen_like/mutants/test_patching.py",
     "tests/raftlog/storage/segments/test_format.py",
     "tests/raftlog/transport",
     "tests/raftlog/client",

@@ -1,6 +1,6 @@
 """Generates calls from the annotations of a state machine's methods, for tests without a workload.
 
-- `values`: single arguments.
+- `values`, `patterns`: single arguments.
 - `calls`: encoded commands and queries.
 - `logs`: whole logs with times, guided by running the calls.
 """

@@ -7,14 +7,13 @@ from random import Random
 from typing import Any, Final
 
 import msgspec
-from msgspec import inspect as types
 
 from raftlog.checks.generate.values import CannotGenerate, KnownValues, ValueGenerator
-from raftlog.machine.calls import decode_result
+from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
+from raftlog.machine.typed_machine import Machine, machine_methods
 
 _ATTEMPTS: Final = 50
 """Max attempts to generate a call that meets the constraints of its annotations."""
@@ -85,7 +84,7 @@ class CallGenerator:
         call, last_problem = method.call, ""
         for _ in range(_ATTEMPTS):
             try:
-                body = call.encode(*self._arguments(method))
+                body = encode_call(method, *self._arguments(method))
             except CannotGenerate:
                 raise
             except (TypeError, ValueError) as error:  # a __post_init__ refuses the values, or changes them
@@ -99,11 +98,11 @@ class CallGenerator:
     def _arguments(self, method: Method[..., ..., Any]) -> list[Any]:
         """Generate a method's positional arguments, sometimes omitting trailing optional ones."""
         values: list[Any] = []
-        for field in msgspec.structs.fields(method.call.shapes[0]):
-            if not field.required and self._random.random() < _OMIT_PROBABILITY:
+        for field in method.call.parameters:
+            if field.default is not msgspec.NODEFAULT and self._random.random() < _OMIT_PROBABILITY:
                 break
             try:
-                values.append(self._values.generate(types.type_info(field.type), field.name))
+                values.append(self._values.generate(field.type, field.name))
             except CannotGenerate as error:
                 where = f"argument '{field.name}' of {method.call.where}"
                 raise CannotGenerate(f"{where} cannot be drawn, as it is {error}: {_ADVICE}") from None
@@ -134,9 +133,4 @@ def decode_call(machine: type[Machine], body: bytes) -> tuple[Method[..., ..., A
     assert method is not None, f"{machine.__name__} has no method for {body!r}"
     if method.call.forbidden_defaults:
         return method, msgspec.structs.astuple(method.call.forbidden_defaults.decode(body))
-    shape = next(
-        candidate
-        for candidate in method.call.shapes
-        if candidate.__struct_config__.tag == method_name_in(body)
-    )
-    return method, msgspec.structs.astuple(msgspec.msgpack.decode(body, type=shape))
+    return method, msgspec.structs.astuple(method.call.decode_any_name(body))

@@ -4,8 +4,8 @@ It prefers `KnownValues`: keys of the initial state, constants in the code, and 
 values reach more of the state machine's code than arbitrary ones.
 """
 
-import dataclasses
 import datetime as dt
+import re
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -19,7 +19,13 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect as types
 
+from raftlog.checks.generate.patterns import matching_text
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.models import fields_of_class, is_root_model, rules_of
+from raftlog.machine.values.nodes import JsonType, PydanticClass, TextType, Validated, classes_of
+from raftlog.machine.values.object_fields import field_names
+from raftlog.machine.values.ordered_sets import in_order
+from raftlog.machine.values.validation import InvalidValue, build_from_fields, converter
 
 _LIBRARY_PACKAGES: Final = sys.stdlib_module_names | {"raftlog"}
 _MAX_KEPT: Final = 12
@@ -50,6 +56,24 @@ _LATEST_PROBABILITY: Final = 0.15
 """The probability that a value is the most recent result of its type."""
 _WIDE_UNITS: Final = frozenset(("ns", "nanos", "nanoseconds", "wei"))
 """Words in a parameter's name which suggest that its usual values have 19 digits."""
+
+_ATTEMPTS: Final = 1000
+"""Max attempts to generate a value that a pattern or validator accepts."""
+_LIMITS: Final = (
+    "gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "uuid_version", "examples",
+)  # fmt: skip
+_NEVER_VALID: Final = "rejected by its validators every time"
+_FAR_FUTURE: Final = _MOMENT.replace(year=2200)
+_USUAL_VALUES: Final[Mapping[type, Sequence[Any]]] = {
+    types.StrType: (
+        *(texts[0] for texts in _TEXTS_FOR.values()), "Ann Lee", "Secret-123!xyZ", "US", "12345", "+12025550100",
+        "YWJj", "[]", "{}",
+    ),
+    types.IntType: (*_SMALL, *_AMOUNTS, 2024),
+    types.DateType: (_FAR_FUTURE.date(), dt.date(1990, 1, 31)),
+    types.DateTimeType: (_FAR_FUTURE, _MOMENT.replace(tzinfo=None)),
+}  # fmt: skip
+"""Values that validators often ask for."""
 
 
 class CannotGenerate(ValueError):
@@ -86,6 +110,7 @@ class ValueGenerator:
         """
         self._ties = ties
         self._wide = wide
+        self._converters: dict[int, tuple[Validated, Callable[[Any], Any]]] = {}
         self._random = random
         self._known = known
         self._names = random.sample(_NAMES, 3)
@@ -101,6 +126,8 @@ class ValueGenerator:
         """
         random = self._random
         match node:
+            case Validated():
+                return self._valid_value(node, name)
             case types.Metadata(type=inner):
                 return self.generate(inner, name)
             case types.UnionType(types=alternatives):
@@ -151,7 +178,18 @@ class ValueGenerator:
                 }
             case types.CollectionType(item_type=item):
                 values = [self.generate(item, name) for _ in range(self._length(node))]
-                return tuple(values) if isinstance(node, types.VarTupleType) else values
+                return classes_of(node)[0](values)
+            case PydanticClass():
+                return self._valid_object(node)
+            case TextType():
+                return node.parse(
+                    node.example[:-1] + self._random.choice("123")
+                    if node.example[-1] == "1"
+                    else node.example
+                )
+            case JsonType():
+                text, number = self._text(name), self._integer()
+                return self._random.choice((None, True, text, number, [text], {text: number}))
             case types.NamedTupleType(cls=cls, fields=fields):
                 return cls(*(self.generate(field.type, field.name) for field in fields))
             case types.TypedDictType(fields=fields):
@@ -165,10 +203,79 @@ class ValueGenerator:
                         for field_name in arguments
                     }
                 )
-            case types.StrType(pattern=pattern):
+            case types.StrType(pattern=str(pattern)):
+                for _ in range(_ATTEMPTS):
+                    text = matching_text(pattern, self._random, repeats=3 + (node.min_length or 0))
+                    if re.search(pattern, text) and text == self._sized(node, text, "x"):
+                        return text
                 raise CannotGenerate(f"a text with the pattern {pattern!r}")
             case _:
                 raise CannotGenerate(f"a value of type {type(node).__name__.removesuffix('Type')}")
+
+    def _valid_value(self, node: Validated, name: str) -> Any:
+        """Generate an input that pydantic's limits and validators accept."""
+        if id(node) not in self._converters:
+            self._converters[id(node)] = node, converter(node)
+        problem = None
+        for attempt in range(_ATTEMPTS):
+            value = self._candidate(node, name, is_retry=attempt > 0)
+            try:
+                self._converters[id(node)][1](value)
+            except (InvalidValue, TypeError, AttributeError) as error:  # a validator may expect another type
+                problem = error
+            else:
+                return value
+        raise CannotGenerate(f"{_NEVER_VALID} ({name}: {problem})")
+
+    def _valid_object(self, node: PydanticClass) -> Any:
+        """Generate a model or pydantic dataclass. After a rejection, generate only the rejected field again."""
+        infos, random = fields_of_class(cls := classes_of(node)[0]), self._random
+        fields = [field for field in node.fields if field.name in infos]
+        values, rejected, problem = dict[str, Any](), fields, None
+        for attempt in range(_ATTEMPTS):
+            for field in rejected:
+                values.pop(field.name, None)
+                # A default factory such as `uuid4` would keep the seed from repeating.
+                if field.default is not msgspec.NODEFAULT and random.random() < 0.2:
+                    continue
+                if (examples := infos[field.name].examples) and random.random() < 0.5:
+                    values[field.name] = random.choice(examples)
+                elif attempt and values and random.random() < 0.1:  # such as a repeated password
+                    values[field.name] = random.choice(list(values.values()))
+                else:
+                    values[field.name] = self._candidate(field.type, field.name, is_retry=attempt > 0)
+            try:
+                return cls(*values.values()) if is_root_model(cls) else build_from_fields(node, values)
+            except Exception as error:  # noqa: BLE001 - a validator may expect another type
+                problem, key = error, re.split(r"[.\[]", getattr(error, "path", ""))[0]
+                rejected = [
+                    field for field in fields if key in (field.name, infos[field.name].validation_alias)
+                ]
+                rejected = (attempt % 10 < 9 and rejected) or random.sample(fields, min(1, len(fields)))
+        raise CannotGenerate(f"{_NEVER_VALID} ({cls.__name__}: {problem}); `Field(examples=[...])` helps")
+
+    def _candidate(self, node: types.Type, name: str, *, is_retry: bool) -> Any:
+        """Generate a value within the limits that pydantic has for a type. A retry may be one of the usual formats."""
+        limits, random = dict[str, Any](), self._random
+        while isinstance(node, types.Metadata | types.UnionType):
+            for rule in rules_of(node.annotation) if isinstance(node, Validated) else ():
+                limits |= {key: value for key in _LIMITS if (value := getattr(rule, key, None)) is not None}
+            node = node.type if isinstance(node, types.Metadata) else random.choice(node.types)
+        low, high = limits.get("ge", limits.get("gt")), limits.get("le", limits.get("lt"))
+        if is_retry and random.random() < 0.5:
+            return random.choice(
+                limits.get("examples") or _USUAL_VALUES.get(type(node), _USUAL_VALUES[types.StrType])
+            )
+        if "uuid_version" in limits:
+            return UUID(int=limits["uuid_version"] << 76 | 2 << 62 | random.randrange(1, 4))
+        if is_retry and (low, high) != (None, None) and not isinstance(node, types.IntType | types.NoneType):
+            return _between(low, high)
+        if pattern := limits.pop("pattern", None):
+            return matching_text(
+                getattr(pattern, "pattern", pattern), random, repeats=3 + limits.get("min_length", 0)
+            )
+        known = {key: value for key, value in limits.items() if hasattr(node, key)}
+        return self.generate(msgspec.structs.replace(node, **known) if known else node, name)
 
     def _fields(self, fields: Sequence[types.Field]) -> dict[str, Any]:
         """Generate values for all required fields and most optional ones."""
@@ -251,6 +358,12 @@ class ValueGenerator:
                 return moment
 
 
+def _between(low: Any, high: Any) -> Any:
+    """Return a number, date or duration between two limits, of which one may be None."""
+    step = dt.timedelta(days=1) if isinstance(high if low is None else low, dt.date | dt.timedelta) else 1
+    return high - step if low is None else low + step if high is None else low + (high - low) / 2
+
+
 def _wide_limit(node: types.IntType, name: str) -> int | None:
     """Return the max value of a parameter that takes integers above 2**53, or None for other parameters."""
     maximum = node.le if node.lt is None else node.lt - 1
@@ -323,9 +436,9 @@ def leaves_of(value: Any) -> Iterator[object]:
         case list() | tuple():
             for inner in value[-_MAX_KEPT:]:
                 yield from leaves_of(inner)
-        case msgspec.Struct():
-            yield from leaves_of(msgspec.structs.astuple(value))
-        case _ if dataclasses.is_dataclass(value):
-            yield from leaves_of([getattr(value, field.name) for field in dataclasses.fields(value)])
+        case set() | frozenset():
+            yield from leaves_of(in_order(value))
+        case _ if (names := field_names(type(value))) or isinstance(value, msgspec.Struct):
+            yield from leaves_of([getattr(value, name) for name in names])
         case _:
             yield value

@@ -9,6 +9,7 @@ import msgspec
 from raftlog.client.engine.pending_calls import COMMAND, CallState, PendingCall
 from raftlog.machine.command_catalog import downgrade_call
 from raftlog.machine.result import Kind, Refusal, Result, UnknownCallRefusal
+from raftlog.machine.typed_machine import INVALID_ARGUMENT
 
 _MIN_DELAY = 1
 """The delay in microseconds for an immediate retry. A delay of 0 would select exponential backoff."""
@@ -55,6 +56,8 @@ def _retry_bad_command(call: PendingCall, refusal: UnknownCallRefusal, responder
     """
     if refusal.retry_after:
         return _retry_failed(call, refusal, responder)
+    if call.uncertain and refusal.reason.startswith(INVALID_ARGUMENT):
+        return refusal  # a validator may have passed the earlier attempt, on another node or at another time
     if call.level is not COMMAND and _drop_unknown_arguments(call, refusal):
         # Only queries: a command may already be in the log, and nodes with a newer class would apply both versions.
         return Refusal(refusal.reason, refusal.leader, _MIN_DELAY)

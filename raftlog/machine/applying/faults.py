@@ -4,10 +4,14 @@ Most exceptions of a command become the result FAULT on every replica. A few com
 stop the replica instead (`stops_applying`).
 """
 
+import dis
 from dataclasses import dataclass
+from types import FrameType
 from typing import NamedTuple
 
 from raftlog.core.ids import Index, Micros
+from raftlog.core.versions import ANSWERS_INTERRUPTS
+from raftlog.machine.values.type_tree import UnknownZone
 
 ANSWERS_ALL_FAULTS = 2
 """The feature level from which nearly every exception becomes the result FAULT.
@@ -49,9 +53,26 @@ def stops_applying(error: BaseException, level: int) -> bool:
             error, MemoryError | RecursionError | OSError
         )
         return not is_ordinary or isinstance(error, NewerCommandVersion)
-    return isinstance(
-        error, MemoryError | NewerCommandVersion | CallInterrupted | LocalFailure | KeyboardInterrupt
-    )
+    if isinstance(error, KeyboardInterrupt):
+        return level < ANSWERS_INTERRUPTS or _comes_from_signal(error)
+    return isinstance(error, MemoryError | NewerCommandVersion | CallInterrupted | LocalFailure | UnknownZone)
+
+
+def _comes_from_signal(error: BaseException) -> bool:
+    """Return whether a signal raised an exception, on this node only, and not a `raise` statement of the command."""
+    step, is_raised = error.__traceback__, False
+    while step is not None:
+        frame = step.tb_frame
+        # A signal handler gets the interrupted frame as an argument.
+        for value in frame.f_locals.values():
+            if any(
+                type(item) is FrameType and item is frame.f_back
+                for item in (value if type(value) is tuple else [value])
+            ):
+                return True
+        is_raised = dis.opname[frame.f_code.co_code[step.tb_lasti]] == "RAISE_VARARGS"
+        step = step.tb_next
+    return not is_raised
 
 
 def may_be_local(error: BaseException) -> bool:

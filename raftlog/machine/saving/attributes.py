@@ -8,7 +8,7 @@ objects.
 import collections
 import dataclasses
 import datetime as dt
-from collections.abc import Iterable, Iterator, Mapping, MutableMapping, MutableSequence, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, MutableSequence, Sequence
 from enum import Enum
 from functools import cached_property
 from itertools import chain
@@ -20,21 +20,26 @@ import msgspec
 from msgspec import inspect as shapes
 
 from raftlog.machine.errors import union_of
-from raftlog.machine.object_fields import SCALAR_TYPES, field_names
 from raftlog.machine.saving import plain_data
 from raftlog.machine.serialization import (
-    OBJECT_TYPES,
-    OPAQUE,
     MachineRefused,
     contains,
     has_private_fields,
     why_unsupported,
 )
+from raftlog.machine.values.codec import STATE, Mismatch, own_decoder, own_encoder
+from raftlog.machine.values.models import is_model
+from raftlog.machine.values.nodes import OBJECT_TYPES, SET_TYPES
+from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names
+from raftlog.machine.values.ordered_sets import PLAIN, in_order
+from raftlog.machine.values.type_tree import OPAQUE, is_native
 
 _STAND_INS: Mapping[Any, Any] = {
     collections.defaultdict: dict, collections.OrderedDict: dict, collections.Counter: dict, collections.deque: list,
 }  # fmt: skip
 """The plain container type that a snapshot stores for each special container type."""
+_NIL = msgspec.Raw(msgspec.msgpack.encode(None))
+_HIDDEN_IN_MODELS = ("__pydantic_extra__", "__pydantic_private__")
 _CONTAINERS = (list, tuple, dict, Sequence, Mapping)
 
 
@@ -60,7 +65,7 @@ class ClassState:
                 raise MachineRefused(f"attribute '{name}' of {owner} {_container_advice(hint) or why}")
         self.names = tuple(saved)
         self._shallow = frozenset(name for name, hint in saved.items() if plain_data.is_shallow(hint))
-        self._encoders = {
+        self._encoders: dict[str, Callable[[Any], bytes]] = {
             name: plain_data.encode_with_time_zones
             for name, hint in saved.items()
             if contains(hint, shapes.DateTimeType)
@@ -68,8 +73,27 @@ class ClassState:
         self._encoders |= {
             name: plain_data.encode_whole for name, hint in saved.items() if has_private_fields(hint)
         }
-        self._floats = tuple(name for name, hint in saved.items() if _holds_floats_in_objects(hint))
-        self._decode = msgspec.msgpack.Decoder(_shape(owner, saved)).decode
+        self._encoders |= {
+            name: encode for name, hint in saved.items() if (encode := own_encoder(hint, STATE))
+        }
+        self._decoders = {
+            name: decode for name, hint in saved.items() if (decode := own_decoder(hint, STATE))
+        }
+        native = {name: hint for name, hint in saved.items() if name not in self._decoders}
+        self._floats = tuple(name for name, hint in native.items() if _holds_floats_in_objects(hint))
+        self._decode_native = msgspec.msgpack.Decoder(_shape(owner, native, self._decoders)).decode
+        self.with_sets = tuple(name for name, hint in saved.items() if contains(hint, SET_TYPES))
+        """The attributes whose types contain sets."""
+
+    def _decode(self, content: bytes) -> Any:
+        saved = self._decode_native(content)
+        for name, decode in self._decoders.items():
+            if (data := getattr(saved, name)) is not msgspec.UNSET:
+                try:
+                    setattr(saved, name, None if data == _NIL else decode(data))
+                except ValueError as error:
+                    raise Mismatch.at(name, error) from None
+        return saved
 
     def view(self, machine: object, *, has_more: bool = False) -> dict[str, Any]:
         """Return an immutable view of the attributes. Set `has_more` if a subclass saves further attributes itself.
@@ -180,9 +204,9 @@ class ClassState:
             )
 
 
-def can_save(hint: Any) -> bool:
+def can_save(hint: Any, *, only_native: bool = True) -> bool:
     """Return whether a snapshot can hold an attribute with this annotation."""
-    return why_unsupported(_saved_type(hint)) is None
+    return is_native(_saved_type(hint)) if only_native else why_unsupported(_saved_type(hint)) is None
 
 
 def attributes_of(machine: object) -> dict[str, object]:
@@ -215,7 +239,7 @@ def _suggest_annotation(value: object) -> str:
             inner = next(iter(value.items()), None)
             return f"dict[{', '.join(_suggest_annotation(part) or '...' for part in inner) if inner else '..., ...'}]"
         case set():
-            return "dict[..., None]"
+            return "set[...]"
         case list():
             return f"list[{(value and _suggest_annotation(value[0])) or '...'}]"
         case None:
@@ -250,9 +274,9 @@ def _saved_type(hint: Any) -> Any:
     return _STAND_INS[origin][arguments] if origin in _STAND_INS else hint
 
 
-def _shape(owner: str, saved: Mapping[str, Any]) -> type[msgspec.Struct]:
-    """Return a struct type that decodes a snapshot's attributes, all of them optional."""
-    fields = []
+def _shape(owner: str, saved: Mapping[str, Any], raw: Iterable[str]) -> type[msgspec.Struct]:
+    """Return a struct type that decodes a snapshot's attributes, all of them optional, and skips those in `raw`."""
+    fields: list[tuple[str, Any, Any]] = [(name, msgspec.Raw, msgspec.UNSET) for name in raw]
     for name, hint in saved.items():
         wide = union_of((_accept_numbers(hint), None, msgspec.UnsetType))
         try:
@@ -379,10 +403,10 @@ class RoundTripComparison:
 
     def difference(self, originals: Sequence[Any], copies: Sequence[Any], place: str) -> str | None:
         """Describe the first difference between original and restored values at the path `place`, or return None."""
-        kinds = list(map(type, originals))
-        if kinds != list(map(type, copies)):
+        kinds = _types_of(originals)
+        if kinds != _types_of(copies):
             original, copy = next(
-                pair for pair in zip(originals, copies, strict=True) if type(pair[0]) is not type(pair[1])
+                pair for pair in zip(originals, copies, strict=True) if len({*_types_of(pair)}) > 1
             )
             return (
                 f"{_describe_value(original, place)} is of type {type(original).__name__} and comes "
@@ -392,7 +416,8 @@ class RoundTripComparison:
             if kind in SCALAR_TYPES or issubclass(kind, Enum):
                 continue
             originals_of_kind, copies_of_kind = (
-                [value for value in side if type(value) is kind] for side in (originals, copies)
+                [value for value, own in zip(side, kinds, strict=True) if own is kind]
+                for side in (originals, copies)
             )
             if mismatch := self._of_one_type(kind, originals_of_kind, copies_of_kind, place):
                 return mismatch
@@ -413,9 +438,12 @@ class RoundTripComparison:
                 _concatenate(mapping.values() for mapping in copies),
                 f"{place}[...]",
             )
+        if issubclass(kind, set | frozenset):
+            members = (_concatenate(map(in_order, side)) for side in (originals, copies))
+            return self.difference(next(members), next(members), f"a member of {place}")
         if issubclass(kind, Sequence) and kind is not bytearray:
             return self.difference(_concatenate(originals), _concatenate(copies), f"{place}[...]")
-        for name in field_names(kind):
+        for name in (*field_names(kind), *_HIDDEN_IN_MODELS * is_model(kind)):
             get = attrgetter(name)
             if mismatch := self.difference(
                 list(map(get, originals)), list(map(get, copies)), f"{place}.{name}"
@@ -436,6 +464,12 @@ class RoundTripComparison:
                     )
         self._seen.update((original_id, (restored_id, place)) for original_id, restored_id in pairs.items())
         return None
+
+
+def _types_of(values: Sequence[Any]) -> list[type]:
+    """Return the type of each value. An ordered set counts as a plain set."""
+    kinds = list(map(type, values))
+    return list(map(PLAIN.get, kinds, kinds))
 
 
 def _concatenate(values: Iterable[Iterable[Any]]) -> list[Any]:
@@ -468,7 +502,13 @@ def _lost_attribute(kind: type, originals: list[Any], copies: list[Any], place: 
 
 def _zone_difference(originals: list[Any], copies: list[Any], place: str) -> str | None:
     for original, copy in zip(originals, copies, strict=True):
-        if (repr(original.tzinfo), original.fold) != (repr(copy.tzinfo), copy.fold):
+        # pydantic has its own class for a fixed offset.
+        zone = (
+            dt.timezone(original.utcoffset())
+            if type(original.tzinfo).__name__ == "TzInfo"
+            else original.tzinfo
+        )
+        if (repr(zone), original.fold) != (repr(copy.tzinfo), copy.fold):
             return f"{_describe_value(original, place)} comes back as {copy!r}: keep times in UTC"
     return None
 

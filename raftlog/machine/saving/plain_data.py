@@ -8,7 +8,6 @@ The output is one MessagePack map, byte for byte the same as if everything had b
 """
 
 import datetime as dt
-import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
@@ -16,21 +15,21 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.machine.serialization import MachineRefused, map_deep, walk_type
+from raftlog.machine.serialization import MachineRefused, map_deep
+from raftlog.machine.values.codec import array_head, map_head
+from raftlog.machine.values.nodes import TextType, walk_type
+from raftlog.machine.values.type_tree import type_tree
 
 _PIECE_BYTES: Final = 1 << 18
 _ITEMS_AT_A_TIME: Final = 2_000
 """The number of items encoded in one call, which holds the GIL for about a millisecond."""
-_SHORT_LENGTHS: Final = 16
-_MEDIUM_LENGTHS: Final = 1 << 16
-"""MessagePack stores a length below `_SHORT_LENGTHS` in the type byte, and one below this limit in two more bytes."""
 _encode = msgspec.msgpack.Encoder().encode
 _NO_ENCODING = (TypeError, ValueError, OverflowError)
 
 _IMMUTABLE_TYPES = (
     shapes.NoneType, shapes.BoolType, shapes.IntType, shapes.FloatType, shapes.StrType, shapes.BytesType,
     shapes.DateTimeType, shapes.DateType, shapes.TimeType, shapes.TimeDeltaType, shapes.UUIDType,
-    shapes.DecimalType, shapes.EnumType, shapes.LiteralType,
+    shapes.DecimalType, shapes.EnumType, shapes.LiteralType, TextType,
     shapes.Metadata, shapes.UnionType, shapes.TupleType, shapes.VarTupleType, shapes.NamedTupleType,
 )  # fmt: skip
 """The types whose values are immutable, provided that the types nested in them are."""
@@ -38,7 +37,7 @@ _IMMUTABLE_TYPES = (
 
 def is_shallow(annotation: Any) -> bool:
     """Return whether a shallow copy isolates a value of this type: a dict or list whose contents are immutable."""
-    match shapes.type_info(annotation):
+    match type_tree(annotation):
         case shapes.DictType(key_type=key, value_type=value):
             return _is_immutable(key) and _is_immutable(value)
         case shapes.ListType(item_type=item):
@@ -113,7 +112,7 @@ def pieces(captured: Mapping[str, Any], encoders: Encoders = _NO_ENCODERS) -> It
 
 
 def _parts(captured: Mapping[str, Any], encoders: Encoders) -> Iterator[bytes]:
-    yield _container_head(len(captured), 0x80, 0xDE)
+    yield map_head(len(captured))
     for name, value in captured.items():
         yield _encode(name)
         try:
@@ -128,22 +127,22 @@ def _parts_of(value: Any, encode: Callable[[Any], bytes]) -> Iterator[bytes]:
             for start in range(0, len(content), _PIECE_BYTES):
                 yield content[start : start + _PIECE_BYTES]
         case CapturedBases(parts=parts):
-            yield _container_head(len(parts), 0x80, 0xDE)
+            yield map_head(len(parts))
             for name, write in parts.items():
                 chunks = list(write())
-                yield _encode(name) + _container_head(len(chunks), 0x90, 0xDC)
+                yield _encode(name) + array_head(len(chunks))
                 yield from map(_encode, chunks)
         # Write the header for the whole container, then encode it in batches and strip each batch's own header.
         case dict():
-            yield _container_head(len(value), 0x80, 0xDE)
+            yield map_head(len(value))
             items = iter(value.items())
             while batch := dict(islice(items, _ITEMS_AT_A_TIME)):
-                yield encode(batch)[len(_container_head(len(batch), 0x80, 0xDE)) :]
+                yield encode(batch)[len(map_head(len(batch))) :]
         case _:
-            yield _container_head(len(value), 0x90, 0xDC)
+            yield array_head(len(value))
             for start in range(0, len(value), _ITEMS_AT_A_TIME):
                 part = value[start : start + _ITEMS_AT_A_TIME]
-                yield encode(part)[len(_container_head(len(part), 0x90, 0xDC)) :]
+                yield encode(part)[len(array_head(len(part))) :]
 
 
 def encode_with_time_zones(value: object) -> bytes:
@@ -170,14 +169,3 @@ def _refusal(name: str, error: Exception) -> MachineRefused:
             " a Decimal or str"
         )
     return MachineRefused(f"attribute '{name}' has no encoding, so no snapshot can hold it: {error}")
-
-
-def _container_head(count: int, short: int, medium: int) -> bytes:
-    """Return the MessagePack header of a map or array with `count` items. `short` and `medium` are its type bytes."""
-    if count < _SHORT_LENGTHS:
-        return bytes((short | count,))
-    return (
-        struct.pack(">BH", medium, count)
-        if count < _MEDIUM_LENGTHS
-        else struct.pack(">BI", medium + 1, count)
-    )

@@ -29,7 +29,9 @@ _MAP_BYTES = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))
 _SNAPSHOT_METHODS = ("capture", "write", "restore")
 
 
-def choose_state(cls: Any, root: Any, hints: Callable[[Any], Mapping[str, Any]]) -> ClassState | None:
+def choose_state(
+    cls: Any, root: Any, hints: Callable[[Any], Mapping[str, Any]], *, has_native_calls: bool = True
+) -> ClassState | None:
     """Set up the snapshots of a state machine class, and return its serializer.
 
     Return None if the class or its only base implements `capture`, `write` and `restore` itself.
@@ -38,6 +40,7 @@ def choose_state(cls: Any, root: Any, hints: Callable[[Any], Mapping[str, Any]])
         cls: the class being defined. It is modified, and may receive new snapshot methods.
         root: `Machine`, which this module cannot import without a cycle.
         hints: returns the attribute types of a class.
+        has_native_calls: whether msgspec alone encodes all arguments and results, as 0.3.0 required.
 
     Raises:
         MachineRefused: a snapshot would lose part of the state.
@@ -59,7 +62,7 @@ def choose_state(cls: Any, root: Any, hints: Callable[[Any], Mapping[str, Any]])
     names = inheritance.attributes_outside(cls, parts, root)
     own_hints = {name: hint for name, hint in hints(cls).items() if name in names} if names else {}
     if not hasattr(cls, "use_scratch_folder"):
-        return _compose(cls, ComposedState(cls.__name__, own_hints, parts))
+        return _compose(cls, ComposedState(cls.__name__, own_hints, parts, only_native=has_native_calls))
     if len(parts) > 1 or (own_hints and hasattr(cls, "write_shared")):
         raise MachineRefused(
             f"{cls.__name__} keeps its state in files, which cannot be saved together with anything else: serve "
@@ -100,19 +103,24 @@ class ComposedState(ClassState):
 
     by_name = False
 
-    def __init__(self, owner: str, hints: Mapping[str, Any], parts: Sequence[type]) -> None:
+    def __init__(
+        self, owner: str, hints: Mapping[str, Any], parts: Sequence[type], *, only_native: bool = True
+    ) -> None:
         """`parts` are the base classes with a `capture`, `write` and `restore` of their own.
 
         0.1.0 ran subclasses with any attributes, so no annotation is rejected: a set is saved as a sorted list, and
-        other attributes without an encoding are skipped.
+        other attributes without an encoding are skipped. With `only_native`, so are those that 0.3.0 skipped, which may
+        hold a node's own settings.
         """
         self._sets = {
             name: kind
             for name, hint in hints.items()
-            if (kind := get_origin(hint)) in (set, frozenset) and can_save(GenericAlias(list, get_args(hint)))
+            if only_native
+            and (kind := get_origin(hint)) in (set, frozenset)
+            and can_save(GenericAlias(list, get_args(hint)))
         }
         hints = {**hints, **{name: GenericAlias(list, get_args(hints[name])) for name in self._sets}}
-        hints = {name: hint for name, hint in hints.items() if can_save(hint)}
+        hints = {name: hint for name, hint in hints.items() if can_save(hint, only_native=only_native)}
         super().__init__(owner, hints)
         self._parts: Mapping[str, Any] = {getattr(part, "name", part.__name__): part for part in parts}
         if len(self._parts) < len(parts):

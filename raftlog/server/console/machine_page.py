@@ -4,7 +4,6 @@
 renders any result.
 """
 
-import dataclasses
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -20,6 +19,8 @@ from raftlog.machine.calls import CallError, MachineFault, decode_arguments, met
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.object_fields import field_names
+from raftlog.machine.values.ordered_sets import in_order
 from raftlog.server.access import AccessRole, Scope
 from raftlog.server.console.page import (
     MAX_ROWS,
@@ -363,7 +364,7 @@ def _example(schema: Schema, schemas: Schema, depth: int) -> object:
     match schema:
         case {"enum": [first, *_]} | {"const": first}:
             return first
-        case {"anyOf": variants}:
+        case {"anyOf": variants} | {"oneOf": variants}:
             return _example(min(variants, key=lambda variant: variant.get("type") == "null"), schemas, depth)
         case {"prefixItems": items}:
             return [_example(item, schemas, depth + 1) for item in items[: schema.get("minItems")]]
@@ -371,7 +372,9 @@ def _example(schema: Schema, schemas: Schema, depth: int) -> object:
             return [_example(schema.get("items", {}), schemas, depth + 1)]
         case {"type": "object"}:
             fields = schema.get("properties") or {"key": schema.get("additionalProperties") or {}}
-            return {name: _example(field_schema, schemas, depth + 1) for name, field_schema in fields.items()}
+            return {
+                name: _example(part, schemas, depth + 1) for name, part in fields.items() if part is not True
+            }
         case _:
             return _EXAMPLES.get(schema.get("type", ""))
 
@@ -390,6 +393,8 @@ def show_value(page: ConsolePage, title: str, value: object) -> None:
         page.table(title, ["Field", "Value"], fields.items())
     elif isinstance(value, Mapping):
         _show_rows(page, title, "Key", list(islice(value.items(), MAX_ROWS + 1)))
+    elif isinstance(value, set | frozenset):
+        show_value(page, title, in_order(value))
     elif isinstance(value, list | tuple):
         _show_rows(page, title, "#", list(enumerate(value[: MAX_ROWS + 1])))
     else:
@@ -407,11 +412,9 @@ def _show_rows(page: ConsolePage, title: str, key_column: str, rows: list[tuple[
 
 
 def _fields(value: object) -> dict[str, object] | None:
-    """Return the fields of a Struct, dataclass or named tuple by name; None for any other value."""
-    if isinstance(value, msgspec.Struct):
-        return msgspec.structs.asdict(value)
-    if dataclasses.is_dataclass(value):
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    """Return the fields of a Struct, dataclass, model or named tuple by name; None for any other value."""
+    if names := field_names(type(value)):
+        return {name: getattr(value, name) for name in names}
     if isinstance(value, tuple) and hasattr(value, "_fields"):
         return dict(zip(value._fields, value, strict=True))
     return None

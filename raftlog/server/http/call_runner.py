@@ -219,7 +219,9 @@ async def encode_form(form: Form, value: object, wrap: str = "") -> bytes:
     with user_code(
         FailureKind.FAULT, "the call ran, but its result does not match its annotation", "unknown"
     ):
-        return await thread_if_large(len(msgspec.msgpack.encode(value)), encode)
+        return await thread_if_large(
+            len(msgspec.msgpack.encode(value, enc_hook=lambda part: getattr(part, "__dict__", None))), encode
+        )
 
 
 def _request(

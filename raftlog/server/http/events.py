@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, suppress
-from functools import partial
+from functools import cache, partial
 
 import msgspec
 from aiohttp import web
@@ -14,8 +14,9 @@ from raftlog.client.merged_shards import UNAVAILABLE_SECONDS
 from raftlog.client.subscription import Batch
 from raftlog.core.versions import BEGINS_HISTORY
 from raftlog.machine.calls import CallFailed
-from raftlog.machine.event import BEGINNING, NOW, Event, Now, Position, parse_start
+from raftlog.machine.event import BEGINNING, NOW, AnyEvent, Event, Now, Position, parse_start
 from raftlog.machine.json_form import class_form
+from raftlog.machine.values.type_tree import is_native
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import INDEX_HEADER
 from raftlog.server.http.routing import (
@@ -171,7 +172,7 @@ def _no_room(full: TooManySubscribers) -> HttpRefused:
 
 
 def _format(
-    batch: Batch[Event], format_position: Callable[[Position], str], data: Callable[[Event], object]
+    batch: Batch[AnyEvent], format_position: Callable[[Position], str], data: Callable[[AnyEvent], object]
 ) -> bytes:
     rows = [
         b"event: %b\nid: %b\ndata: %b\n\n"
@@ -185,7 +186,7 @@ def _format(
     return b"".join((*rows, b"id: %b\n\n" % format_position(batch.position).encode()))
 
 
-def _form(event: Event) -> object:
+def _form(event: AnyEvent) -> object:
     return class_form(type(event)).write(event)
 
 
@@ -200,11 +201,16 @@ def _without_history(position: Position) -> str:
     return str(position.in_history(""))
 
 
-def _fields(event: Event) -> dict[str, object]:
+def _fields(event: AnyEvent) -> object:
+    if not (isinstance(event, Event) and _is_native(type(event))):
+        return _form(event)
     return {name: getattr(event, name) for name in event.__struct_fields__}
 
 
-def _kinds(request: web.Request, kinds: dict[str, type[Event]]) -> Sequence[type[Event]]:
+_is_native: Callable[[type], bool] = cache(is_native)
+
+
+def _kinds(request: web.Request, kinds: dict[str, type[AnyEvent]]) -> Sequence[type[AnyEvent]]:
     if not kinds:
         raise HttpRefused(404, "the machine emits nothing: its class declares no events with emits=")
     names = request.query.getall("kind", list(kinds))

@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 
 from raftlog import __version__
-from raftlog.machine.calls import named_arguments
+from raftlog.machine.calls import named_arguments, older_schema_type
 from raftlog.machine.errors import MachineError
 from raftlog.machine.json_form import Components
 from raftlog.machine.method import Method
@@ -148,7 +148,11 @@ def openapi(machine: type[Machine], name: str = "") -> dict[str, Any]:
     root, prefix = (f"{PREFIX}{name}", f"{name}.") if name else ("", "")
     methods = machine_methods(machine).values()
     # Two types per method, so `schemas[2 * n]` describes method n's arguments and `schemas[2 * n + 1]` its result.
-    types = [kind for method in methods for kind in (named_arguments(method), method.call.result_type)]
+    types = [
+        kind
+        for method in methods
+        for kind in (named_arguments(method), older_schema_type(method.call.result_type, is_input=False))
+    ]
     schemas, components = msgspec.json.schema_components(
         types, ref_template=f"#/components/schemas/{prefix}{{name}}"
     )

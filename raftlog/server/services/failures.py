@@ -14,6 +14,7 @@ from raftlog.machine.calls import (
     CallTooLarge,
     CallUnknown,
     IdempotencyKeyReused,
+    InvalidArgument,
 )
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.serialization import USER_ERRORS
@@ -90,6 +91,8 @@ def classify(error: Exception, *, is_query: bool = False, has_key: bool = False)
             return CallFailure(FailureKind.TOO_LARGE, error.refusal.reason, fields=fields)
         case IdempotencyKeyReused():
             return CallFailure(FailureKind.KEY_REUSED, str(error))
+        case InvalidArgument():
+            return CallFailure(FailureKind.INVALID, str(error), fields={"path": error.path})
         case BadCommand() if not error.refusal.retry_after:
             return CallFailure(FailureKind.INVALID, str(error))
         case CallFailed() if INTERNAL_ERROR in error.refusal.reason:

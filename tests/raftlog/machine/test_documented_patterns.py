@@ -120,12 +120,12 @@ class Register(StateMachine):
         self.held = b"".join(chunks)
 
 
-def test_a_set_parameter_is_rejected_when_the_class_is_defined() -> None:
-    with pytest.raises(MachineRefused, match=r"^parameter 'names' of Tags\.tag is a set"):
+def test_a_vague_parameter_is_rejected_when_the_class_is_defined() -> None:
+    with pytest.raises(MachineRefused, match=r"^parameter 'names' of Tags\.tag has no concrete type"):
 
         class Tags(Machine):
             @command
-            def tag(self, names: set[str]) -> None: ...
+            def tag(self, names: set) -> None: ...
 
 
 def test_a_renamed_command_keeps_its_old_name() -> None:

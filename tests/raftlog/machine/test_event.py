@@ -177,7 +177,7 @@ def test_a_method_called_directly_shows_what_it_emits() -> None:
 
 
 class Tags(Event):
-    names: set[str]
+    names: set
 
 
 class Loose(msgspec.Struct):
@@ -187,7 +187,7 @@ class Loose(msgspec.Struct):
 @pytest.mark.parametrize(
     "kinds,sentence",
     [
-        ((Tags,), "Teller: field 'names' of event Tags is a set"),
+        ((Tags,), "Teller: field 'names' of event Tags has no concrete type"),
         ((Loose,), "which is not a subclass of Event"),
         ((Sold, type("Sold", (Event,), {})), "two event types with the same name"),
     ],

@@ -1,5 +1,6 @@
 """Sessions expire by log time, at the same entry on all replicas, and machines are told by `session_ended`."""
 
+import signal
 from dataclasses import dataclass
 from typing import Any
 
@@ -139,7 +140,9 @@ class Careless(Machine):
 
     def session_ended(self, session: int, context: Context) -> None:
         self.count += 1
-        raise KeyboardInterrupt if self.count > 1 else ZeroDivisionError
+        if self.count > 1:
+            signal.default_int_handler(signal.SIGINT, None)
+        raise ZeroDivisionError
 
 
 def test_an_exception_in_session_ended_is_reported_and_changes_no_answer() -> None:

@@ -34,7 +34,7 @@ class Tree(msgspec.Struct):
 
 class Pair(NamedTuple):
     left: int
-    right: set[str]
+    right: complex
 
 
 @dataclasses.dataclass
@@ -59,11 +59,8 @@ def run(machine: Machine, body: bytes) -> Result:
 @pytest.mark.parametrize(
     "annotation,sentence",
     [
-        (set[int], "is a set"),
-        (frozenset[str], "is a set"),
-        (dict[str, list[set[int]]], "is a set"),
-        (Pair, "is a set"),
-        (Any, "has no concrete type"),
+        (set[list[int]], "not hashable"),
+        (Pair, "has the field Pair.right"),
         (object, "has no concrete type"),
         (list, "has no concrete type"),
         (T, "has no concrete type"),
@@ -73,7 +70,6 @@ def run(machine: Machine, body: bytes) -> Result:
         (Annotated[int, msgspec.Meta(lt=2**63)], "has a limit that no signed integer of 64 bits holds"),
         (memoryview, "would point into"),
         (Tree, "contains itself"),
-        (Point | Tag, "cannot be encoded"),
         ("Missing", "cannot be resolved"),
     ],
 )
@@ -147,14 +143,14 @@ def test_methods_that_would_be_confused_or_could_not_run_are_refused() -> None:
     def check(self: object) -> None: ...
 
     class Vague(MachineError):
-        tags: set[str]
+        tags: set
 
     refuse(r"Shop\.read is a query and takes a context", read=query(read))
     refuse(r"'one' names both Shop\.one and Shop\.two", one=command(one), two=command(aliases=["one"])(two))
     refuse(r"Shop\.two has the same name or alias twice: two, two", two=command(aliases=["two"])(two))
     refuse("another name than its own", one=command(two))
     refuse(r"Shop\.check is part of every state machine", check=command(check))
-    refuse(r"Shop\.two: field 'tags' of error Vague is a set", two=command(errors=[Vague])(two))
+    refuse(r"Shop\.two: field 'tags' of error Vague has no concrete type", two=command(errors=[Vague])(two))
     refuse("is not a subclass of MachineError", two=command(errors=[ValueError])(two))
     refuse("Shop overrides capture only", capture=two)
 

@@ -68,8 +68,10 @@ def test_a_rebuild_in_steps_keeps_the_references(client, run, copy):
         "create table backup as select id, name as label from person",
         "create table stash as select id, upper(name) as label from main.[Person]",
         CHANGED,
-        "alter table person add age; create table stash (id integer primary key, name, age);"
-        "insert into stash values (1, 'x', 5), (2, 'y', 6)",
+        (
+            "alter table person add age; create table stash (id integer primary key, name, age);"
+            "insert into stash values (1, 'x', 5), (2, 'y', 6)"
+        ),
     ],
 )
 def test_a_doubtful_drop_fails_with_advice_that_works(client, run, script):

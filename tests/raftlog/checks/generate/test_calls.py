@@ -109,7 +109,7 @@ def test_answers_keys_and_constants_are_used_again() -> None:
 def test_a_type_that_cannot_be_drawn_is_named() -> None:
     class Codes(Machine):
         @command
-        def use(self, code: Annotated[str, msgspec.Meta(pattern="^[A-Z]{9}$")]) -> None: ...
+        def use(self, code: Annotated[str, msgspec.Meta(pattern="(?=a)b")]) -> None: ...
 
     with pytest.raises(
         CannotGenerate, match=r"'code' of Codes.use cannot be drawn, as it is a text with the patt"

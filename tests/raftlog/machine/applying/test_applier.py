@@ -1,5 +1,8 @@
 """`Applier`: order of entries, results, digests, faults that stop it, and snapshots."""
 
+import inspect
+import signal
+
 import msgspec
 import pytest
 
@@ -27,6 +30,10 @@ class Undeclared(MachineError):
     pass
 
 
+def raise_interrupt(number, frame):
+    raise KeyboardInterrupt
+
+
 class Till(Machine):
     """Counts, and fails in every way on request."""
 
@@ -47,6 +54,10 @@ class Till(Machine):
     @command
     def fail(self, how: str) -> int:
         self.total += 1000
+        if how == "handler":
+            raise_interrupt(signal.SIGINT, inspect.currentframe())
+        if how == "interrupt":
+            signal.default_int_handler(signal.SIGINT, None)
         raise {
             "bug": ValueError("text that must not be replicated"),
             "assert": AssertionError("a bug as well"),
@@ -55,7 +66,7 @@ class Till(Machine):
             "stack": RecursionError(),
             "disk": OSError(28, "No space left on device"),
             "exit": SystemExit(3),
-            "interrupt": KeyboardInterrupt(),
+            "abort": KeyboardInterrupt(),
         }[how]
 
     @command
@@ -165,12 +176,20 @@ NEW = msgspec.msgpack.encode(["a command of a later class"])
 FIRST_RELEASE = Versions(level=1)
 
 
+def test_a_keyboard_interrupt_that_a_command_raises_itself_is_a_fault():
+    applier = Applier(Till)
+    applier.apply(Log().entry(sessionless(encode_call(Till.fail, "abort"))))
+    assert applier.applied.index == 1
+
+
 @pytest.mark.parametrize(
     "how,cause,versions",
     [
         ("memory", MemoryError, None),
         ("exit", SystemExit, FIRST_RELEASE),
         ("interrupt", KeyboardInterrupt, None),
+        ("abort", KeyboardInterrupt, Versions(8)),
+        ("handler", KeyboardInterrupt, None),
         ("stack", RecursionError, FIRST_RELEASE),
         ("disk", OSError, FIRST_RELEASE),
     ],

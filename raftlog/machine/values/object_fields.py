@@ -12,13 +12,17 @@ from typing import Any, Self, get_origin
 import msgspec
 from msgspec import inspect as shapes
 
+from raftlog.machine.values.models import is_model
+
 SCALAR_TYPES = frozenset((int, float, str, bytes, bool, type(None)))
 
 
 def field_names(kind: Any) -> tuple[str, ...]:
-    """Return the field names of a `msgspec.Struct`, dataclass or attrs class; empty for other types."""
+    """Return the field names of a `msgspec.Struct`, dataclass, model or attrs class; empty for other types."""
     if issubclass(kind, msgspec.Struct):
         return tuple(kind.__struct_fields__)
+    if is_model(kind):
+        return tuple(kind.model_fields)
     if dataclasses.is_dataclass(kind):
         return tuple(field.name for field in dataclasses.fields(kind))
     return tuple(field.name for field in getattr(kind, "__attrs_attrs__", ()))
@@ -63,7 +67,7 @@ class ObjectChecker:
             ObjectChecker(types) if types else None for types in (item_types, key_types, value_types)
         )
         self._plain_types = SCALAR_TYPES | {
-            kind for kind, inner in self._classes.items() if not (inner or _has_own_init(kind))
+            kind for kind, inner in self._classes.items() if not (inner or has_own_init(kind))
         }
         """The types whose values need no further checks."""
 
@@ -93,7 +97,7 @@ class ObjectChecker:
             for name, checker in inner:
                 if (loss := checker.find_data_loss(getattr(value, name, None))) is not None:
                     return loss
-            return _undeclared_attribute(value)
+            return undeclared_attribute(value)
         if (kind is tuple or kind is list) and self._items is not None and not self._parts:
             return self._items._loss_in_items(value)
         if kind is dict:
@@ -138,7 +142,7 @@ class ObjectChecker:
         declared = " or ".join(cls.__name__ for cls in declared_bases or self._classes)
         return (
             f"is a {kind.__name__} and would arrive as {declared}, without what that does not have: annotate "
-            f"{kind.__name__}, or several classes as a union of msgspec.Structs with tag=True"
+            f"{kind.__name__}, or several classes as a union"
         )
 
 
@@ -182,19 +186,19 @@ def _extra_attributes(value: object) -> set[str]:
     } - set(field_names(kind))
 
 
-def _has_own_init(kind: type) -> bool:
+def has_own_init(kind: type) -> bool:
     """Return whether a class has a handwritten `__init__`, as opposed to one generated from its fields."""
     code = getattr(kind.__init__, "__code__", None)  # type: ignore[misc]
     return code is not None and not code.co_filename.startswith("<")
 
 
-def _undeclared_attribute(value: object) -> str | None:
+def undeclared_attribute(value: object) -> str | None:
     """Describe an attribute that a handwritten `__init__` set and that is not a field, or return None.
 
     Such an attribute would be lost, because the receiver does not run `__init__`.
     """
     kind = type(value)
-    if not _has_own_init(kind) or hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__"):
+    if not has_own_init(kind) or hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__"):
         return None
     known = field_names(kind)
     for name in getattr(value, "__dict__", ()):

@@ -1,0 +1,10 @@
+"""The types that msgspec does not handle alone: pydantic's, sets, ambiguous unions, JSON values, paths and the like.
+
+- `type_tree`: turns an annotation into a tree of `nodes`, or explains why the annotation is not supported.
+- `models`: reads the declarations of pydantic's classes.
+- `deferred_imports`: resolves names that a module imports only for type checkers.
+- `codec`: encodes and decodes the values of such a tree, without running any validator.
+- `validation`: runs pydantic's validation, before a call enters the log.
+- `object_fields`: the fields of objects, and the data that an object would lose.
+- `ordered_sets`: sets that every replica iterates in the same order.
+"""

@@ -1,0 +1,639 @@
+"""`Codec`: the MessagePack encoding of the types that msgspec does not handle alone.
+
+The encoding extends that of msgspec, so stored data stays readable when a class gains a field of such a type:
+
+- A set is a sorted array. A path, time zone, address or URL is a string.
+- A model is a map by field name. `$defaulted` lists the unset fields, and `$extra` has the undeclared fields.
+- A member of a union is wrapped as `{"$type": name, "value": ...}` if another member has the same kind of encoding.
+
+Decoding runs no validator of pydantic, and no default factory of pydantic that could differ between nodes.
+"""
+
+import copy
+import math
+import struct
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from enum import Enum
+from functools import cached_property
+from itertools import chain, cycle, repeat
+from typing import Annotated, Any, Final, NamedTuple, Self, get_origin
+
+import msgspec
+from msgspec import NODEFAULT, UNSET, Raw
+from msgspec import inspect as shapes
+from msgspec.msgpack import Decoder, encode
+
+from raftlog.machine.values.nodes import (
+    OBJECT_TYPES,
+    SET_TYPES,
+    CallerDefault,
+    JsonType,
+    ModelType,
+    ObjectType,
+    PydanticClass,
+    TextType,
+    children,
+    classes_of,
+    has_node,
+    unwrapped,
+    walk_type,
+)
+from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names, has_own_init, undeclared_attribute
+from raftlog.machine.values.ordered_sets import ORDERED, PLAIN, OrderedSet, in_order
+from raftlog.machine.values.type_tree import is_native, type_tree
+
+MAX_JSON_DEPTH: Final = 64
+TYPE_KEY: Final = "$type"
+UNSET_KEY: Final = "$defaulted"
+EXTRA_KEY: Final = "$extra"
+
+_ERRORS = (TypeError, ValueError, OverflowError)
+_LIMITS = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "tz")
+_NO_ENCODING = Raw(encode(msgspec.msgpack.Ext(0, b"")))
+"""Stands for a default that has no encoding, such as a sentinel object."""
+_NIL = Raw(encode(None))
+_WRAPPER_START = b"\x82" + encode(TYPE_KEY)
+_ENCODED_UNSET_KEY = encode(UNSET_KEY)
+_split_array = Decoder(list[Raw]).decode
+_split_map = Decoder(dict[str, Raw]).decode
+_decode_text = Decoder(str).decode
+_decode_names = Decoder(frozenset[str]).decode
+
+
+class Use(NamedTuple):
+    """The rules that differ between arguments, results and state."""
+
+    is_result: bool = False
+    """Whether dicts are sorted, and the further fields of a subclass are dropped."""
+    is_state: bool = False
+    """Whether an int stays an int under `float`, so that a restored replica computes like the others."""
+    is_in_model: bool = False
+    takes_any_default: bool = True
+    """Whether a field may have its default although its annotation forbids that value."""
+
+
+ARGUMENTS: Final = Use()
+RESULTS: Final = Use(is_result=True)
+"""The use for results, errors and events."""
+STATE: Final = Use(is_state=True)
+
+
+class Mismatch(msgspec.ValidationError, TypeError):
+    """A value or an encoding does not match its annotation. The message has msgspec's form."""
+
+    def __init__(self, reason: str, path: str = "") -> None:
+        super().__init__(f"{reason} - at `${path}`" if path else reason)
+        self.reason, self.path = reason, path
+
+    @classmethod
+    def at(cls, step: str | int, error: Exception) -> Self:
+        """Return an error as the enclosing value reports it. `step` is a field name or an index."""
+        reason, path = (error.reason, error.path) if isinstance(error, Mismatch) else (str(error), "")
+        return cls(reason, (f"[{step}]" if isinstance(step, int) else f".{step}") + path)
+
+
+def own_decoder(annotation: Any, use: Use) -> Callable[[Any], Any] | None:
+    """Return the decoder of an annotation, or None if msgspec decodes the annotation correctly."""
+    tree, native = type_tree(annotation), is_native(annotation)
+    # msgspec would take the `Field(...)` of a pydantic dataclass for the default itself.
+    fields = (field for node in walk_type(tree) if isinstance(node, OBJECT_TYPES) for field in node.fields)
+    has_defaults = any(isinstance(field.default_factory, CallerDefault) for field in fields)
+    if native and not has_defaults and not has_node(tree, PydanticClass):
+        return None
+    return codec_of(tree, use._replace(takes_any_default=not native or use.is_state)).decode
+
+
+def decoder(annotation: Any, use: Use) -> Callable[[Any], Any]:
+    """Return the decoder of any supported annotation."""
+    return own_decoder(annotation, use) or Decoder(annotation).decode
+
+
+def own_encoder(annotation: Any, use: Use) -> Callable[[Any], bytes] | None:
+    """Return the encoder of an annotation, or None if msgspec encodes the annotation."""
+    return None if is_native(annotation) else codec_of(type_tree(annotation), use).encode
+
+
+def codec_of(node: shapes.Type, use: Use) -> "Codec":
+    """Return the codec for the values of a type tree."""
+    node = unwrapped(node)
+    kinds: Sequence[tuple[Any, Callable[[Any, Use], Codec]]] = (
+        (ModelType, _Model), (OBJECT_TYPES, _Record), (shapes.UnionType, UnionCodec), (shapes.DictType, _Dict),
+        ((shapes.CollectionType, shapes.TupleType), _Array), (TextType, _Text), (JsonType, _Json),
+        (shapes.LiteralType, _Literal), (object, _Scalar),
+    )  # fmt: skip
+    return next(codec for kind, codec in kinds if isinstance(node, kind))(node, use)
+
+
+class Codec:
+    """Converts the values of one type. Methods raise TypeError, ValueError or OverflowError if a value does not fit."""
+
+    wire: tuple[type, ...]
+    """The classes that an untyped decoder would return for the encoded values."""
+
+    def __init__(self, node: shapes.Type, use: Use) -> None:
+        self.use = use
+        self.classes = classes_of(node)
+        self.name = _name_of(node)
+        """The type's name in a union's wrapper."""
+        self._limits = {name: value for name in _LIMITS if (value := getattr(node, name, None)) is not None}
+
+    def encode(self, value: Any) -> bytes:
+        return encode(None if value is None else self.plain(value))
+
+    def plain(self, value: Any) -> Any:
+        """Return what msgspec encodes in place of a value."""
+        return value
+
+    def decode(self, data: Any) -> Any:
+        raise NotImplementedError
+
+    def _mismatch(self, value: object) -> Mismatch:
+        return Mismatch(f"Expected `{self.name}`, got `{PLAIN.get(type(value), type(value)).__name__}`")
+
+    def _check_length(self, length: int) -> None:
+        low, high = self._limits.get("min_length", 0), self._limits.get("max_length", length)
+        if not low <= length <= high:
+            raise Mismatch(
+                f"Expected `{self.name}` of length " + (f">= {low}" if length < low else f"<= {high}")
+            )
+
+
+class _Scalar(Codec):
+    def __init__(self, node: shapes.Type, use: Use) -> None:
+        super().__init__(node, use)
+        cls: Any = self.classes[0]
+        annotation: Any = Annotated[cls, msgspec.Meta(**self._limits)] if self._limits else cls
+        if use.is_state and cls in (int, float):
+            annotation |= bool if cls is int else int | bool
+        self.decode = Decoder(annotation).decode  # type: ignore[method-assign, assignment]
+        if isinstance(node, shapes.DateTimeType) and (use.is_state or use.is_in_model):
+            self.plain = msgspec.to_builtins  # type: ignore[method-assign, assignment]  # a timestamp has no offset
+        if issubclass(cls, Enum):
+            self.wire = tuple(type(member.value) for member in cls)
+        else:
+            self.wire = (cls if cls in SCALAR_TYPES else bytes if cls is bytearray else str,)
+
+
+class _Literal(Codec):
+    def __init__(self, node: shapes.LiteralType, use: Use) -> None:
+        super().__init__(node, use)
+        plain = [getattr(value, "value", value) for value in node.values]
+        self.wire = tuple(map(type, plain))
+        self._values = dict(zip(map(encode, plain), node.values, strict=True))
+
+    def decode(self, data: Any) -> Any:
+        value = msgspec.msgpack.decode(data)
+        if (key := encode(value)) not in self._values:
+            raise Mismatch(f"Invalid enum value {value!r:.60}")
+        return self._values[key]
+
+
+class _Text(Codec):
+    def __init__(self, node: TextType, use: Use) -> None:
+        super().__init__(node, use)
+        self.wire, self._node = (str,), node
+
+    def plain(self, value: Any) -> Any:
+        if type(value) is str:
+            return value
+        if not isinstance(value, self._node.cls):
+            raise self._mismatch(value)
+        return self._node.format(value)
+
+    def decode(self, data: Any) -> Any:
+        return self._node.parse(_decode_text(data))
+
+
+class _Json(Codec):
+    def __init__(self, node: JsonType, use: Use) -> None:
+        super().__init__(node, use)
+        self.wire = self.classes
+
+    def plain(self, value: Any, depth: int = 0) -> Any:
+        if value is None or isinstance(value, str | int):
+            return value
+        if isinstance(value, float):
+            if math.isfinite(value) or self.use.is_state or self.use.is_result:
+                return value
+            raise Mismatch(f"Expected a JSON value, got {value}")
+        # A result or the state may put an argument into further containers.
+        if depth >= (limit := MAX_JSON_DEPTH * (1 + (self.use.is_state or self.use.is_result))):
+            raise Mismatch(f"Expected a JSON value that is nested at most {limit} deep")
+        if isinstance(value, list | tuple):
+            return [*map(self.plain, value, repeat(depth + 1))]
+        if isinstance(value, dict) and all(isinstance(key, str) for key in value):
+            keys = sorted(value) if self.use.is_result else value
+            return dict(zip(keys, map(self.plain, map(value.get, keys), repeat(depth + 1)), strict=True))
+        got = "a dict whose keys are not strings" if isinstance(value, dict) else f"`{type(value).__name__}`"
+        raise Mismatch(f"Expected a JSON value, got {got}: convert the value, or annotate its exact type")
+
+    def decode(self, data: Any) -> Any:
+        return self.plain(msgspec.msgpack.decode(data))
+
+
+class _Array(Codec):
+    def __init__(self, node: shapes.CollectionType | shapes.TupleType, use: Use) -> None:
+        super().__init__(node, use)
+        self.wire, self._items = (list,), [codec_of(item, use) for item in children(node)]
+        if isinstance(node, shapes.TupleType):
+            self._limits = dict.fromkeys(("min_length", "max_length"), len(self._items))
+        is_ordered = isinstance(node, SET_TYPES) and (use.is_in_model or not use.is_result)
+        self._build = ORDERED[self.classes[0]] if is_ordered else self.classes[0]
+
+    def plain(self, value: Any) -> Any:
+        if isinstance(value, set | frozenset):
+            value = in_order(value)
+        elif isinstance(value, str | bytes) or not isinstance(value, Sequence) or (value and not self._items):
+            raise self._mismatch(value)
+        return _map_items([item.plain for item in self._items], value)
+
+    def decode(self, data: Any) -> Any:
+        parts = _split_array(data)
+        self._check_length(len(parts))
+        items = _map_items([item.decode for item in self._items], parts)
+        try:
+            return self._build(items)
+        except TypeError as error:  # a frozen object with a list in it
+            raise Mismatch(str(error)) from None
+
+
+class _Dict(Codec):
+    """A map is handled as an array of alternating keys and values, because an encoded key may not be hashable."""
+
+    def __init__(self, node: shapes.DictType, use: Use) -> None:
+        super().__init__(node, use)
+        self.wire, self._parts = (dict,), [codec_of(part, use) for part in children(node)]
+
+    def plain(self, value: Any) -> Any:
+        if not isinstance(value, Mapping):
+            raise self._mismatch(value)
+        pairs = [(key, value[key]) for key in in_order(value)] if self.use.is_result else value.items()
+        items = _map_items([part.plain for part in self._parts], chain.from_iterable(pairs), per_index=2)
+        return Raw(map_head(len(value)) + encode(items)[len(array_head(len(items))) :])
+
+    def decode(self, data: Any) -> Any:
+        content = memoryview(data)
+        if _wire_of(data) is not dict:
+            raise Mismatch(f"Expected `{self.name}`, got `{_wire_of(data).__name__}`")
+        start = {0xDE: 3, 0xDF: 5}.get(content[0], 1)
+        count = int.from_bytes(content[1:start]) if start > 1 else content[0] & 0x0F
+        self._check_length(count)
+        parts = _split_array(array_head(min(2 * count, len(content))) + content[start:])
+        items = _map_items([part.decode for part in self._parts], parts, per_index=2)
+        try:
+            return dict(zip(items[::2], items[1::2], strict=True))
+        except TypeError as error:
+            raise Mismatch(str(error)) from None
+
+
+class UnionCodec(Codec):
+    """Several alternatives. Data without a wrapper is read as the first alternative that fits."""
+
+    def __init__(self, node: shapes.UnionType, use: Use) -> None:
+        super().__init__(node, use)
+        self.alternatives = [codec_of(part, use) for part in node.types]
+        wires = [kind for codec in self.alternatives for kind in dict.fromkeys(codec.wire)]
+        shared = {kind for kind in wires if wires.count(kind) > 1} - {type(None)}
+        # Tagged structs tell themselves apart. A dict may itself look like a wrapper.
+        untagged = [codec for codec in self.alternatives if getattr(codec, "tag", None) is None]
+        is_ambiguous = any(shared.intersection(codec.wire) for codec in untagged)
+        self.wrapped = [
+            codec for codec in self.alternatives if is_ambiguous and {*shared, dict} & {*codec.wire}
+        ]
+        self.wire = (*wires, *[dict] * is_ambiguous)
+
+    def choose(self, value: Any) -> Codec:
+        """Return the alternative to which a value belongs."""
+        for cls in type(value).__mro__:
+            if candidates := [codec for codec in self.alternatives if cls in codec.classes]:
+                break
+        else:  # such as an int for a float, or a tuple for a list
+            candidates = [codec for codec in self.alternatives if codec.classes != (type(None),)]
+        if len(candidates) == 1:
+            return candidates[0]
+        fitting = []
+        for codec in candidates:
+            with suppress(*_ERRORS):
+                arrived = codec.decode(data := codec.encode(value))
+                if arrived == value and codec.encode(arrived) == data:
+                    return codec
+                fitting.append(codec)
+        if not fitting:
+            raise self._mismatch(value)
+        return fitting[0]
+
+    def plain(self, value: Any) -> Any:
+        codec = self.choose(value)
+        return (
+            {TYPE_KEY: codec.name, "value": codec.plain(value)}
+            if codec in self.wrapped
+            else codec.plain(value)
+        )
+
+    def decode(self, data: Any) -> Any:
+        if data == _NIL and type(None) in self.classes:
+            return None
+        if self.wrapped and memoryview(data)[: len(_WRAPPER_START)] == _WRAPPER_START:
+            parts = _split_map(data)
+            name, data = _decode_text(parts[TYPE_KEY]), parts.get("value", _NO_ENCODING)
+            candidates = [codec for codec in self.alternatives if codec.name == name]
+        else:
+            name = (wire := _wire_of(data)).__name__
+            candidates = sorted(self.alternatives, key=lambda codec: wire not in codec.wire)
+        errors = []
+        for codec in candidates:
+            try:
+                return codec.decode(data)
+            except ValueError as error:
+                errors.append(error)
+        raise errors[0] if errors else Mismatch(f"Expected `{self.name}`, got `{name:.60}`")
+
+
+class _Field:
+    def __init__(self, field: shapes.Field, step: str | int, use: Use) -> None:
+        self.name, self.key, self.step, self.default = field.name, field.encode_name, step, field.default
+        self.codec = codec_of(field.type, use)
+        self._field = field
+
+    @cached_property
+    def encoded_default(self) -> Raw | None:
+        try:
+            return None if self.default is NODEFAULT else Raw(self.codec.encode(self.default))
+        except _ERRORS:
+            return _NO_ENCODING
+
+    def plain(self, value: Any) -> Any:
+        if value is self.default and self.encoded_default is _NO_ENCODING:
+            return _NO_ENCODING
+        try:
+            return None if value is None else self.codec.plain(value)
+        except _ERRORS as error:
+            if type(value) is type(self.default) and value == self.default:
+                return _NO_ENCODING
+            raise Mismatch.at(self.step, error) from None
+
+    def decode(self, data: Raw | None) -> Any:
+        """Return the field's value, its default if there is no data, or UNSET if the field may be absent."""
+        if data is None:
+            return self._missing()
+        try:
+            return self.codec.decode(data)
+        except ValueError as error:
+            if (
+                data == _NIL
+                and self.codec.use.is_in_model
+                and (self.codec.use.is_state or self.codec.use.is_result)
+            ):
+                return None  # pydantic validates no assignment, and no `model_copy`
+            if data == self.encoded_default and self.codec.use.takes_any_default:
+                return self._new_default()
+            raise Mismatch.at(self.step, error) from None
+
+    def _new_default(self) -> Any:
+        return self.default if type(self.default).__hash__ is not None else copy.deepcopy(self.default)
+
+    def _missing(self) -> Any:
+        factory = self._field.default_factory
+        if self._field.required:
+            raise Mismatch(f"Object missing required field `{self.key}`")
+        if isinstance(factory, CallerDefault):
+            raise Mismatch(
+                f"Object missing field `{self.key}`, whose default factory may differ between nodes: give a new field "
+                "a constant default, such as None"
+            )
+        if factory is NODEFAULT is self.default:
+            return UNSET
+        value = self._new_default() if factory is NODEFAULT else factory()
+        return ORDERED[type(value)](value) if type(value) in ORDERED else value
+
+
+class _Record(Codec):
+    def __init__(self, node: ObjectType, use: Use) -> None:
+        super().__init__(node, use)
+        self._node = node
+        self._cls: Any = self.classes[0]
+        self._is_array = isinstance(node, shapes.NamedTupleType) or getattr(node, "array_like", False)
+        self._is_strict = isinstance(node, shapes.NamedTupleType) or getattr(
+            node, "forbid_unknown_fields", False
+        )
+        self._may_hide_attributes = type(node) is shapes.DataclassType and has_own_init(self._cls)
+        self.wire = (list if self._is_array else dict,)
+        self.tag = getattr(node, "tag", None)
+        self._head = (
+            {} if self.tag is None else {getattr(node, "tag_field", "") + "$" * self._is_array: self.tag}
+        )
+        self._fields = [
+            _Field(field, at if self._is_array else field.name, use)
+            for at, field in enumerate(node.fields, len(self._head))
+        ]
+        self._keys = [*self._head, *(field.key for field in self._fields)]
+
+    def plain(self, value: Any) -> Any:
+        if self._cls is dict:
+            if not isinstance(value, dict):
+                raise self._mismatch(value)
+            if not self.use.is_result and (unknown := [key for key in value if key not in self._keys]):
+                raise Mismatch(f"The key {unknown[0]!r} is not declared, and would be dropped")
+            fields = {field.key: field for field in self._fields}
+            keys = self._keys if self.use.is_result else value
+            return {key: fields[key].plain(value[key]) for key in keys if key in value and key in fields}
+        if type(value) is not self._cls:
+            self._check_other_class(value)
+        if self._may_hide_attributes and not self.use.is_result and (loss := undeclared_attribute(value)):
+            raise Mismatch(f"The object {loss}")
+        data = dict(self._head)
+        for field in self._fields:
+            if (item := getattr(value, field.name, UNSET)) is not UNSET or self._is_array:
+                data[field.key] = field.plain(item)
+        return list(data.values()) if self._is_array else data
+
+    def _check_other_class(self, value: object) -> None:
+        """Accept a subclass, or a class that was imported under two names, unless the value would lose a field."""
+        own, declared = set(field_names(type(value))), set(field_names(self._cls))
+        if not isinstance(value, self._cls) and not (own and own >= declared):
+            raise self._mismatch(value)
+        if (lost := own - declared) and not self.use.is_result:
+            kind = type(value).__name__
+            raise Mismatch(
+                f"`{kind}` would arrive as `{self.name}`, without `{min(lost)}`: annotate a union of both"
+            )
+
+    def decode(self, data: Any) -> Any:
+        parts = self._split(data)
+        for key, tag in self._head.items():
+            if key in parts and (got := msgspec.msgpack.decode(parts[key])) != tag:
+                raise Mismatch(f"Invalid value {got!r:.60} for the tag")
+        values = {field.name: field.decode(parts.get(field.key)) for field in self._fields}
+        if self._cls is dict:
+            return {key: values[key] for key in parts if key in values}
+        try:
+            if isinstance(self._node, shapes.DataclassType):
+                return build_dataclass(self._cls, values)
+            return self._cls(**values)
+        except (TypeError, ValueError) as error:  # from `__post_init__`
+            raise Mismatch(str(error)) from None
+
+    def _split(self, data: Any) -> dict[str, Raw]:
+        if self._is_array:
+            items = _split_array(data)
+            if self._is_strict and len(items) > len(self._keys):
+                raise Mismatch(f"Expected `array` of at most length {len(self._keys)}")
+            return dict(zip(self._keys, items, strict=False))
+        parts = _split_map(data)
+        if TYPE_KEY in parts and TYPE_KEY not in self._keys:  # the annotation was a union
+            if (name := _decode_text(parts[TYPE_KEY])) != self.name:
+                raise Mismatch(f"Expected `{self.name}`, got `{name:.60}`")
+            parts = _split_map(parts.get("value", _NIL))
+        if self._is_strict and (unknown := parts.keys() - self._keys):
+            raise Mismatch(f"Object contains unknown field `{min(unknown):.60}`")
+        return parts
+
+
+class _Model(_Record):
+    def __init__(self, node: ModelType, use: Use) -> None:
+        super().__init__(node, use := use._replace(is_in_model=True))
+        self._private = [_Field(field, field.name, use) for field in node.private]
+        self._extra = None if node.extra is None else codec_of(node.extra, use)
+
+    def plain(self, value: Any) -> Any:
+        if type(value) is not self._cls:
+            self._check_other_class(value)
+        values = vars(value)  # an attribute of a deprecated field would warn
+        data = {field.key: field.plain(values[field.name]) for field in self._fields if field.name in values}
+        given = getattr(value, "model_fields_set", data)
+        if unset := [name for name in data if name not in given]:
+            data[UNSET_KEY] = unset
+        for field in self._private:
+            if (item := getattr(value, field.name, UNSET)) is not UNSET:
+                data[field.key] = field.plain(item)
+        if self._extra is not None and (extra := getattr(value, "model_extra", None)):
+            data[EXTRA_KEY] = self._extra.plain(extra)
+        return data
+
+    def decode(self, data: Any) -> Any:
+        parts = self._split(data)
+        unset = _decode_names(parts[UNSET_KEY]) if UNSET_KEY in parts else ()
+        values, given = {}, OrderedSet[str]()
+        for field in self._fields:
+            part = parts.get(field.key)
+            # pydantic does not convert a default, so `price: float = 0` holds an int.
+            if (
+                field.key in unset
+                and part == field.encoded_default
+                and isinstance(field.default, str | int | float)
+            ):
+                part = None
+            values[field.name] = field.decode(part)
+            if part is not None and field.key not in unset:
+                given.add(field.name)
+        extra: Any = self._extra and (self._extra.decode(parts[EXTRA_KEY]) if EXTRA_KEY in parts else {})
+        given.update(extra or ())
+        private = {field.name: field.decode(parts.get(field.key)) for field in self._private}
+        # This is how a model is unpickled. `model_construct` would run `model_post_init` again.
+        model = self._cls.__new__(self._cls)
+        model.__setstate__(
+            {
+                "__dict__": values,
+                "__pydantic_fields_set__": given,
+                "__pydantic_extra__": extra,
+                "__pydantic_private__": {name: item for name, item in private.items() if item is not UNSET}
+                if private
+                else None,
+            }
+        )
+        return model
+
+
+def build_dataclass(cls: Any, values: Mapping[str, Any]) -> Any:
+    """Build a dataclass or attrs instance from all its fields as msgspec does: with its hooks, without `__init__`."""
+    value = object.__new__(cls)
+    if hasattr(cls, "__attrs_pre_init__"):
+        value.__attrs_pre_init__()
+    for name, item in values.items():
+        object.__setattr__(value, name, item)
+    for field in getattr(cls, "__attrs_attrs__", ()):
+        if field.validator is not None:
+            field.validator(value, field, values[field.name])
+    if hook := getattr(
+        cls, "__attrs_post_init__" if hasattr(cls, "__attrs_attrs__") else "__post_init__", None
+    ):
+        hook(value)
+    return value
+
+
+def without_unset_fields(body: bytes) -> bytes:
+    """Return an encoded call without the generated defaults of its models: what the caller has really given."""
+
+    def given(value: Any) -> Any:
+        if isinstance(value, dict):
+            # A container may have been filled in place, which pydantic does not notice.
+            unset = {
+                name for name in value.get(UNSET_KEY, ()) if not isinstance(value.get(name), list | dict)
+            }
+            return {key: given(item) for key, item in value.items() if key not in unset}
+        return list(map(given, value)) if isinstance(value, list) else value
+
+    if _ENCODED_UNSET_KEY in body:
+        with suppress(*_ERRORS, RecursionError):
+            return encode(given(msgspec.msgpack.decode(body)))
+    return body
+
+
+def map_head(count: int) -> bytes:
+    """Return the MessagePack header of a map with `count` pairs."""
+    return _container_head(count, 0x80, 0xDE)
+
+
+def array_head(count: int) -> bytes:
+    """Return the MessagePack header of an array with `count` items."""
+    return _container_head(count, 0x90, 0xDC)
+
+
+def _container_head(count: int, short: int, medium: int) -> bytes:
+    if count < 16:
+        return bytes((short | count,))
+    return struct.pack(">BH", medium, count) if count < 1 << 16 else struct.pack(">BI", medium + 1, count)
+
+
+def _map_items(
+    functions: Sequence[Callable[[Any], Any]], items: Iterable[Any], per_index: int = 1
+) -> list[Any]:
+    """Apply the functions to the items in rotation, and add the item's index to an error."""
+    results: list[Any] = []
+    try:
+        for function, item in zip(cycle(functions), items):
+            results.append(None if item is None else function(item))
+    except _ERRORS as error:
+        raise Mismatch.at(len(results) // per_index, error) from None
+    return results
+
+
+_WIRE: Mapping[int, type] = {
+    **dict.fromkeys((*range(0x80), *range(0xCC, 0xD4), *range(0xE0, 0x100)), int),
+    **dict.fromkeys((*range(0x80, 0x90), 0xDE, 0xDF), dict),
+    **dict.fromkeys((*range(0x90, 0xA0), 0xDC, 0xDD), list),
+    **dict.fromkeys((0xC4, 0xC5, 0xC6), bytes),
+    0xC0: type(None), 0xC2: bool, 0xC3: bool, 0xCA: float, 0xCB: float,
+}  # fmt: skip
+
+
+def _wire_of(data: Any) -> type:
+    """Return the class of encoded data, by its first byte. A timestamp counts as a string, like other datetimes."""
+    return _WIRE.get(memoryview(data)[0], str) if len(data) else str
+
+
+def _name_of(node: shapes.Type) -> str:
+    """Return a type's name, such as `list[Cat]`. Wrappers store these names, so no release may change them."""
+    match node := unwrapped(node):
+        case shapes.UnionType():
+            return " | ".join(sorted(map(_name_of, node.types)))
+        case shapes.CollectionType() | shapes.TupleType() | shapes.DictType():
+            return f"{classes_of(node)[0].__name__}[{', '.join(map(_name_of, children(node)))}]"
+        case JsonType():
+            return "Any"
+        case shapes.LiteralType():
+            return "Literal"
+        case _:
+            cls = getattr(node, "cls", classes_of(node)[0])
+            return (get_origin(cls) or cls).__name__

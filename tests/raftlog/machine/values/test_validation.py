@@ -1,0 +1,228 @@
+"""pydantic's rules run once where a value enters, are checked before the log, and never run on replay."""
+
+import datetime as dt
+import enum
+from decimal import Decimal
+from random import Random
+from typing import Annotated, Any, Generic, Literal, TypeVar
+from uuid import UUID, uuid4
+
+import msgspec
+import pydantic
+import pytest
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PositiveInt
+from pydantic.alias_generators import to_camel
+
+from raftlog import (
+    Context,
+    InvalidArgument,
+    Kind,
+    Machine,
+    MachineRefused,
+    command,
+    decode_result,
+    encode_call,
+)
+from raftlog.checks.generate.calls import CallGenerator
+from raftlog.machine.calls import ArgumentsRefused, decode_arguments
+from raftlog.machine.idempotency import key_fields
+from raftlog.machine.json_calls import read_arguments
+from raftlog.machine.json_form import BadJson
+from tests.raftlog.machine.values.test_codec import machine_for, snapshot
+
+T = TypeVar("T")
+Role = enum.Enum("Role", {"USER": "user", "ADMIN": "admin"})
+
+
+class Line(BaseModel):
+    count: int = Field(gt=0)
+
+
+class Order(BaseModel, alias_generator=to_camel):
+    id: UUID = Field(default_factory=uuid4)
+    user_name: Annotated[str, AfterValidator(lambda name: name + "!")] = "ann"
+    tags: Annotated[set[str], BeforeValidator(lambda text: text.split(","))] = set()
+    lines: list[Line] = []
+    note: str = None
+
+    @pydantic.model_validator(mode="after")
+    def limit_lines(self):
+        if len(self.lines) > 2:
+            raise ValueError("too many lines")
+        return self
+
+
+@pydantic.dataclasses.dataclass
+class Deposit:
+    cents: int = Field(gt=0, alias="amount")
+    notes: list[str] = Field(default_factory=list)
+
+
+class Holder(msgspec.Struct):
+    line: Line
+
+
+class Cat(BaseModel):
+    kind: Literal["cat"] = "cat"
+
+
+class Dog(BaseModel):
+    kind: Literal["dog"] = "dog"
+    age: PositiveInt = 1
+
+
+Pet = Annotated[Cat | Dog, Field(discriminator="kind")]
+
+
+class Page(BaseModel, Generic[T]):
+    items: list[T]
+
+
+class Unusual(BaseModel, extra="allow", use_enum_values=True, validate_assignment=True):
+    role: Role = Role.USER
+    other_role: Role
+    price: float = 0
+    secret: pydantic.SecretStr
+    blob: pydantic.Base64Bytes
+    parsed: pydantic.Json[list[int]]
+    data: pydantic.JsonValue
+    bare: dict
+    at: pydantic.AwareDatetime
+    host: pydantic.IPvAnyAddress
+    pets: Page[Pet]
+    root: pydantic.RootModel[list[int]]
+    type: pydantic.StrictInt = 1
+    _visits: int = 0
+
+    def model_post_init(self, _: Any) -> None:
+        self._visits += 1
+
+
+@pytest.mark.parametrize(
+    "annotation,value,json,path",
+    [
+        (PositiveInt, -500, "-500", "value"),
+        (list[PositiveInt | None], [None, 0], "[null, 0]", "value[1]"),
+        (Annotated[list[Holder], Field(min_length=1)], [], "[]", "value"),
+        (
+            Order,
+            Order(lines=[Line.model_construct(count=0)]),
+            '{"lines": [{"count": 0}]}',
+            "value.lines[0].count",
+        ),
+        (
+            Order,
+            Order.model_construct(lines=[Line(count=1)] * 3),
+            '{"lines": [{"count": 1}, {"count": 1}, {"count": 1}]}',
+            "value",
+        ),
+        (Holder, Holder(Line.model_construct(count=0)), '{"line": {"count": 0}}', "value.line.count"),
+        (Deposit, {"cents": 0}, '{"amount": 0}', "value."),
+        (Pet, Dog.model_construct(age=0), '{"kind": "dog", "age": 0}', "value."),
+    ],
+)
+def test_every_entrance_rejects_a_broken_rule_and_replay_does_not(annotation, value, json, path):
+    kind, content = machine_for(annotation), b'{"value": %b}' % json.encode()
+    with pytest.raises(InvalidArgument) as in_python:
+        encode_call(kind.add, value)
+    with pytest.raises(BadJson) as in_json:
+        read_arguments(kind.add, content)
+    with pytest.raises(ArgumentsRefused):
+        decode_arguments(kind.add, content)
+    assert in_python.value.path.startswith(path)
+    assert in_json.value.path.startswith(path)
+
+    unvalidated, box = kind.add.call.encode(value), kind()
+    assert kind.checked_from == 0
+    assert box.check(unvalidated).startswith(f"invalid argument {path}")
+    assert box.query(kind.reject.call.encode(value)).kind is Kind.BAD_COMMAND
+    assert box.apply(unvalidated, Context()).kind is Kind.OK
+    kind().restore(snapshot(box), 1)
+
+
+@pytest.mark.parametrize("read", [read_arguments, decode_arguments])
+def test_validators_and_defaults_take_effect_once(read):
+    kind, content = machine_for(Order), b'{"value": {"userName": "bob", "tags": "b,a"}}'
+    body, repeated = (kind.add.call.encode(*read(kind.add, content)) for _ in range(2))
+    assert kind().check(body) is None
+    first, second = (decode_result(kind.add, kind().apply(body, Context())) for _ in range(2))
+    assert first == second
+    assert first.model_dump(mode="json", exclude_unset=True) == {"user_name": "bob!", "tags": ["a", "b"]}
+    assert key_fields("key", body) == key_fields("key", repeated)
+    assert key_fields("key", body) != key_fields("key", encode_call(kind.add, Order()))
+
+
+def test_a_parameter_may_have_a_field_as_its_default():
+    class Wallet(Machine):
+        @command
+        def add(self, cents: int = Field(gt=0), id: UUID = Field(default_factory=uuid4)) -> UUID:  # noqa: B008
+            return id
+
+    body = encode_call(Wallet.add, 1)
+    assert Wallet().apply(body, Context()) == Wallet().apply(body, Context())
+    assert "may differ between nodes" in Wallet().check(msgspec.msgpack.encode(["add", 1]))
+    with pytest.raises(InvalidArgument):
+        encode_call(Wallet.add, 0)
+
+
+def test_a_model_with_special_types_arrives_whole():
+    value = Unusual(
+        other_role="admin", secret="s", blob="AP8=", parsed="[1]", data={"a": [1]}, bare={"b": 1}, more=2,
+        at="2030-01-31T12:00:00+02:00", host="::1", pets={"items": [{"kind": "dog"}]}, root=[1],
+    )  # fmt: skip
+    kind = machine_for(Unusual)
+    box, restored = kind(), kind()
+    arrived = decode_result(kind.add, box.apply(encode_call(kind.add, value), Context()))
+    assert (arrived, arrived.model_fields_set, arrived.at.hour) == (value, value.model_fields_set, 12)
+    arrived.price = "2"
+    assert "price" in arrived.model_copy(deep=True).model_fields_set
+    box.values.append(value)
+    restored.restore(snapshot(box), 1)
+    assert kind._attributes.difference(box, restored) is None
+
+
+@pytest.mark.parametrize("factory", [dt.date.today, lambda: dt.datetime.now(dt.UTC).date()])
+def test_no_replica_runs_a_default_factory_that_may_differ(factory):
+    old = machine_for(Line)()
+    old.values.append(Line(count=1))
+    new = machine_for(
+        pydantic.create_model("Line", __base__=Line, day=(dt.date, Field(default_factory=factory)))
+    )
+    with pytest.raises(ValueError, match="`day`, whose default factory may differ"):
+        new().restore(snapshot(old), 1)
+
+
+def test_a_subclass_does_not_lose_its_fields():
+    with pytest.raises(TypeError, match="without `price`"):
+        encode_call(
+            machine_for(Line).add, pydantic.create_model("Sale", __base__=Line, price=(int, 1))(count=1)
+        )
+
+
+def test_an_unsupported_field_is_named():
+    with pytest.raises(MachineRefused, match=r"field Signal\.phase, which \(complex\) is not a type"):
+        machine_for(pydantic.create_model("Signal", phase=(complex, ...)))
+
+
+class Signup(BaseModel):
+    id: pydantic.UUID4
+    code: str | None = Field(pattern=r"^[A-Z]{3}-\d+$", min_length=9)
+    share: float = Field(gt=0, lt=0.01)
+    price: Decimal = Field(gt=5000, decimal_places=2)
+    until: pydantic.FutureDate
+    password: str = Field(min_length=8)
+    repeated: str
+
+    @pydantic.model_validator(mode="after")
+    def check_password(self):
+        assert self.password == self.repeated
+        return self
+
+
+@pytest.mark.parametrize("annotation", [Signup, Order, Unusual, Deposit, Pet])
+def test_generated_values_are_valid_and_repeat(annotation):
+    kind = machine_for(annotation)
+    first, second = CallGenerator(kind, Random(1)), CallGenerator(kind, Random(1))
+    for _ in range(10):
+        assert (body := first.generate()) == second.generate()
+        assert kind().check(body) is None
