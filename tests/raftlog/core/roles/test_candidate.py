@@ -4,6 +4,7 @@ votes."""
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from jepsen_like.sim.notation import membership
 from raftlog.core.ids import EntryId, GroupId, Micros, NodeId
@@ -13,6 +14,7 @@ from raftlog.core.persistent_state import empty_log
 from raftlog.core.raft import Raft
 from raftlog.core.settings import Settings
 from raftlog.core.state import State
+from raftlog.core.versions import MANY_GROUPS, Versions
 from tests.golden.harness.cluster import ScriptedCluster
 
 SETTINGS = Settings()
@@ -44,6 +46,15 @@ def test_election_timeouts_are_spread() -> None:
         assert all(timeout <= wait < 2 * timeout for wait in waits), f"round {number}: {waits}"
         assert max(waits) - min(waits) > timeout // 2, f"round {number}: {sorted(waits)}"
         assert len(set(waits)) >= 19, f"round {number}: {sorted(waits)}"
+
+
+def test_pre_votes_of_a_deaf_voter_do_not_delay_the_first_election() -> None:
+    members = replace(membership(["voters=n1..n3"]), versions=Versions(MANY_GROUPS))
+    raft = ScriptedCluster(members, seed=1).core(NodeId(1))
+    deadline = raft.deadline
+    raft.tick(deadline - 1)
+    raft.role.delay_campaign()
+    assert raft.deadline == deadline
 
 
 def _terms_until_elected(seed: int) -> int:
