@@ -35,6 +35,7 @@ import msgspec
 from msgspec import inspect as shapes
 
 from raftlog.machine.errors import MachineError, sent_fields, union_of
+from raftlog.machine.serialization import map_deep
 from raftlog.machine.values import models
 from raftlog.machine.values.codec import ARGUMENTS, RESULTS, TYPE_KEY, UnionCodec, build_dataclass, codec_of
 from raftlog.machine.values.nodes import (
@@ -768,7 +769,7 @@ class _Text(_Scalar):
             raise self._mismatch(data) from None
 
     def write(self, value: Any) -> Any:
-        return self._codec.plain(value)
+        return str(value) if hasattr(value, "get_secret_value") else self._codec.plain(value)
 
 
 class _JsonValue(Form):
@@ -822,9 +823,13 @@ class _Models(Form):
         return run_validator(self._adapter.validate_json, _as_json(data))
 
     def write(self, value: Any) -> Any:
-        return _JsonValue().write(
-            self._adapter.dump_python(value, mode="json", by_alias=True, warnings=False)
-        )
+        dump = partial(self._adapter.dump_python, value, by_alias=True, warnings=False)
+        try:
+            return _JsonValue().write(dump(mode="json"))
+        except UnicodeDecodeError:  # pydantic writes bytes as text
+            binary = form_of(bytes).write
+            data = map_deep(dump(), lambda part: binary(part) if isinstance(part, bytes) else part)
+            return _JsonValue().write(adapter_of(Any).dump_python(data, mode="json"))
 
     def schema(self, components: Components, *, is_input: bool) -> Schema:
         mode = "validation" if is_input else "serialization"

@@ -89,6 +89,13 @@ def encode_sorted(value: object, level: int) -> bytes:
         return _encode(map_deep(value, _sort_keys))
 
 
+def approximate_size(value: object) -> int:
+    """Return roughly the encoded size of a value of any supported type, in bytes."""
+    return len(
+        msgspec.msgpack.encode(value, enc_hook=lambda part: vars(part) if field_names(type(part)) else None)
+    )
+
+
 def has_private_fields(annotation: Any) -> bool:
     """Return whether a type contains attrs classes with private fields, which msgspec decodes but does not encode."""
     return any(

@@ -4,6 +4,8 @@ Both are recorded as *leaves*: scalar values with their paths, such as `bills[1]
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import cache
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -17,12 +19,15 @@ from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
-from raftlog.machine.event import Emitted
+from raftlog.machine.event import Emitted, Event
+from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import MACHINE, AnswerBeside, ApplyStopped, StateMachine
 from raftlog.machine.timer_table import command_to_fire
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.type_tree import is_native
 from raftlog.upgrade.flatten import (
     LENGTH,
     QUERY,
@@ -242,9 +247,23 @@ def answer_of(
     for event in events:
         place = f"event[{event.n}] {event.kind}"
         answer_leaves[f"{place} with key"] = repr(event.key)
-        answer_leaves.update(leaves(_untyped(event.body), place, typed_dicts))
+        answer_leaves.update(leaves(_event_value(machine, event), place, typed_dicts))
         answer_leaves.pop(place + LENGTH, None)  # an event may gain fields at its end
     return Answer(result.kind, answer_leaves)
+
+
+def _event_value(machine: StateMachine, event: Emitted) -> object:
+    """Decode an event: the fields of an `Event` by position, and objects within it or in its place by name."""
+    with suppress(*USER_ERRORS):
+        [kind] = (kind for kind in machine.emits if kind.__name__ == event.kind)
+        value = _event_decoder(kind)(event.body)
+        return msgspec.structs.astuple(value) if isinstance(value, Event) else value
+    return _untyped(event.body)
+
+
+@cache
+def _event_decoder(kind: Any) -> Callable[[bytes], object]:
+    return _untyped if issubclass(kind, Event) and is_native(kind) else lenient_decoder(kind)
 
 
 def _untyped(body: bytes) -> object:

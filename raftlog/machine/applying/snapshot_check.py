@@ -5,6 +5,7 @@ Nodes verify each snapshot before they seal it, and tests of state machines use 
 
 import zlib
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from itertools import chain
 from typing import Any
 
@@ -16,7 +17,7 @@ from raftlog.machine.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState
 from raftlog.machine.saving.stream_format import WITH_FILES, SnapshotHead, SnapshotRefused, StreamReader
-from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.serialization import USER_ERRORS, MachineRefused
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.text import describe_error
@@ -25,6 +26,9 @@ from raftlog.util.text import describe_error
 class SnapshotNotRestorable(SnapshotRefused):
     """A state machine cannot restore the state that it has just written. The message says why."""
 
+
+MAX_COMPARED_BYTES = 64 << 10
+"""The max size of a state that a node compares with its restored copy while commands wait."""
 
 Chunks = Callable[[], Iterable[bytes | SharedFile]]
 """A function that returns a snapshot's stream from the beginning on each call."""
@@ -74,6 +78,28 @@ def difference(original: StateMachine, restored: StateMachine) -> str | None:
     """
     state = restored._state if isinstance(restored, Machine) else None
     return None if state is None else state.difference(original, restored)
+
+
+def has_extended_state(machine: StateMachine) -> bool:
+    """Return whether a state machine saves attributes of types that msgspec alone does not encode."""
+    return isinstance(machine, Machine) and machine._state is not None and not machine._state.is_native
+
+
+def live_difference(applier: Applier, view: Any) -> str | None:
+    """Compare a small state with the restored copy of `view`, which was just captured. Return None if it is larger."""
+    machine = applier.machine
+    if not has_extended_state(machine) and not (
+        isinstance(machine, Machine) and machine._state is machine._attributes
+    ):
+        return None
+    chunks, size = [], 0
+    with suppress(*USER_ERRORS):  # writing and verifying the snapshot reports these errors
+        for chunk in applier.write(view):
+            chunks.append(chunk)
+            if (size := size + len(chunk)) > MAX_COMPARED_BYTES:
+                return None
+        return applier.run_isolated(lambda: difference(machine, applier.rebuild(chunks).machine))
+    return None
 
 
 def check_restorable(make: Callable[[], StateMachine]) -> None:

@@ -64,6 +64,7 @@ class ClassState:
             if (why := why_unsupported(hint)) is not None:
                 raise MachineRefused(f"attribute '{name}' of {owner} {_container_advice(hint) or why}")
         self.names = tuple(saved)
+        self.is_native = all(map(is_native, saved.values()))
         self._shallow = frozenset(name for name, hint in saved.items() if plain_data.is_shallow(hint))
         self._encoders: dict[str, Callable[[Any], bytes]] = {
             name: plain_data.encode_with_time_zones
@@ -488,12 +489,15 @@ def _is_immutable(kind: type) -> bool:
 def _lost_attribute(kind: type, originals: list[Any], copies: list[Any], place: str) -> str | None:
     """Describe an attribute that the restore lost because it is not a field, or return None.
 
-    Cached properties are ignored.
+    Cached properties are ignored, unless a model has a stale value.
     """
     if not field_names(kind) or not hasattr(originals[0], "__dict__"):
         return None
-    for original, copy in zip(map(vars, originals), map(vars, copies), strict=True):
+    for original, copy, restored in zip(map(vars, originals), map(vars, copies), copies, strict=True):
         if len(original) != len(copy):
+            for name in sorted(original.keys() - copy.keys()) if is_model(kind) else ():
+                if _is_cached(restored, name) and original[name] != getattr(restored, name):
+                    return f"{place}.{name} is a cached_property, and its object has changed since: make it a property"
             lost = [name for name in original.keys() - copy.keys() if not hasattr(kind, name)]
             if lost:
                 return f"{place}.{min(lost)} does not come back: it is no field of {kind.__name__}"

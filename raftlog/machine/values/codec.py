@@ -18,6 +18,7 @@ from enum import Enum
 from functools import cached_property
 from itertools import chain, cycle, repeat
 from typing import Annotated, Any, Final, NamedTuple, Self, get_origin
+from zoneinfo import ZoneInfo
 
 import msgspec
 from msgspec import NODEFAULT, UNSET, Raw
@@ -41,7 +42,7 @@ from raftlog.machine.values.nodes import (
 )
 from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names, has_own_init, undeclared_attribute
 from raftlog.machine.values.ordered_sets import ORDERED, PLAIN, OrderedSet, in_order
-from raftlog.machine.values.type_tree import is_native, type_tree
+from raftlog.machine.values.type_tree import is_native, type_tree, zone_named
 
 MAX_JSON_DEPTH: Final = 64
 TYPE_KEY: Final = "$type"
@@ -120,6 +121,7 @@ def codec_of(node: shapes.Type, use: Use) -> "Codec":
     kinds: Sequence[tuple[Any, Callable[[Any, Use], Codec]]] = (
         (ModelType, _Model), (OBJECT_TYPES, _Record), (shapes.UnionType, UnionCodec), (shapes.DictType, _Dict),
         ((shapes.CollectionType, shapes.TupleType), _Array), (TextType, _Text), (JsonType, _Json),
+        ((shapes.DateTimeType, shapes.TimeType), _Zoned if use.is_state or use.is_in_model else _Scalar),
         (shapes.LiteralType, _Literal), (object, _Scalar),
     )  # fmt: skip
     return next(codec for kind, codec in kinds if isinstance(node, kind))(node, use)
@@ -167,12 +169,30 @@ class _Scalar(Codec):
         if use.is_state and cls in (int, float):
             annotation |= bool if cls is int else int | bool
         self.decode = Decoder(annotation).decode  # type: ignore[method-assign, assignment]
-        if isinstance(node, shapes.DateTimeType) and (use.is_state or use.is_in_model):
-            self.plain = msgspec.to_builtins  # type: ignore[method-assign, assignment]  # a timestamp has no offset
         if issubclass(cls, Enum):
             self.wire = tuple(type(member.value) for member in cls)
         else:
             self.wire = (cls if cls in SCALAR_TYPES else bytes if cls is bytearray else str,)
+
+
+class _Zoned(Codec):
+    """A datetime or time as text, with its zone as in RFC 9557: `2030-01-31T12:00:00+01:00[Europe/Paris]`."""
+
+    def __init__(self, node: shapes.Type, use: Use) -> None:
+        super().__init__(node, use)
+        self.wire, self._scalar = (str,), _Scalar(node, use)
+
+    def plain(self, value: Any) -> Any:
+        text, zone = msgspec.to_builtins(value), getattr(value, "tzinfo", None)
+        return f"{text}[{zone.key}]" if isinstance(zone, ZoneInfo) and zone.key else text
+
+    def decode(self, data: Any) -> Any:
+        if not bytes(data).endswith(b"]") or not isinstance(text := msgspec.msgpack.decode(data), str):
+            return self._scalar.decode(data)
+        text, _, key = text[:-1].partition("[")
+        fixed = self._scalar.decode(encode(text))
+        first, second = (fixed.replace(tzinfo=zone_named(key), fold=fold) for fold in (0, 1))
+        return second if first.utcoffset() != second.utcoffset() == fixed.utcoffset() else first
 
 
 class _Literal(Codec):
@@ -501,6 +521,13 @@ class _Model(_Record):
             self._check_other_class(value)
         values = vars(value)  # an attribute of a deprecated field would warn
         data = {field.key: field.plain(values[field.name]) for field in self._fields if field.name in values}
+        if len(values) > len(data) or self._cls.__pydantic_post_init__:
+            names = {*values, *(getattr(value, "__pydantic_private__", None) or ())}
+            names -= {*data, *self._cls.__private_attributes__}
+            if not self.use.is_result and (
+                lost := [name for name in names if not hasattr(type(value), name)]
+            ):
+                raise Mismatch(f"The attribute `{min(lost)}` would be dropped: annotate it in {self.name}")
         given = getattr(value, "model_fields_set", data)
         if unset := [name for name in data if name not in given]:
             data[UNSET_KEY] = unset
@@ -521,7 +548,7 @@ class _Model(_Record):
             if (
                 field.key in unset
                 and part == field.encoded_default
-                and isinstance(field.default, str | int | float)
+                and isinstance(field.default, str | int | float | tuple)
             ):
                 part = None
             values[field.name] = field.decode(part)

@@ -83,12 +83,18 @@ def stand_in(annotation: Any) -> Any:
     bases = {base.__name__ for base in getattr(annotation, "__mro__", ()) if is_of_pydantic(base)}
     if bases & {"_BaseUrl", "_BaseMultiHostUrl", "Url", "MultiHostUrl"}:
         schemes = getattr(getattr(annotation, "_constraints", None), "allowed_schemes", None) or ["https"]
-        return TextType(annotation, annotation, f"{schemes[0]}://example.org/0")
+        return TextType(annotation, _url_parser(annotation), f"{schemes[0]}://example.org/0")
     if "SecretStr" in bases:
         return TextType(annotation, annotation, "Secret-123", annotation.get_secret_value)
     if "ByteSize" in bases:
         return TextType(annotation, annotation, "1024")
     return None
+
+
+def _url_parser(cls: Any) -> Callable[[str], Any]:
+    from pydantic import TypeAdapter
+
+    return TypeAdapter(cls, config={"url_preserve_empty_path": True}).validate_python
 
 
 def fields_of_class(cls: Any) -> dict[str, Any]:

@@ -227,7 +227,7 @@ def _leaf(annotation: Any, scope: _Scope) -> shapes.Type:
         if annotation in _ADDRESSES:
             return TextType(annotation, annotation, _ADDRESSES[annotation])
         if annotation is ZoneInfo:
-            return TextType(ZoneInfo, _zone, "Europe/Paris", attrgetter("key"))
+            return TextType(ZoneInfo, zone_named, "Europe/Paris", attrgetter("key"))
         if issubclass(annotation, Enum) and scope.config and scope.config.get("use_enum_values"):
             # Released logs have pydantic dataclasses, which were decoded with the members.
             if any(map(models.is_model, scope.ancestors)):
@@ -257,7 +257,8 @@ def _by_msgspec(annotation: Any) -> shapes.Type:
         ) from None
 
 
-def _zone(key: str) -> ZoneInfo:
+def zone_named(key: str) -> ZoneInfo:
+    """Return a time zone. Raises `UnknownZone`, or ValueError for a name that no host may use."""
     if key.lower() in ("localtime", "posixrules"):
         raise ValueError(f"{key} differs between hosts")
     try:

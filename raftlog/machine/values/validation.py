@@ -89,7 +89,10 @@ def adapter_of(annotation: Any) -> Any:
     """Return pydantic's `TypeAdapter` for a class of pydantic, or for a union of such classes."""
     from pydantic import TypeAdapter
 
-    return TypeAdapter(annotation)
+    adapter = TypeAdapter[Any](annotation)
+    if not isinstance(getattr(adapter, "core_schema", None), dict):  # `defer_build`
+        adapter.rebuild()
+    return adapter
 
 
 def build_from_fields(node: PydanticClass, fields: Mapping[str, Any]) -> Any:
@@ -271,11 +274,15 @@ def _without_raw_input(schema: Any) -> Any:
     kind, anything = schema["type"], {"type": "any"}
     if kind == "json":
         return schema.get("schema", anything)
+    if kind == "str" and "pattern" in schema and (schema.get("to_lower") or schema.get("to_upper")):
+        return {key: part for key, part in schema.items() if key != "pattern"}
     if not kind.startswith("function-"):
         return None
     function = schema["function"]["function"]
     if models.is_of_pydantic(function := getattr(function, "func", function)):
         return anything if getattr(function, "__name__", "").startswith("decode") else None  # base64
+    if "context" in getattr(getattr(function, "__code__", None), "co_names", ()):  # only the caller has one
+        return schema.get("schema", anything)
     if kind == "function-wrap":  # it may return a value that the wrapped schema rejects
         return schema["schema"] if "cls" in schema["schema"] else anything
     return {"function-before": schema.get("schema"), "function-plain": anything}.get(kind)

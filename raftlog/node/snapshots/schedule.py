@@ -19,6 +19,7 @@ from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.dependencies import libraries
 from raftlog.machine.applying.faults import LocalFailure
+from raftlog.machine.applying.snapshot_check import MAX_COMPARED_BYTES, has_extended_state, live_difference
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_machine import StateMachine
@@ -150,6 +151,8 @@ class SnapshotSchedule:
         """The state machine's total bytes of deleted files, as of each of the last snapshots."""
         self.problem: str | None = None
         """A warning for operators about the last attempt, if that attempt needs attention."""
+        self._has_warned = False
+        """Whether the log says that a restore changes the state."""
         self._reported_unsaved: set[str] = set()
         self._warn_of_unsaved(applier)
 
@@ -302,7 +305,9 @@ class SnapshotSchedule:
         """Choose between capture and replay for the snapshot at `point`. Return None if neither is possible."""
         replay = self._replay_maker(point)
         newest = self._context.wal.snapshots.newest(self._group)
-        if replay is not None and newest is not None and newest.size > SMALL_STATE:
+        size, is_strict = 0 if newest is None else newest.size, has_extended_state(applier.machine)
+        max_captured = MAX_COMPARED_BYTES if is_strict else SMALL_STATE
+        if replay is not None and size > max_captured:
             return replay
         # The last snapshot was small or there is none, and the retention bounds the growth since then. Try a
         # capture, and fall back to replay if the state turns out to be large.
@@ -315,7 +320,19 @@ class SnapshotSchedule:
             self._report_failure(self.problem, now)
             return None
         self._warn_of_unsaved(applier)
-        pieces = self._count_pieces(applier.write_shared(view), None if replay is None else SMALL_STATE)
+        if (
+            size <= MAX_COMPARED_BYTES
+            and not self._has_warned
+            and (mismatch := live_difference(applier, view))
+        ):
+            text = f"a restore changes the state: {mismatch}. Test the class with raftlog.check_machine"
+            if is_strict:
+                self._handle_failure(SnapshotUnrestorable(f"no snapshot is taken, because {text}"))
+                return None
+            # 0.3.0 kept such snapshots, and without them the log would grow until the disk is full.
+            self._has_warned = True
+            self._on_event(text, {"group": self._group, **WARNING})
+        pieces = self._count_pieces(applier.write_shared(view), None if replay is None else max_captured)
         capture = partial(snapshot_by_capture, self._context, self._group, pieces, point, applier)
         return capture if replay is None else partial(_capture_or_replay, capture, replay)
 

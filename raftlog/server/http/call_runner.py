@@ -22,6 +22,7 @@ from raftlog.machine.json_calls import error_fields
 from raftlog.machine.json_form import Form
 from raftlog.machine.method import Call, Method
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.serialization import approximate_size
 from raftlog.machine.sharding import NoShardKey
 from raftlog.server.access import AccessRole
 from raftlog.server.http.access_guard import caller_of
@@ -219,9 +220,7 @@ async def encode_form(form: Form, value: object, wrap: str = "") -> bytes:
     with user_code(
         FailureKind.FAULT, "the call ran, but its result does not match its annotation", "unknown"
     ):
-        return await thread_if_large(
-            len(msgspec.msgpack.encode(value, enc_hook=lambda part: getattr(part, "__dict__", None))), encode
-        )
+        return await thread_if_large(approximate_size(value), encode)
 
 
 def _request(

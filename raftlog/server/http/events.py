@@ -16,6 +16,7 @@ from raftlog.core.versions import BEGINS_HISTORY
 from raftlog.machine.calls import CallFailed
 from raftlog.machine.event import BEGINNING, NOW, AnyEvent, Event, Now, Position, parse_start
 from raftlog.machine.json_form import class_form
+from raftlog.machine.serialization import approximate_size
 from raftlog.machine.values.type_tree import is_native
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import INDEX_HEADER
@@ -84,7 +85,7 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
                         FailureKind.FAULT, "an event does not match its class", passes=_STREAM_ENDS
                     ):
                         batch = await events.batch()
-                        size = len(msgspec.msgpack.encode(batch.events)) if v1 else 0
+                        size = approximate_size(batch.events) if v1 else 0
                         chunk = await thread_if_large(
                             size, partial(_format, batch, format_position, _form if v1 else _fields)
                         )

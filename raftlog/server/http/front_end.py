@@ -25,6 +25,7 @@ from raftlog.machine.event import Now, Position
 from raftlog.machine.json_form import class_form
 from raftlog.machine.method import Method
 from raftlog.machine.ready_made import ORIGINAL, Release, added_in
+from raftlog.machine.serialization import approximate_size
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.access import AccessRole, Scope
@@ -143,7 +144,7 @@ class FrontEndNode:
         async def chunks() -> AsyncGenerator[bytes, None]:
             try:
                 async for event in events:
-                    yield await thread_if_large(len(msgspec.msgpack.encode(event)), partial(encode, *event))
+                    yield await thread_if_large(approximate_size(event), partial(encode, *event))
             finally:
                 await events.aclose()
 

@@ -50,9 +50,9 @@ def test_election_timeouts_are_spread() -> None:
 
 def test_pre_votes_of_a_deaf_voter_do_not_delay_the_first_election() -> None:
     members = replace(membership(["voters=n1..n3"]), versions=Versions(MANY_GROUPS))
-    raft = ScriptedCluster(members, seed=1).core(NodeId(1))
+    raft = ScriptedCluster(members, versions=members.versions).core(NodeId(1))
     deadline = raft.deadline
-    raft.tick(deadline - 1)
+    raft.tick(deadline - 1, wall=0)
     raft.role.delay_campaign()
     assert raft.deadline == deadline
 

@@ -6,6 +6,7 @@ from decimal import Decimal
 from random import Random
 from typing import Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
@@ -24,10 +25,13 @@ from raftlog import (
     encode_call,
 )
 from raftlog.checks.generate.calls import CallGenerator
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.snapshot_check import live_difference
 from raftlog.machine.calls import ArgumentsRefused, decode_arguments
 from raftlog.machine.idempotency import key_fields
 from raftlog.machine.json_calls import read_arguments
-from raftlog.machine.json_form import BadJson
+from raftlog.machine.json_form import BadJson, form_of
+from raftlog.machine.serialization import approximate_size
 from tests.raftlog.machine.values.test_codec import machine_for, snapshot
 
 T = TypeVar("T")
@@ -226,3 +230,29 @@ def test_generated_values_are_valid_and_repeat(annotation):
     for _ in range(10):
         assert (body := first.generate()) == second.generate()
         assert kind().check(body) is None
+
+
+class Visit(BaseModel, defer_build=True, url_preserve_empty_path=True):
+    at: dt.datetime
+    site: pydantic.HttpUrl
+    token: bytes
+
+
+@pytest.mark.parametrize("fold", [0, 1])
+def test_zones_urls_and_binary_data_arrive_unchanged(fold):
+    kind, at = (
+        machine_for(Visit),
+        dt.datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Paris"), fold=fold),
+    )
+    value = Visit(at=at, site="https://example.org", token=b"\xff")
+    assert repr(decode_result(kind.add, kind().apply(encode_call(kind.add, value), Context()))) == repr(value)
+    assert form_of(Visit).write(value)["token"] == {"base64": "/w=="}
+    assert approximate_size(value) > 20
+
+
+def test_a_node_notices_that_a_small_snapshot_would_change_the_state():
+    applier = Applier(machine_for(Line))
+    applier.machine.values.append(Line(count=1))
+    assert live_difference(applier, applier.capture()) is None
+    applier.machine.values *= 2
+    assert "comes back as two objects" in live_difference(applier, applier.capture())
