@@ -14,6 +14,7 @@ The public API, by task:
 - Read a cluster's history: `Archive`, `Past`, `ArchiveError` (`raftlog docs point-in-time-recovery`).
 - Subscribe to events: `Event`, `Subscription`, `Position`, `NOW`, `Compacted`, `HistoryChanged` (`raftlog docs
   events`).
+- Act on events on the leader: `handler`, `Delivery`, `LeadershipLost` (`raftlog docs side-effects`).
 - Print untrusted text: `printable`. Read users' text files: `decode_text`, `read_lines`, `SqlScript`.
 - Classify SQL: `SqlStatement`.
 - Make a written file durable: `sync_file`.
@@ -38,6 +39,7 @@ from raftlog.machine.calls import (
     CallUnknown,
     IdempotencyKeyReused,
     InvalidArgument,
+    LeadershipLost,
     MachineFault,
     OutOfOrder,
     SessionExpired,
@@ -48,6 +50,7 @@ from raftlog.machine.calls import (
 )
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import NOW, EmittedTooMuch, Event, Now, Position, parse_start
+from raftlog.machine.handler import Delivery, handler
 from raftlog.machine.leader_view import LeaderView, QueryCaller, QueuedCommands
 from raftlog.machine.method import Method, command, query
 from raftlog.machine.protocols import (
@@ -192,6 +195,7 @@ __all__ = [
     "ConsolePage",
     "Context",
     "Database",
+    "Delivery",
     "EmittedTooMuch",
     "Event",
     "ExplainsCommands",
@@ -208,6 +212,7 @@ __all__ = [
     "KeepsTimes",
     "Kind",
     "LeaderView",
+    "LeadershipLost",
     "Level",
     "LocalCluster",
     "LocalFailure",
@@ -260,6 +265,7 @@ __all__ = [
     "encode_call",
     "format_duration",
     "format_size",
+    "handler",
     "has_shard_tag",
     "parse_duration",
     "parse_size",

@@ -65,5 +65,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     """A map from the address of a peer to the address that this node dials instead, such as a proxy."""
     join: tuple[str, ...] = ()
     """The addresses of an existing cluster, which the node joins if its data directory is new."""
+    outside: tuple[str, ...] = ()
+    """The names of the functions whose calls go to the test's process, at the socket `outside_socket`."""
+    outside_socket: str = ""
     broken: str = ""
     """The name of a planted bug from `jepsen_like.real.nodes.broken_builds.NODES`, or an empty string."""

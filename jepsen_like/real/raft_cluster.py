@@ -27,9 +27,11 @@ from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.real.nodes.cluster_base import TIMEOUT
 from jepsen_like.real.nodes.coordinator import LabCoordinator
 from jepsen_like.real.nodes.host import Host
+from jepsen_like.real.outside_calls import serve_outside_calls
 from jepsen_like.real.runs.log_check import differences, read_logs
 from raftlog import BlockingClient, StateMachine
 from raftlog.admin.group_view import GroupView, group_views
+from raftlog.admin.handlers import known_handlers
 from raftlog.client.cluster_file import LOCALHOST, reserve_ports
 from raftlog.core.group_list import MAX_SHARDS, without_shard
 from raftlog.machine.naming import MachineFlag, default_name, why_invalid_name, why_not_importable
@@ -233,12 +235,13 @@ class RaftCluster:
     # -- checks
 
     def check(self) -> None:
-        """Heal the cluster, wait for the nodes to converge, stop them, and compare their logs on disk.
+        """Heal the cluster, wait for the handlers and the nodes to catch up, stop the nodes, and compare their logs.
 
         Call this method last in a test, because all nodes stay down until the next `heal`.
 
         Raises:
-            HostFailed: the cluster does not heal, or the nodes do not converge within 30 seconds.
+            HostFailed: the cluster does not heal, a handler has events left after two minutes, or the nodes do not
+                converge within 30 seconds.
             NotEqual: two logs hold different entries at the same committed index.
         """
         mismatches = self._wait(self._check())
@@ -340,9 +343,21 @@ class RaftCluster:
         agree_on_leaders = partial(self._cluster.replicas_agree, lambda status: status.leader)
         await self._cluster.until("all nodes know one leader", agree_on_leaders, _HEAL_SECONDS)
 
+    async def _are_handlers_idle(self) -> bool:
+        statuses = (await self._cluster.statuses()).values()
+        reported = [each for status in statuses for each in status.handlers]
+        committed = {view.name: view.newest.committed for view in group_views(statuses)} if reported else {}
+        return all(
+            not each.backlog and each.applied >= committed.get(each.machine, 0)
+            for each in known_handlers(statuses)
+        )
+
     async def _check(self) -> Sequence[str]:
         await self._heal()
         await self._cluster.wait_until_balanced()
+        await self._cluster.until(
+            "the handlers have handled all events", self._are_handlers_idle, _HEAL_SECONDS
+        )
         await self._cluster.settled()
         stored = {host.name: await read_logs(host.directory) for host in self._cluster.members}
         mismatches: list[str] = []
@@ -365,6 +380,7 @@ def raft_cluster(
     http: bool = False,
     shards: int | Mapping[str, int] = 0,
     replicas: int | Mapping[str, int] = 0,
+    outside: Sequence[str] = (),
 ) -> Iterator[RaftCluster]:
     """Start a cluster of node processes for the duration of a `with` block.
 
@@ -379,6 +395,8 @@ def raft_cluster(
         shards: the number of shards of the first state machine, or the numbers by the state machines' names.
         replicas: the number of nodes that store the state machine or each of its shards, given like `shards`. By
             default a shard is on up to 3 nodes, and any other state machine is on all nodes.
+        outside: the functions through which handlers reach the outside world, such as `"shop.send_mail"`. The nodes
+            send their calls to this process, where the test replaces the functions with `monkeypatch.setattr`.
 
     Raises:
         BadMachine: a state machine cannot be served or sharded. The message says why.
@@ -403,7 +421,7 @@ def raft_cluster(
         getattr(load_machine(machine_spec), "tcp_front_end", "") for machine_spec in specs.values()
     )
     seed = SystemClock().entropy() if seed is None else seed
-    with _event_loop() as loop:
+    with serve_outside_calls(outside) as outside_socket, _event_loop() as loop:
         cluster = ProcessCluster(
             directory,
             spec,
@@ -414,7 +432,11 @@ def raft_cluster(
         )
         for host in cluster.hosts.values():
             host.setting = msgspec.structs.replace(
-                host.setting, machine_name=name, further_machines=dict(further)
+                host.setting,
+                machine_name=name,
+                further_machines=dict(further),
+                outside=tuple(outside),
+                outside_socket=outside_socket,
             )
         if http:
             cluster.enable_http()

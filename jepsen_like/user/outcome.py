@@ -121,6 +121,7 @@ class SimulationFailed(Portable, AssertionError):
     - `state`: nodes that applied the same log have different states.
     - `slow`: a command took too much CPU time, or did not end.
     - `invariant`, `workload`, `afterwards`, `test`: your own code failed.
+    - `handler`: a handler of events kept failing, or did not catch up, after the faults had ended.
     - `linearizable`: no order of the operations explains their results.
     - `check`: your check of the history found an anomaly.
     - `client`, `liveness`, `recovery`, `assertion`, or a letter with a number: a bug in raftlog. Please report the

@@ -15,6 +15,7 @@ import msgspec
 from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
 from raftlog.admin.codec import ArchiveStatus, read_placement, read_start
 from raftlog.admin.group_view import GroupView, group_views, machines_suffix, merge_messages
+from raftlog.admin.handlers import handler_warnings, known_handlers
 from raftlog.core.ids import META_GROUP
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.util.text import natural_key
@@ -148,6 +149,7 @@ def cluster_warnings(answers: NodeStatuses, *, if_unreachable: str = "") -> Iter
         yield from gap_warnings(archive)
     if (placement := known_placement(answers)) is not None:
         yield from placement.problems()
+    yield from handler_warnings(known_handlers(answers.values()))
     views = group_views(answers.values())
     if views:
         yield from _wiped_members(answers, views[0])

@@ -17,6 +17,7 @@ from raftlog.checks.detectors.divergence import RecordedLine, recording
 from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, Micros
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.handler import share_handlers
 from raftlog.machine.protocols import BindsToSessions, KeepsTimes, LogClock, ReadsLogClock
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import encode_result
@@ -116,7 +117,9 @@ class MachineWrapper(StateMachine):
 def subclass_for(machine: StateMachine, wrapper: type[W]) -> Callable[..., W]:
     """Return a subclass of `wrapper` with the class attributes of `machine`, such as its name and version."""
     attributes = ("name", "version", "checked_from", "emits")
-    return type(wrapper.__name__, (wrapper,), {name: getattr(machine, name) for name in attributes})
+    subclass = type(wrapper.__name__, (wrapper,), {name: getattr(machine, name) for name in attributes})
+    share_handlers(type(machine), subclass)
+    return subclass
 
 
 class SteppedMachine(MachineWrapper):

@@ -39,6 +39,7 @@ _BUILTIN_COMMANDS = {
     "compare": "Check that all nodes have the same state.",
     "accept": "Accept a replay that differs from what was acknowledged.",
     "timers": "List pending timers, or resume them after a restore.",
+    "handlers": "Show the backlog of event handlers, or skip an event.",
     "snapshot": "Make nodes take a snapshot now.",
     "backup": "Back up a running cluster, or verify a backup.",
     "archive": "Archive a cluster continuously, to disk or object storage.",

@@ -19,6 +19,8 @@ MAX_COMMANDS = 1 << 16
 
 OWN_NODE = 1
 """The `Command.caller` of the clients inside a node, such as the one that passes on all HTTP requests."""
+HANDLER = 2
+"""The `Command.caller` of the handlers of events."""
 
 COMPARE = b"compare states"
 """The payload of a no-op that tells all replicas to digest their whole states."""

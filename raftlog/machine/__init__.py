@@ -5,6 +5,7 @@ Writing a state machine:
 - `state_machine`: the byte-level interface `StateMachine`, and the `Context` of a command.
 - `typed_machine`, `method`, `inheritance`: `Machine`, whose typed methods are commands and queries.
 - `errors`, `event`, `timer_requests`: declared errors, events and timers.
+- `handler`: functions that receive events on the leader.
 - `protocols`: optional interfaces, such as for state that lives in files.
 
 Encoding calls:
@@ -19,7 +20,7 @@ Encoding calls:
 
 Running a state machine:
 
-- `sessions`, `timer_table`, `groups`: the built-in state machines that run next to the user's.
+- `sessions`, `timer_table`, `outbox`, `groups`: the built-in state machines that run next to the user's.
 - `idempotency`: the session table's cache of results by idempotency key.
 - `applying`: applies committed entries and answers queries.
 - `saving`: serializes the state into snapshots.

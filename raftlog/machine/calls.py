@@ -155,6 +155,10 @@ class AnswerGone(CallUnknown):
     """This attempt did not run the command. An earlier attempt may have, but its result is no longer stored."""
 
 
+class LeadershipLost(Portable, Exception):
+    """The block of `Server.leading` or `OwnNode.leading` was cancelled, because its node has stopped leading."""
+
+
 class ArgumentsRefused(ValueError):
     """A method name or its JSON arguments do not match the state machine."""
 

@@ -36,6 +36,8 @@ GROUPS = 2
 """The number of the group list, which only group 0 has."""
 TIMERS = 3
 """The number of the timer table in every group."""
+OUTBOX = 4
+"""The number of the outbox in every group."""
 MALFORMED_VERSION = 0
 """The command version that marks a command which matched no method when it entered the log.
 

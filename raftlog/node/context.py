@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
-from raftlog.core.ids import Boot, GroupId, Index, Micros, NodeId
+from raftlog.core.ids import Boot, ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.node.digest_budget import DigestBudget
 from raftlog.node.fork import Forker
 from raftlog.node.log_writer import LogWriter
@@ -48,6 +48,9 @@ class NodeContext(Protocol):
     scheduler: Scheduler
     snapshot_slots: asyncio.Semaphore
     """Held while a snapshot is built, to limit how many groups build snapshots concurrently."""
+
+    @property
+    def cluster_id(self) -> ClusterId: ...
 
     @property
     def runs_state_machine_code(self) -> bool:
@@ -103,6 +106,10 @@ class GroupContext:
     @property
     def writer(self) -> LogWriter:
         return self._node.writer
+
+    @property
+    def cluster_id(self) -> ClusterId:
+        return self._node.cluster_id
 
     @property
     def runs_state_machine_code(self) -> bool:

@@ -53,14 +53,14 @@ class ProcessForker:
 
     def __init__(self, *, owns_process: bool = False) -> None:
         """`owns_process` means that the process has no threads except the node's."""
-        self._owns_process = owns_process
+        self.owns_process = owns_process
         self._waiting = one_thread_executor("copy")
         self._children: set[int] = set()
 
     @property
     def is_available(self) -> bool:
         """Whether forking is safe. NumPy's OpenBLAS deadlocks on a fork while another thread is computing."""
-        return self._owns_process or "numpy" not in sys.modules
+        return self.owns_process or "numpy" not in sys.modules
 
     def begin(self, work: Callable[[], bytes]) -> Awaitable[bytes]:
         loop = asyncio.get_running_loop()

@@ -11,6 +11,7 @@ from raftlog.core.ids import Index, Micros, Term
 from raftlog.core.ready import RoleChanged
 from raftlog.core.status import Status
 from raftlog.machine.directory import ServedMachine
+from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.result import Kind, Result
 from raftlog.node.rejection_types import BY_LEADER, REASONS, ErrorReply
 
@@ -167,6 +168,7 @@ class GroupMeasures(msgspec.Struct, frozen=True, kw_only=True):
     """The number of pending timers of the state machine."""
     timers_overdue: Micros
     """How long the earliest timer has been due; 0 unless this node leads."""
+    handlers: Sequence[HandlerStatus] = ()
     proposed: int
     """The number of commands that this node has proposed as leader and not applied yet."""
     reads: int

@@ -254,6 +254,8 @@ class Node:
         self._members: object = None
         """The cluster's membership at the time when the other groups were last scheduled to follow it."""
         self._on_joined = on_joined
+        self.on_group_opened: Callable[[GroupId], object] = lambda group: None
+        """Called for each replica that starts after the node."""
         self._serving = False
         self._is_ready = False
         self._readiness_due: Micros = 0
@@ -404,6 +406,7 @@ class Node:
         if self._started:
             self._hold_level()
             replica.start()
+            self.on_group_opened(group)
 
     async def close_group(self, group: GroupId) -> None:
         """Stop a replica. If its whole group was removed, keep the tail of its log for archivers."""
@@ -496,6 +499,8 @@ class Node:
     def _reject_new_requests(self) -> None:
         self._draining = True
         self._idle.clear()
+        for replica in self._replicas.values():
+            replica.wake_leadership_watchers()
         self.schedule_full_run()
 
     # -- client requests: each method returns immediately; callbacks run on the event loop, possibly at once
@@ -762,6 +767,16 @@ class Node:
     async def wait_for_change(self, group: GroupId) -> None:
         """Wait until the group applies an entry, gets or loses a leader, or is closed."""
         await self._replicas[group].wait_for_change()
+
+    def led_term(self, group: GroupId) -> Term | None:
+        """Return the term in which this node leads the group, or None if it does not lead or is stopping."""
+        replica = self._replicas.get(group)
+        leads = replica is not None and replica.raft.leads and not self._draining
+        return self.term(group) if leads else None
+
+    async def wait_for_leader_change(self, group: GroupId) -> None:
+        """Wait until `led_term` may have changed."""
+        await self._replicas[group].wait_for_leader_change()
 
     def position(self, group: GroupId) -> Position:
         """Return the event stream position of the state that the group's queries see now."""

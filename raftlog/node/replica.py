@@ -44,6 +44,7 @@ from raftlog.core.status import Status
 from raftlog.core.versions import Versions
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
+from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.apply_queue import APPLY_SLICE, Applied, ApplyQueue
@@ -109,6 +110,7 @@ class Replica:
         self._settings = settings
         self._on_event = on_event
         self._counts = GroupCounts()
+        self._leader_changed = asyncio.Event()
         # The state machine, the queue that applies entries to it, and the stream of its events.
         self.apply_queue = ApplyQueue(
             machine,
@@ -323,6 +325,14 @@ class Replica:
         finally:
             del self.watchers[changed]
 
+    async def wait_for_leader_change(self) -> None:
+        """Wait until the replica's role, term or leader changes, or the replica is closed."""
+        await self._leader_changed.wait()
+
+    def wake_leadership_watchers(self) -> None:
+        self._leader_changed.set()
+        self._leader_changed.clear()
+
     # -- runs
 
     @property
@@ -355,6 +365,7 @@ class Replica:
             full = True
         if raft.leadership is not self._leadership:
             self._leadership, full = raft.leadership, True
+            self.wake_leadership_watchers()
         if full:
             self._start_full_run(now)
         self.proposals.propose(now)
@@ -406,6 +417,7 @@ class Replica:
         self.transfer.note_leader(now)
         self.health.note_leader(now)
         self.proposals.check_leadership(now)
+        self.proposals.declare_handlers(now)
         self._blocked_handler.handle_overrun(now)
         if not self.apply_queue.stopped and not self.apply_queue.running:
             self._expiry.expire_sessions(self.applier, now)
@@ -459,6 +471,7 @@ class Replica:
     def close(self, reason: str = "this node is shutting down", retry_after: Micros = 0) -> None:
         """Answer all waiting callers with an error."""
         self._wake_watchers(None)
+        self.wake_leadership_watchers()
         self.apply_queue.close()
         self.proposals.close(reason, retry_after)
         self.transfer.close()
@@ -720,6 +733,7 @@ class Replica:
             sessions=applier.sessions.count(),
             timers=len(applier.timers),
             timers_overdue=self._timers.overdue,
+            handlers=self.handler_statuses(),
             proposed=self.proposals.unapplied_commands,
             reads=len(self._reads),
             queues=self.proposals.queues,
@@ -729,6 +743,12 @@ class Replica:
                 bytes=sum(snapshot.size for snapshot in snapshots),
             ),
         )
+
+    def handler_statuses(self) -> tuple[HandlerStatus, ...]:
+        if not (outbox := self.applier.outbox).queues:
+            return ()
+        now = max(self.applier.log_time, self.context.clock.wall())
+        return tuple(outbox.statuses(self.applied, now, self.membership.restored_at))
 
     def newest_entries(self, max_count: int) -> list[Entry]:
         """Return the last applied entries that are still in memory, newest first."""
@@ -789,6 +809,8 @@ class Replica:
             yield self.apply_queue.reports.session_cleanup_warning
         if (stuck := self.apply_queue.queries.problem) is not None:
             yield stuck
+        if self.proposals.handlers.warning:
+            yield self.proposals.handlers.warning
         if self._timers.are_held:
             yield (
                 "no timer runs, since those in the backup may have run in the old cluster: list them with `raftlog "

@@ -1192,6 +1192,7 @@ class StatusReply(_message.Message):
     SOUGHT_BY_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     DISCONNECTED_FIELD_NUMBER: _builtins.int
+    HANDLERS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     boot: _builtins.int
     cluster_id: _builtins.int
@@ -1270,6 +1271,10 @@ class StatusReply(_message.Message):
     def disconnected(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """the members of this node's groups to which it has no connection"""
 
+    @_builtins.property
+    def handlers(self) -> _containers.RepeatedCompositeFieldContainer[Global___HandlerStatus]:
+        """for each of this node's replicas, the handlers of its events"""
+
     def __init__(
         self,
         *,
@@ -1303,16 +1308,83 @@ class StatusReply(_message.Message):
         sought_by: _builtins.int = ...,
         waits_for: _builtins.str = ...,
         disconnected: _abc.Iterable[_builtins.int] | None = ...,
+        handlers: _abc.Iterable[Global___HandlerStatus] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "can", b"can", "direct", b"direct", "load", b"load", "placement", b"placement", "restored", b"restored", "retention", b"retention", "start", b"start", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "disconnected", b"disconnected", "forming", b"forming", "groups", b"groups", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "start", b"start", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "disconnected", b"disconnected", "forming", b"forming", "groups", b"groups", "handlers", b"handlers", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "start", b"start", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__why_not_ready: _TypeAlias = _typing.Literal["why_not_ready"]  # noqa: Y015
     _WhichOneofArgType__why_not_ready: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__why_not_ready) -> _WhichOneofReturnType__why_not_ready | None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class HandlerStatus(_message.Message):
+    """One handler's progress in one group (`raftlog docs side-effects`)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MACHINE_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    APPLIED_FIELD_NUMBER: _builtins.int
+    BACKLOG_FIELD_NUMBER: _builtins.int
+    LAG_SECONDS_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    EVENT_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    FAILURES_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    IS_FULL_FIELD_NUMBER: _builtins.int
+    IS_HELD_FIELD_NUMBER: _builtins.int
+    IS_MISSING_FIELD_NUMBER: _builtins.int
+    machine: _builtins.str
+    """the name of the state machine or shard"""
+    name: _builtins.str
+    applied: _builtins.int
+    """the index of the last entry that this status reflects"""
+    backlog: _builtins.int
+    """the number of unhandled events"""
+    lag_seconds: _builtins.float
+    """the age of the oldest unhandled event, which the next three fields describe"""
+    key: _builtins.str
+    event: _builtins.str
+    position: _builtins.str
+    failures: _builtins.int
+    """the number of failed attempts at the oldest event"""
+    error: _builtins.str
+    """the reason for the last failure, even if a later attempt has succeeded"""
+    is_full: _builtins.bool
+    """the group rejects commands"""
+    is_held: _builtins.bool
+    """the oldest event is from a backup, and waits for an operator"""
+    is_missing: _builtins.bool
+    """the leader's class lacks the handler"""
+    def __init__(
+        self,
+        *,
+        machine: _builtins.str = ...,
+        name: _builtins.str = ...,
+        applied: _builtins.int = ...,
+        backlog: _builtins.int = ...,
+        lag_seconds: _builtins.float = ...,
+        key: _builtins.str = ...,
+        event: _builtins.str = ...,
+        position: _builtins.str = ...,
+        failures: _builtins.int = ...,
+        error: _builtins.str = ...,
+        is_full: _builtins.bool = ...,
+        is_held: _builtins.bool = ...,
+        is_missing: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "backlog", b"backlog", "error", b"error", "event", b"event", "failures", b"failures", "is_full", b"is_full", "is_held", b"is_held", "is_missing", b"is_missing", "key", b"key", "lag_seconds", b"lag_seconds", "machine", b"machine", "name", b"name", "position", b"position"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HandlerStatus: _TypeAlias = HandlerStatus  # noqa: Y015
 
 @_typing.final
 class DirectLinks(_message.Message):

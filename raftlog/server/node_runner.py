@@ -10,6 +10,7 @@ from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
+from raftlog.server.handlers.runner import HandlerRunner
 from raftlog.server.listener import Listener
 from raftlog.server.readdress import agree_on_new_addresses
 from raftlog.server.services import EventService, Service
@@ -39,6 +40,7 @@ class NodeRunner:
         self._is_shutting_down = False
         self._running: asyncio.Task[None] | None = None
         self.node: Node | None = None
+        self._handlers: HandlerRunner | None = None
         folder = context.directory.folder
         self._upgrade_checks = (
             None
@@ -156,6 +158,8 @@ class NodeRunner:
                 with self._context.ports.watchdog(node):
                     await self._serve(node, wal, started)
         finally:
+            if self._handlers is not None:
+                self._handlers.close()
             await dialer.close()
 
     async def _serve(self, node: Node, wal: Wal, started: asyncio.Event) -> None:
@@ -174,6 +178,8 @@ class NodeRunner:
         for impairment in impairments(self._context, node, self._port.advertised):
             self._context.log(impairment)
         context = self._context
+        self._handlers = HandlerRunner(service.dispatcher, context.ports.handler_loop, context.log)
+        self._handlers.start()
         context.start.checked_groups = 0, sum(len(check.pending) for check in self._pending_checks)
         background = [context.tasks.create_task(context.start.report_replay(node), name="start")]
         if node.new_addresses.moves:

@@ -21,6 +21,7 @@ from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.replay import ReplaySnapshotBuilder, SnapshotBuilder
 from raftlog.server.access import Access
 from raftlog.server.build_info import surroundings
+from raftlog.server.handlers.loop import HandlerLoop
 from raftlog.server.options import ServeOptions
 from raftlog.storage import Disk
 from raftlog.storage.directory.identity import reject_foreign_files
@@ -55,6 +56,7 @@ class Ports:
         self._options = options
         self._runner = runner
         self._owns_process = owns_process
+        self._forker: ProcessForker | None = None
 
     # -- files
 
@@ -117,7 +119,14 @@ class Ports:
 
     def forker(self) -> Forker | None:
         """Return what forks this process to compute state digests."""
-        return ProcessForker(owns_process=self._owns_process)
+        self._forker = ProcessForker(owns_process=self._owns_process)
+        return self._forker
+
+    def handler_loop(self) -> HandlerLoop:
+        """Return the event loop for the handlers of events."""
+        if self._forker is not None:
+            self._forker.owns_process = False  # users' code now runs at any time
+        return HandlerLoop()
 
     def snapshot_builder(self, folder: Path | None, clock: Clock) -> SnapshotBuilder | None:
         """Return what makes snapshots in a subprocess. `folder` is the data directory's path."""

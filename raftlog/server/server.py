@@ -5,15 +5,16 @@ The server opens the data directory, binds the gRPC, HTTP and front-end ports, a
 """
 
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
 from raftlog.admin import Joining
 from raftlog.admin.bootstrap import plan_initial_cluster
-from raftlog.core.ids import Boot, ClusterId, NodeId
+from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId, Term
 from raftlog.core.membership import Membership
+from raftlog.machine.directory import NoSuchMachine
 from raftlog.node import Node
 from raftlog.node.applying.machine_thread import Runner, ThreadRunner
 from raftlog.server.address import Address
@@ -25,10 +26,12 @@ from raftlog.server.enrollment import Enrollment
 from raftlog.server.errors import CannotServe
 from raftlog.server.front_end import FrontEndPort
 from raftlog.server.grpc.port import GrpcPort
+from raftlog.server.leadership import leading
 from raftlog.server.listener import Listener
 from raftlog.server.node_runner import NodeRunner
 from raftlog.server.options import ServeOptions
 from raftlog.server.ports import Ports
+from raftlog.server.services.routing import MachineNotReady, find_machine, match_any
 from raftlog.server.status import NodeStatus, node_status, status_reply
 from raftlog.storage import Wal
 from raftlog.storage.directory.identity import nested_nodes_warning, nesting_warning
@@ -171,6 +174,42 @@ class Server:
                 [self.advertised], dialer=ShortcutDialer(is_own, local_dialer, grpc_dialer), **options
             )
             yield await stack.enter_async_context(client)
+
+    def leading(self, machine: str = "") -> AbstractAsyncContextManager[Term]:
+        """Wait until this node leads a state machine, and run an `async with` block for as long as it does.
+
+        A leader that is cut off notices that only after an election timeout, or later if its process was paused. So
+        the blocks of two nodes can overlap. The block receives the term, which is higher for each later leader and can
+        serve as a fencing token.
+
+        Args:
+            machine: the name of a state machine or of one shard; by default the cluster's first state machine.
+
+        Raises:
+            LeadershipLost: this node has stopped leading or is shutting down, so the block was cancelled.
+            ValueError: the cluster has no such state machine, or the state machine has shards.
+
+        Example:
+            while True:
+                with suppress(LeadershipLost):
+                    async with server.leading():
+                        await run_scheduler()
+        """
+
+        def find() -> tuple[Node, GroupId] | None:
+            if (node := self.node) is None:
+                return None
+            try:
+                found = find_machine(node, machine, match_any, "")
+            except MachineNotReady:
+                return None
+            except NoSuchMachine as error:
+                raise ValueError(str(error)) from None
+            if found.shards:
+                raise ValueError(f"each shard of {machine} has its own leader: name one, such as {machine}.0")
+            return node, found.group
+
+        return leading(find)
 
     async def __aenter__(self) -> Self:
         enlarge_thread_stacks()

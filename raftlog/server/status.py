@@ -14,6 +14,7 @@ from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, NodeId
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
 from raftlog.machine.directory import ServedMachine
+from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.metrics import BUCKET_BOUNDS, NodeMeasures
@@ -98,6 +99,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The members of this node's groups to which the node has no connection."""
     listed: GroupList = NO_GROUPS
     placement: PlacementStatus | None = None
+    handlers: tuple[HandlerStatus, ...] = ()
 
 
 def node_status(
@@ -129,6 +131,7 @@ def node_status(
     starting = (f"it is starting, and {start}",) if start is not None and context.start.is_long else ()
     groups = () if node is None else tuple(map(node.status, node.groups()))
     members = {member for group in groups for member in group.membership.ids}
+    measures = None if node is None else node.measures()
     return NodeStatus(
         node_id=directory.node,
         boot=context.boot,
@@ -155,7 +158,7 @@ def node_status(
         runtime=runtime_versions(),
         same_releases=_same_releases(options.machine, node),
         calls=context.catalog,
-        measures=None if node is None else node.measures(),
+        measures=measures,
         free_bytes=None if space is None else space.free,
         archives=tuple(directory.archives.statuses()),
         direct=direct,
@@ -165,7 +168,15 @@ def node_status(
         disconnected=tuple(sorted(members - connected - {directory.node})),
         listed=NO_GROUPS if node is None else node.machines.listed,
         placement=None if node is None else node.placer.status,
+        handlers=() if measures is None else tuple(_handlers(measures)),
     )
+
+
+def _handlers(measures: NodeMeasures) -> Iterator[HandlerStatus]:
+    names = {machine.group: machine.name for machine in measures.machines}
+    for group in measures.groups:
+        if (name := names.get(group.status.group)) is not None:
+            yield from (msgspec.structs.replace(status, machine=name) for status in group.handlers)
 
 
 def _why_not_ready(node: Node | None, start: StartProgress | None) -> str:

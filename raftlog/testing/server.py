@@ -33,6 +33,7 @@ from raftlog.server.services import EventService, Service
 from raftlog.storage import Disk
 from raftlog.testing.admin_port import Outcome, SimAdminPort, SimAdminServer
 from raftlog.testing.client_link import OnLink, SimDialer, SimLinkServer
+from raftlog.testing.handler_loop import SimHandlerLoop
 from raftlog.testing.network import SimNetwork
 from raftlog.testing.offload import InlineOffload
 from raftlog.testing.transport import SimBulk, SimTransport
@@ -125,6 +126,9 @@ class SimPorts(Ports):
 
     def forker(self) -> None:
         return None
+
+    def handler_loop(self) -> SimHandlerLoop:
+        return SimHandlerLoop()
 
     def snapshot_builder(self, folder: Path | None, clock: Clock) -> SnapshotBuilder | None:
         return self.builder

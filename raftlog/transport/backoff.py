@@ -1,4 +1,4 @@
-"""Exponential backoff for peers and clients that reconnect to a node."""
+"""Exponential backoff for peers and clients that reconnect to a node, and for handlers that fail."""
 
 INITIAL_DELAY = 0.05
 MAX_DELAY = 1.0
@@ -11,13 +11,13 @@ class Backoff:
     second costs far less than an election.
     """
 
-    def __init__(self, max_delay: float = MAX_DELAY) -> None:
+    def __init__(self, max_delay: float = MAX_DELAY, initial_delay: float = INITIAL_DELAY) -> None:
         self._max_delay = max_delay
-        self._delay = INITIAL_DELAY
+        self._delay = self._initial_delay = initial_delay
 
     def reset(self) -> None:
         """Go back to the initial delay after a successful attempt."""
-        self._delay = INITIAL_DELAY
+        self._delay = self._initial_delay
 
     def next(self) -> float:
         """Return the delay before the next attempt, and double the following delay."""

@@ -18,6 +18,7 @@ from jepsen_like.real.control import DIRECT_PORT, Begin, Done, End, ProcessFault
 from jepsen_like.real.nodes.broken_builds import NODES
 from jepsen_like.real.nodes.faulty_clock import FaultyClock
 from jepsen_like.real.nodes.faulty_disk import FaultyDisk
+from jepsen_like.real.outside_calls import redirect_outside_calls
 from raftlog.admin import Joining
 from raftlog.server import Address, ServeOptions, Server
 from raftlog.server.machine_loader import load_further_machine, load_machine
@@ -147,6 +148,7 @@ def main(node: type[NodeProcess] = NodeProcess) -> None:
     setting = msgspec.json.decode(sys.argv[1], type=Setting)
     if setting.broken:
         NODES[setting.broken]()
+    redirect_outside_calls(setting.outside, setting.outside_socket)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(node(setting).run())
 

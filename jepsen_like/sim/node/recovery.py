@@ -31,6 +31,9 @@ from raftlog.core.ready import Proposed
 from raftlog.core.roles.leader import Leader
 from raftlog.core.settings import MAX_VOTE_SPAN
 from raftlog.core.status import Status
+from raftlog.machine.handler import Handler, handlers_of
+from raftlog.machine.outbox import HandlerStatus
+from raftlog.server.handlers.runner import MAX_BACKOFF_SECONDS
 from raftlog.storage.events.format import parse_group
 from raftlog.testing.network import NetworkConditions
 
@@ -49,6 +52,8 @@ QUEUED_SYNCS = 4
 """The number of syncs for which a write of the log may wait on a healthy disk."""
 IDLE_TIMEOUTS = 10
 """The number of election timeouts for which an idle cluster must stay stable."""
+MAX_BACKLOG_SECONDS = 3_600
+"""The time in which handlers must work off their backlogs."""
 
 
 async def recover(world: World, workload: ClientWorkload) -> None:
@@ -69,7 +74,9 @@ async def recover(world: World, workload: ClientWorkload) -> None:
         await _check_majority(world, hosts if group else members, group)
         await world.wait_until(_long_timeout(world), partial(_no_host_is_fetching, members, group))
     # Every member must now serve clients and converge to the same state.
+    await _check_handlers(world, members)
     await _check_calls(world, workload, members)
+    await _check_handlers(world, members)
     for group in _live_group_ids(world):
         await _check_equal_states(world, world.members(members, group), group)
     if world.listed.changes:
@@ -362,6 +369,36 @@ async def _check_calls(world: World, workload: ClientWorkload, hosts: Sequence[H
             "liveness",
             f"{PROBE_CALLS} calls took more than {timeout} s through {missing}: {_describe_groups(world, hosts)}",
         ) from None
+
+
+async def _check_handlers(world: World, hosts: Sequence[Host]) -> None:
+    """Check that the handlers of events work off their backlogs."""
+    began = world.loop.time()
+    since: dict[str, float] = {}
+    """When the event with a key was first seen at the head of its queue."""
+    while waiting := list(_unhandled_events(hosts)):
+        for handler, status in waiting:
+            now, patience = world.loop.time(), handler.timeout + 2 * MAX_BACKOFF_SECONDS
+            if now - since.setdefault(status.key, now) > patience + _long_timeout(world) / 1e6:
+                cause = status.error or "it reports no error"
+                raise Violation("handler", f"{handler.name} does not get past {status.event}: {cause}")
+            if now - began > MAX_BACKLOG_SECONDS:
+                raise Violation(
+                    "handler",
+                    f"{handler.name} has {status.backlog} events left {MAX_BACKLOG_SECONDS} s after the faults: "
+                    "it is too slow, or its commands emit new events without end",
+                )
+        await asyncio.sleep(_POLL_INTERVAL / 1e6)
+
+
+def _unhandled_events(hosts: Sequence[Host]) -> Iterator[tuple[Handler, HandlerStatus]]:
+    """Yield each handler that has a backlog at some replica, with its status there."""
+    for node in (host.node for host in hosts if host.node is not None):
+        for replica in map(node.replica, node.groups()):
+            handlers = handlers_of(replica.applier.class_versions.newest)
+            for status in replica.handler_statuses():
+                if status.backlog:
+                    yield handlers[status.name], status
 
 
 async def _check_equal_states(world: World, hosts: Sequence[Host], group: GroupId) -> None:

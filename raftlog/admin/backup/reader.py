@@ -32,6 +32,7 @@ from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Micros
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.naming import group_label
+from raftlog.machine.outbox import has_unhandled_events
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.timer_table import is_chunk_of_timers
@@ -194,6 +195,8 @@ class GroupState(msgspec.Struct, frozen=True, kw_only=True):
     """The name and version of each state machine in the snapshot. The session table comes first."""
     has_timers: bool = False
     """Whether the state has pending timers, which a restored cluster keeps on hold."""
+    has_unhandled_events: bool = False
+    """Whether the state has events for handlers, which a restored cluster keeps on hold too."""
     listed: GroupList = NO_GROUPS
     """The cluster's additional groups. Set only for group 0."""
 
@@ -273,7 +276,7 @@ def _check_state(
 
     content = parts_with_progress()
     try:
-        head, has_timers = _read_stream(
+        head, has_timers, has_events = _read_stream(
             StreamReader(chain(_shared_files(manifest), islice(content, len(manifest.own))))
         )
     except SnapshotRefused as error:
@@ -291,6 +294,7 @@ def _check_state(
         size=manifest.size,
         machines=head.machines,
         has_timers=has_timers,
+        has_unhandled_events=has_events,
         listed=head.groups or NO_GROUPS,
     )
 
@@ -302,14 +306,16 @@ def _shared_files(manifest: Manifest) -> Iterator[SharedFile]:
         yield SharedFile(b"", part.length, part.checksum)
 
 
-def _read_stream(stream: StreamReader) -> tuple[SnapshotHead, bool]:
-    """Read a snapshot stream to its end. Return its head, and whether it contains timers."""
-    head, has_timers = stream.head(), False
+def _read_stream(stream: StreamReader) -> tuple[SnapshotHead, bool, bool]:
+    """Read a snapshot stream to its end. Return its head, and whether it has timers and unhandled events."""
+    head, has_timers, has_events = stream.head(), False, False
     for number, _ in enumerate(head.machines):
         for chunk in stream.parts_and_files():
-            has_timers |= number == 0 and isinstance(chunk, bytes) and is_chunk_of_timers(chunk)
+            if number == 0 and isinstance(chunk, bytes):
+                has_timers |= is_chunk_of_timers(chunk)
+                has_events = has_events or has_unhandled_events(chunk)
     stream.end()
-    return head, has_timers
+    return head, has_timers, has_events
 
 
 def _describe_block(head: BlockHead) -> str:

@@ -17,11 +17,11 @@ from raftlog.machine.event import Position
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import split_call
-from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS, TIMERS, StateMachine
+from raftlog.machine.state_machine import GROUPS, MACHINE, OUTBOX, SESSIONS, TIMERS, StateMachine
 from raftlog.machine.timer_table import describe_timer_command
 from raftlog.machine.typed_machine import Machine, method_name_in
 
-_PREFIXES = {SESSIONS: "session ", GROUPS: "machine "}
+_PREFIXES = {SESSIONS: "session ", GROUPS: "machine ", OUTBOX: "handler "}
 
 
 class PastCommand(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,7 +54,7 @@ class CommandFilter(msgspec.Struct, frozen=True, kw_only=True):
 
     def matches(self, command: Command) -> bool:
         """Return whether a command meets all criteria."""
-        is_internal = command.machine == SESSIONS or (
+        is_internal = command.machine in (SESSIONS, OUTBOX) or (
             command.machine == GROUPS and method_name_in(command.body) == "place"
         )
         if (is_internal and not self.internal) or self.session not in (None, command.client_id):

@@ -235,6 +235,10 @@ def _make_nodes(
             )
     if timers_held := any(group.has_timers for group in contents.groups):
         next_step += f". The backup has pending timers: none runs until `{typed_command()} timers resume`"
+    if any(group.has_unhandled_events for group in contents.groups):
+        next_step += (
+            f". The backup has unhandled events: their handlers wait for `{typed_command()} handlers resume`"
+        )
 
     # Describe the result, as JSON and as text.
     header, listed = contents.header, contents.listed

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 from rich.console import Group, RenderableType
 from rich.live import Live
 from rich.table import Table
@@ -15,6 +16,7 @@ from rich.text import Text
 
 from raftlog.admin import Forbidden, Operator, StatusReply, Unreachable
 from raftlog.admin.group_view import group_views
+from raftlog.admin.handlers import describe_handlers, known_handlers
 from raftlog.admin.local_cluster import NodeProcess
 from raftlog.admin.outages import describe_tolerance, unreachable_members
 from raftlog.admin.redundancy import Redundancy
@@ -97,7 +99,8 @@ def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
     number of nodes that may still fail, or null without a majority, and `may_stop` has the answer of `raftlog may-stop`
     for each node. With several state machines there are also
     `machines`, and `groups` in each node; a node's own role, term and indexes are those of the first state machine.
-    `placement` has the output of `raftlog placement`, if a state machine is placed.
+    `placement` has the output of `raftlog placement`, if a state machine is placed, and `handlers` that of
+    `raftlog handlers list`.
     """
     deadline, directory = time.monotonic() + (wait or 0.0), invocation.directory
     while directory is not None and not (directory / FILE).exists() and time.monotonic() < deadline:
@@ -188,7 +191,12 @@ def as_document(answers: NodeStatuses) -> dict[str, object]:
         for archive in known_archives(answers)
     ]
     placement = known_placement(answers)
-    further = {"machines": machines, "archives": archives, "placement": placement and placement.as_json()}
+    further = {
+        "machines": machines,
+        "archives": archives,
+        "placement": placement and placement.as_json(),
+        "handlers": msgspec.to_builtins(known_handlers(answers.values())),
+    }
     return {"nodes": list(node_values(answers)), **{name: rows for name, rows in further.items() if rows}}
 
 
@@ -205,6 +213,7 @@ def as_table(answers: NodeStatuses) -> RenderableType:
         *_direct_links(nodes),
         *moves,
         *map(describe_archive, known_archives(answers)),
+        *describe_handlers(known_handlers(answers.values())),
         *_problems(answers),
     ]
     return Group(*tables, *(Text(printable(line)) for line in dict.fromkeys(lines)))

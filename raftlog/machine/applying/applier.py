@@ -27,6 +27,7 @@ from raftlog.core.versions import (
     COMPARES_MIGRATIONS,
     COMPOSES_STATE,
     FILLS_DEFAULTS,
+    HAS_HANDLERS,
     HAS_TIMERS,
     KEEPS_TIME,
     LEVEL,
@@ -50,6 +51,7 @@ from raftlog.machine.applying.state_parts import digest_of_state, snapshot_versi
 from raftlog.machine.command_catalog import known_parameters, unknown_part
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.leader_view import LeaderView
+from raftlog.machine.outbox import Outbox
 from raftlog.machine.protocols import KeepsFiles, KeepsTimes, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal
 from raftlog.machine.saving.shared_file import SharedFile
@@ -67,6 +69,7 @@ from raftlog.machine.sessions import SessionLimits, Sessions
 from raftlog.machine.state_machine import (
     GROUPS,
     MACHINE,
+    OUTBOX,
     SESSIONS,
     TIMERS,
     AnswerBeside,
@@ -95,7 +98,7 @@ _encode_results = msgspec.msgpack.Encoder().encode
 
 
 class Applier:
-    """The replicated state of one group: session table, timers, the user's state machine and the applied index.
+    """The replicated state of one group: the built-in tables, the user's state machine and the applied index.
 
     Entries must arrive in order and without gaps. Apply an entry at once with `apply`, or in time slices: call
     `begin`, then `advance` until it returns the results. Between two slices you may run queries, but not `capture`.
@@ -254,6 +257,11 @@ class Applier:
     def timers(self) -> Timers:
         """The timer table. Callers must not change it."""
         return self._runner.timers
+
+    @property
+    def outbox(self) -> Outbox:
+        """The events that handlers have yet to handle. Callers must not change it."""
+        return self._runner.outbox
 
     @property
     def timer_changes(self) -> Sequence[TimerChange]:
@@ -443,6 +451,8 @@ class Applier:
                     row for row in rows if results[row.ordinal].kind in TAKES_EFFECT
                 ]
             self.digest = xxhash.xxh3_64_intdigest(_encode_results(rows), self.digest)
+            if runner.outbox.queues:
+                runner.outbox.add_events(rows, entry.log_time)
         if runner.timer_changes:
             self.digest = xxhash.xxh3_64_intdigest(_encode_results(runner.timer_changes), self.digest)
         # Replicas may have failed at different points and still agree on the result FAULT. Only a hash of the whole
@@ -514,6 +524,8 @@ class Applier:
             return self._runner.machine
         if number == TIMERS and self.versions.level >= HAS_TIMERS:
             return self._runner.timers
+        if number == OUTBOX and self.versions.level >= HAS_HANDLERS:
+            return self._runner.outbox
         if number == GROUPS and self._group == META_GROUP:
             return self._runner.groups
         return self._runner.sessions if number == SESSIONS else None
@@ -601,6 +613,7 @@ class Applier:
             self._runner.sessions.capture(),
             self._isolation.run(self._capture_machine),
             self.timers.capture(),
+            self.outbox.capture(),
         )
 
     def _capture_machine(self) -> object:
@@ -626,8 +639,10 @@ class Applier:
         yield from write_stream(head, (self._write_tables(view), chunks))
 
     def _write_tables(self, view: StateView) -> Iterator[bytes]:
-        """Serialize the first section of a snapshot: the session table, followed by any pending timers."""
-        return chain(self.sessions.write(view.sessions), self.timers.write(view.timers))
+        """Serialize the first section of a snapshot: the session table, any pending timers, and the outbox."""
+        return chain(
+            self.sessions.write(view.sessions), self.timers.write(view.timers), self.outbox.write(view.outbox)
+        )
 
     def write_shared(self, view: StateView) -> Iterator[bytes | SharedFile]:
         """Serialize a captured view like `write`, but refer to immutable files instead of copying them.
@@ -668,7 +683,9 @@ class Applier:
         self.may_have_diverged = False
         self.failed_migration = rebuilt.failed_migration
         rebuilt.timers.left_out = rebuilt.clock_offset
-        self._runner.replace_state(rebuilt.sessions, rebuilt.timers, rebuilt.machine, rebuilt.versions.level)
+        self._runner.replace_state(
+            rebuilt.sessions, rebuilt.timers, rebuilt.outbox, rebuilt.machine, rebuilt.versions.level
+        )
         self._runner.groups.listed = rebuilt.groups or NO_GROUPS
 
 

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from raftlog.core.entry import OWN_NODE, Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
-from raftlog.core.versions import KNOWS_CALLERS, MANY_GROUPS
+from raftlog.core.versions import HAS_HANDLERS, KNOWS_CALLERS, MANY_GROUPS
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.faults import (
     FaultReport,
@@ -23,6 +23,7 @@ from raftlog.machine.event import EventBuffer
 from raftlog.machine.groups import Groups
 from raftlog.machine.idempotency import FIRST_KEY_ID
 from raftlog.machine.leader_view import LeaderView, WatchesLeader
+from raftlog.machine.outbox import Outbox
 from raftlog.machine.protocols import BindsToSessions, ExplainsCommands, LogClock, ReadsLogClock, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.sessions import Session, Sessions
@@ -30,6 +31,7 @@ from raftlog.machine.state_machine import (
     GROUPS,
     MACHINE,
     MALFORMED_VERSION,
+    OUTBOX,
     SESSIONS,
     TIMERS,
     ApplyStopped,
@@ -79,6 +81,7 @@ class CommandRunner:
 
     sessions: Sessions
     timers: Timers
+    outbox: Outbox
     machine: StateMachine
     context: Context
     event_buffer: EventBuffer
@@ -123,10 +126,13 @@ class CommandRunner:
         self.stopped: ApplyStopped | None = None
         """The error that stopped applying, or None if the state is usable."""
 
-    def replace_state(self, sessions: Sessions, timers: Timers, machine: StateMachine, level: int) -> None:
+    def replace_state(
+        self, sessions: Sessions, timers: Timers, outbox: Outbox, machine: StateMachine, level: int
+    ) -> None:
         """Switch to a new state at this feature level, and discard the current entry."""
         self.sessions = sessions
         self.timers = timers
+        self.outbox = outbox
         self.commands = ()
         self.results = []
         self.may_have_diverged = False
@@ -134,7 +140,7 @@ class CommandRunner:
         self.replace_machine(machine, level)
 
     def replace_machine(self, machine: StateMachine, level: int) -> None:
-        """Switch to another instance of the user's state machine, keeping the sessions and timers."""
+        """Switch to another instance of the user's state machine, keeping the built-in tables."""
         self.machine = machine
         self.shared = machine if isinstance(machine, SharesFiles) else None
         self._binder = machine if isinstance(machine, BindsToSessions) else None
@@ -245,6 +251,8 @@ class CommandRunner:
             elif command.machine == MACHINE and command.machine_version <= self._class_versions.version:
                 self.context.version = command.machine_version
                 result = self._call(self.machine.apply, command.body, self.context)
+            elif command.machine == OUTBOX and self.context.level >= HAS_HANDLERS:
+                result = self.outbox.apply(command.body, self.context)
             else:
                 result = self._run_on_sessions(command)
         except BaseException as error:  # noqa: BLE001 - a machine's bug must not end its replica
@@ -390,6 +398,8 @@ class CommandRunner:
             return describe_timer_command(self.machine.name, command.body)
         if command.machine == GROUPS:
             return self.groups.method_of(command.body)
+        if command.machine == OUTBOX:
+            return self.outbox.method_of(command.body)
         machine: StateMachine = self.sessions if command.machine == SESSIONS else self.machine
         return machine.method_of(command.body)
 

@@ -14,6 +14,7 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.versions import COMPOSES_STATE, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
+from raftlog.machine.outbox import Outbox
 from raftlog.machine.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState, detect_composed, part_for
@@ -42,6 +43,7 @@ class StateView:
     sessions: object
     machine: object
     timers: object
+    outbox: object
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,7 @@ class RestoredState:
     groups: GroupList | None = None
     missing: tuple[str, ...] = ()
     """Attributes and base classes that have their initial state, because an earlier release did not save them."""
+    outbox: Outbox = field(default_factory=Outbox)
 
 
 def rebuild(
@@ -88,11 +91,10 @@ def rebuild(
     # Restore into the class that wrote the snapshot. A migration happens at its own entry in the log, never here.
     class_version = head.machines[1][1]
     machine = class_versions.new_machine(class_version)
-    # The first section holds the session table and the timers; the second holds the user's state machine.
-    timers = Timers()
-    _restore_machine(
-        sessions, head.machines[0][1], timers.restore_and_filter(reader.parts()), sessions.restore
-    )
+    # The first section holds the built-in tables; the second holds the user's state machine.
+    timers, outbox = Timers(), Outbox()
+    session_chunks = outbox.restore_and_filter(timers.restore_and_filter(reader.parts()))
+    _restore_machine(sessions, head.machines[0][1], session_chunks, sessions.restore)
     composed = False
     if head.format == WITH_FILES:
         if not isinstance(machine, SharesFiles):
@@ -130,6 +132,7 @@ def rebuild(
         timers,
         head.groups,
         missing,
+        outbox,
     )
 
 

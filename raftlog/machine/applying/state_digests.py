@@ -18,6 +18,7 @@ MAX_PARTS: Final = 200
 _OTHERS: Final = "others"
 _CLIENTS: Final = "client sessions"
 _TIMERS: Final = "pending timers"
+_OUTBOX: Final = "unhandled events"
 _LENGTH_AND_SUM = struct.Struct("<QQ")
 
 
@@ -32,11 +33,15 @@ def state_digest(applier: Applier, *, in_parts: bool) -> Callable[[], StateDiges
     sessions_view = sessions.capture()
     machine_view = applier.run_isolated(machine.capture)
     timers_view = timers.capture()
+    outbox = applier.outbox
+    outbox_view = outbox.capture() if outbox.queues else None
 
     def compute() -> StateDigest:
         parts = {_CLIENTS: _digest(sessions, sessions.write(sessions_view))}
         if has_timers:
             parts[_TIMERS] = _digest(timers, timers.write(timers_view))
+        if outbox_view is not None:
+            parts[_OUTBOX] = _digest(outbox, outbox.write(outbox_view))
         for name, pieces in state_parts(machine, machine_view, "named" if in_parts else "whole"):
             name = name if name in parts or len(parts) < MAX_PARTS else _OTHERS
             parts[name] = _digest(machine, pieces, parts.get(name, 0))

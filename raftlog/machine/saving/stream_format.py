@@ -8,7 +8,8 @@
     END       xxh3-64 (u64 little-endian) of every byte before this frame
     FILE      a chunk that is a file beside the stream: its length (u64 little-endian) and its SHA-256. Format 2 only
 
-The first state machine is the session table. Its chunks are followed by those of any pending timers.
+The first state machine is the session table. Its chunks are followed by those of any pending timers, and of
+the outbox.
 
 A stream without END is incomplete. `restore` receives the chunks exactly as `write` produced them. State machines that
 share files with their snapshots use format 2, once all members can read it.

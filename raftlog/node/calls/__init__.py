@@ -3,6 +3,7 @@
 - `proposals`, `batches`, `forwarding`: queue commands, then propose them or forward them to the leader.
 - `leader_feed`, `command_gate`: let a state machine see the queued commands, and hold new commands back.
 - `command_versions`: rejects commands that some members could not apply.
+- `handler_gate`: declares the handlers of events, and pushes back when their backlog is full.
 - `scheduled_commands`: the commands that the leader proposes for timers and session expiry.
 - `read_queue`: reads that wait for a read index.
 - `error_replies`: builds the replies to rejected requests.

@@ -13,6 +13,7 @@ from raftlog.core.raft import Raft
 from raftlog.core.ready import Busy, NoSpace, NotLeader, Proposed
 from raftlog.core.settings import Settings
 from raftlog.machine.calls import CallTooLarge
+from raftlog.machine.event import history_of
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import GROUPS, MACHINE
 from raftlog.node.applying.apply_queue import ApplyQueue
@@ -28,6 +29,7 @@ from raftlog.node.calls.batches import (
 from raftlog.node.calls.command_versions import CommandVersions
 from raftlog.node.calls.error_replies import ErrorReplies, reject_all
 from raftlog.node.calls.forwarding import ForwardDeduplicator, Forwards, reply_to
+from raftlog.node.calls.handler_gate import HandlerGate
 from raftlog.node.calls.leader_feed import LeaderFeed
 from raftlog.node.context import GroupContext
 from raftlog.node.limits import NodeLimits
@@ -91,6 +93,10 @@ class ProposalQueue:
             context, raft, apply_queue, int((FORWARD_TIMEOUT - 0.5) * settings.election_timeout), limits.queue
         )
         self.feed.view.submit = self._submit_own
+        self._applier = apply_queue.applier
+        self.handlers = HandlerGate(
+            raft, self._applier, errors, lambda: history_of(context.cluster_id, group)
+        )
         self._arrivals = ForwardDeduplicator()
         self._was_leading = False
         self._batching_deadline: Micros = 0
@@ -139,6 +145,9 @@ class ProposalQueue:
         size = batch_size(commands)
         if size > self._limits.command and (oversized := self._oversized(commands)):
             _submit_accepted(oversized, commands, done, partial(self.submit, origin=origin))
+            return
+        if self._applier.outbox.full and (pushed_back := self.handlers.rejections(commands)):
+            _submit_accepted(pushed_back, commands, done, partial(self.submit, origin=origin))
             return
         if (admission_of := self.feed.view.admission_of) is not None and self._raft.leads:
             proceed = partial(self._submit_admitted, commands, done, origin)
@@ -276,8 +285,21 @@ class ProposalQueue:
             len(in_flight) >= 3 and in_flight.commands >= BATCHING_THRESHOLD and now < self._batching_deadline
         )
 
+    def declare_handlers(self, now: Micros) -> bool:
+        """Propose the declaration of the handlers if it is due, and return whether other commands may follow."""
+        gate = self.handlers
+        if not (gate.declarations or self._applier.outbox.queues) or (due := gate.due_declaration()) is None:
+            return True
+        if not isinstance(self._raft.propose(encode_commands([due]), now), Proposed):
+            return False
+        gate.declared_in = self._raft.state.term
+        return True
+
     def _propose_entry(self, batches: Sequence[CommandBatch], now: Micros) -> None:
         self._write_deadline = None
+        if not self.declare_handlers(now):
+            reject_all(batches, self._errors.busy("the leader has yet to declare its handlers"))
+            return
         commands = (
             batches[0].commands
             if len(batches) == 1

@@ -81,7 +81,7 @@ class TimerSchedule:
         if not self._applier.timers.since or not self._raft.leads or self.are_held:
             self._first_due = None
             return False
-        if self._proposed or not self._state_is_current:
+        if self._proposed or not self._state_is_current or self._applier.outbox.full:
             return False
         log_time, timers = self._raft.role.log_time_at(now), self._applier.timers
         assert log_time is not None, "a leader has a log time"

@@ -9,6 +9,7 @@ from aiohttp import web
 
 from raftlog.admin import Refused, Unreachable
 from raftlog.admin.group_view import GroupView, group_views, select_groups
+from raftlog.admin.handlers import describe_handlers, known_handlers
 from raftlog.admin.outages import describe_tolerance, name_at
 from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.snapshots import NoSnapshot, take_snapshot
@@ -93,6 +94,7 @@ class ClusterPage:
                 "nodes": nodes,
                 **({"machines": machines} if machines else {}),
                 "archives": list(map(describe_archive, known_archives(statuses))),
+                "handlers": list(describe_handlers(known_handlers(statuses.values()))),
                 **({"moves": list(placement.progress())} if (placement := known_placement(statuses)) else {}),
                 "series": self._poller.history.series(_seconds(request)),
                 "entries": self._newest_entries(shown_group),

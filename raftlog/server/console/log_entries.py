@@ -10,7 +10,7 @@ from raftlog.core.membership import decode_membership
 from raftlog.machine.calls import call_error
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import split_call
-from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS, TIMERS, StateMachine
+from raftlog.machine.state_machine import GROUPS, MACHINE, OUTBOX, SESSIONS, TIMERS, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.console.page import explain, sentence
 from raftlog.util.text import printable
@@ -105,7 +105,9 @@ def _format_call(command: Command) -> str:
         return f"{len(command.body)} bytes"
     if command.machine == GROUPS:
         del arguments[2:]  # name and class; its members follow
-    table_prefix = {SESSIONS: "session ", TIMERS: "timer ", GROUPS: "machine "}.get(command.machine, "")
+    table_prefix = {SESSIONS: "session ", TIMERS: "timer ", GROUPS: "machine ", OUTBOX: "handler "}.get(
+        command.machine, ""
+    )
     return _shorten(f"{table_prefix}{name}({', '.join(map(_format_argument, arguments))})")
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager
 from contextvars import ContextVar
 from functools import partial
 from typing import Never, ParamSpec, TypeVar
@@ -23,6 +23,7 @@ from raftlog.server.access import AccessRole, Permit, Scope
 from raftlog.server.address import Address
 from raftlog.server.context import ServerContext
 from raftlog.server.front_end.placed_group import PlacedGroup
+from raftlog.server.leadership import leading
 from raftlog.server.services.routing import STILL_STARTING, is_placed, name_of
 from raftlog.transport.client.consistency import Level
 from raftlog.util.event_loop import future_of_callback
@@ -115,6 +116,14 @@ class OwnNode:
         if node is not None:
             return node.leader_id(self._group)
         return None if (leader := self._view(group).leader) == self.id else leader
+
+    def leading(self) -> AbstractAsyncContextManager[Term]:
+        """Wait until this node leads and has caught up, and run a block for as long as it leads: see `Server.leading`.
+
+        Raises:
+            LeadershipLost: this node has stopped leading, so the block was cancelled.
+        """
+        return leading(lambda: None if (node := self._node()) is None else (node, self._group))
 
     def term(self, group: int) -> Term:
         """Return the group's current term, or 0 if the group does not run here."""

@@ -25,6 +25,7 @@ from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.values import ArchiveStatus
 from raftlog.core.ids import NodeId
 from raftlog.core.membership import Membership
+from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.result import Kind
 from raftlog.node.metrics import BUCKET_BOUNDS, GroupMeasures, Histogram, NodeMeasures, ResultCounts
 from raftlog.node.placement.status import PlacementStatus
@@ -175,6 +176,17 @@ _GROUP_COUNTERS: Sequence[tuple[str, str, Callable[[GroupMeasures], float]]] = (
     ("snapshot_failures", "Attempts to take a snapshot that failed.", lambda group: group.snapshots.failures),
 )
 
+_HANDLER_GAUGES: Sequence[tuple[str, str, Callable[[HandlerStatus], float]]] = (
+    ("handler_backlog", "Events that a handler has yet to handle.", lambda status: status.backlog),
+    ("handler_lag_seconds", "Age of a handler's oldest unhandled event.", lambda status: status.lag_seconds),
+    ("handler_failures", "Failed attempts at that event.", lambda status: status.failures),
+    (
+        "handler_full",
+        "1 while a handler's backlog makes its group reject commands.",
+        lambda status: status.is_full,
+    ),
+)
+
 _PLACEMENT_GAUGES: Sequence[tuple[str, str, tuple[str, ...], Callable[[PlacementStatus], Labelled]]] = (
     (
         "placement_paused",
@@ -257,6 +269,7 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
         yield _gauge(name, text, ("group",), {_group_label(group): of_group(group) for group in groups})
     for name, text, of_group in _GROUP_COUNTERS:
         yield _counter(name, text, ("group",), {_group_label(group): of_group(group) for group in groups})
+    yield from _handler_metrics(groups)
     yield from _member_metrics(groups, server.connected)
     yield from _call_metrics(server.node)
     yield from _duration_metrics(groups, server.node)
@@ -280,6 +293,18 @@ def _machine_metric(node: NodeMeasures | None) -> Metric:
     for machine in () if node is None else node.machines:
         family.add_metric((str(machine.group), machine.name, machine.classes[0]), {})
     return family
+
+
+def _handler_metrics(groups: Sequence[GroupMeasures]) -> Iterator[Metric]:
+    labels = "group", "handler"
+    statuses = {(*_group_label(group), status.name): status for group in groups for status in group.handlers}
+    for name, text, of_status in _HANDLER_GAUGES:
+        yield _gauge(name, text, labels, {key: of_status(status) for key, status in statuses.items()})
+    # Only the exception's class: its message could make a new series at every attempt.
+    errors = {(*key, status.error.partition(":")[0]): 1 for key, status in statuses.items() if status.error}
+    yield _gauge(
+        "handler_last_error", "1 for the class of a handler's last exception.", (*labels, "error"), errors
+    )
 
 
 def _difference_metric(groups: Sequence[GroupMeasures]) -> Metric:

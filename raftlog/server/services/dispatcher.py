@@ -15,7 +15,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from raftlog.core.entry import Command
+from raftlog.core.entry import AuthenticatedCommand, Command
 from raftlog.core.ids import GroupId, Index
 from raftlog.machine.calls import CallFailed, CallForbidden, CallTooLarge
 from raftlog.machine.idempotency import NO_KEYS_YET, key_fields
@@ -58,6 +58,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     """The idempotency key of a command; empty if there is none."""
     session: tuple[int, int, int] = (0, 0, 0)
     """The `client_id`, `sequence` and `answered_below` of a command without a key."""
+    caller: int = 0
+    """The `Command.caller` of a command without a `permit`."""
 
 
 class Response(NamedTuple):
@@ -146,6 +148,8 @@ class Dispatcher:
         command = Command(*identity, MACHINE, request.version, body)
         if request.permit is not None:
             [command] = request.permit.authenticate([command])
+        elif request.caller:
+            command = AuthenticatedCommand.of(command, request.caller, False)
         if gateway is not None:
             response = await gateway.run(group, command)
         elif (malformed := node.check(group, command)) is not None:

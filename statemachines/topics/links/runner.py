@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog import CallError, CallFailed, CallUnknown, MachineError, OwnNode
+from raftlog import CallError, CallFailed, CallUnknown, LeadershipLost, MachineError, OwnNode
 from statemachines.sql import Sql, SqlError
 from statemachines.sql.link_commands import SourceActivity
 from statemachines.sql.links.tables import LinkError, LinkMoved
@@ -24,7 +24,7 @@ from statemachines.topics.links.event_source import EventSource
 from statemachines.topics.links.json_schema import BadSchema
 from statemachines.topics.links.table_sink import TableSink
 from statemachines.topics.links.table_source import TableSource
-from statemachines.topics.links.worker import UNSTORED_POSITIONS, Deposed, LinkBlocked, LinkEnd, Worker
+from statemachines.topics.links.worker import UNSTORED_POSITIONS, LinkBlocked, LinkEnd, Worker
 from statemachines.topics.machine import Topics
 
 _RETRY_SECONDS = 0.25
@@ -170,7 +170,8 @@ class LinkRunner:
         while True:
             began = clock()
             try:
-                await self._work(id)
+                async with self._node.leading():
+                    await self._work(id)
             except Exception as error:  # noqa: BLE001 - the same record would end one node after the other
                 state, reason = _classify_error(error)
                 status = self._statuses[id]
@@ -182,7 +183,6 @@ class LinkRunner:
             await asyncio.sleep(backoff)
 
     async def _work(self, id: str) -> None:
-        await self._topics.catch_up()
         for state in await self._topics.call(Topics.links):
             if state.id == id:
                 worker = self._worker(state)
@@ -303,7 +303,7 @@ def _classify_error(error: Exception) -> tuple[str, str]:
     match error:
         case TimeoutError():
             return "waiting", "a state machine does not respond"
-        case Deposed():
+        case LeadershipLost():
             return "waiting", "the topics have no leader"
         case CallFailed() | CallUnknown():
             return "waiting", str(error)

@@ -13,7 +13,7 @@ from typing import Any, Generic, ParamSpec, TypeVar
 
 import msgspec
 
-from raftlog import Method, OwnNode
+from raftlog import LeadershipLost, Method, OwnNode
 from statemachines.topics.batch import HEADER_BYTES
 from statemachines.topics.isolation import committed_batches
 from statemachines.topics.link_state import Advance, Link, LinkState, LinkStatus
@@ -45,10 +45,6 @@ _READ_BYTES = 256 << 10
 
 class LinkBlocked(Exception):
     """A link cannot continue until an operator fixes something. The message says what to fix."""
-
-
-class Deposed(Exception):
-    """This node is no longer the leader of the topics."""
 
 
 class LinkEnd:
@@ -132,10 +128,10 @@ class Worker(ABC, Generic[L, C]):
         """The current log time of the topics, in milliseconds.
 
         Raises:
-            Deposed: this node is not the leader of the topics.
+            LeadershipLost: this node is not the leader of the topics.
         """
         if (now := self.topics.node.log_time(0)) is None:
-            raise Deposed
+            raise LeadershipLost
         return now // 1000
 
     def cursor_with(self, **changes: Any) -> C:

@@ -152,6 +152,16 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} has the problem {{ $labels.problem }}."
           description: "`raftlog status` explains the problem and how to fix it."
 
+      - alert: RaftlogHandlerLags
+        # The most advanced replica counts, since a lagging one still lists events that were handled.
+        expr: max by (job, handler) (min by (job, group, handler) (raftlog_handler_lag_seconds)) > 300
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The handler {{ $labels.handler }} of {{ $labels.job }} is more than five minutes behind."
+          description: "`raftlog handlers list` shows its last error. Once its backlog is full, commands are rejected."
+
       - alert: RaftlogMigrationFailed
         # On all nodes at once: the cluster is named, not each of them.
         expr: max by (job) (raftlog_problem{problem="migration_failed"}) == 1

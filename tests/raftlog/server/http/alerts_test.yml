@@ -219,6 +219,18 @@ tests:
         exp_samples:
           - {labels: '{job="raftlog-a"}', value: 1}
 
+  - name: a handler lags only if it does at every replica
+    interval: 1m
+    input_series:
+      - {series: 'raftlog_handler_lag_seconds{job="raftlog", instance="n1", group="0", handler="mail"}', values: '0+60x20'}
+      - {series: 'raftlog_handler_lag_seconds{job="raftlog", instance="n1", group="0", handler="sms"}', values: '0+60x20'}
+      - {series: 'raftlog_handler_lag_seconds{job="raftlog", instance="n2", group="0", handler="sms"}', values: '0x20'}
+    promql_expr_test:
+      - expr: count by (handler) (ALERTS{alertstate="firing", alertname="RaftlogHandlerLags"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{handler="mail"}', value: 1}
+
   - name: new counters raise an alert only where they have counted something
     interval: 1m
     input_series:

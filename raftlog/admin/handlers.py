@@ -1,0 +1,66 @@
+"""The progress of a cluster's handlers, from the statuses of its nodes, as values and as sentences."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
+
+from raftlog.admin.codec import StatusReply
+from raftlog.core.group_list import without_shard
+from raftlog.machine.outbox import HandlerStatus
+from raftlog.pb import admin_pb2 as pb
+from raftlog.transport.struct_codec import StructCodec
+
+_codec = StructCodec(HandlerStatus, pb.HandlerStatus)
+
+
+def known_handlers(answers: Iterable[object]) -> list[HandlerStatus]:
+    """Return the status of each handler in each group, from the replica that has applied the most."""
+    replies = (answer for answer in answers if isinstance(answer, StatusReply))
+    reported = sorted((each for reply in replies for each in reply.handlers), key=lambda each: each.applied)
+    newest = {(each.machine, each.name): _codec.read(each) for each in reported}
+    return sorted(newest.values(), key=lambda each: (_subject(each), len(each.machine), each.machine))
+
+
+def describe_handlers(statuses: Sequence[HandlerStatus]) -> Iterator[str]:
+    """Yield a line for each handler, with its backlog summed over the shards."""
+    for subject, shards in _by_handler(statuses):
+        backlog, oldest = sum(each.backlog for each in shards), max(shards, key=lambda each: each.lag_seconds)
+        lag = f"{_events(backlog)} to handle, {oldest.lag_seconds:,.1f} s behind" if backlog else "up to date"
+        error = next((each.error for each in (oldest, *shards) if each.error), "")
+        yield f"{subject}: {lag}{f'; last error: {error}' if error else ''}"
+
+
+def handler_warnings(statuses: Sequence[HandlerStatus]) -> Iterator[str]:
+    """Yield what needs an operator's attention, for each handler."""
+    for subject, shards in _by_handler(statuses):
+        if any(each.is_missing for each in shards):
+            yield (
+                f"{subject} is not in the leader's class, so its events pile up: bring it back, or drop them with "
+                f"`raftlog handlers remove {shards[0].name}`"
+            )
+        elif any(each.is_held for each in shards):
+            yield (
+                f"{subject} waits, because the old cluster may have handled the events in the backup: let it run with "
+                "`raftlog handlers resume`"
+            )
+        elif failing := [each for each in shards if each.failures]:
+            worst = max(failing, key=lambda each: each.lag_seconds)
+            times = "once" if worst.failures == 1 else f"{worst.failures:,} times"
+            others = f", and fails in {len(failing)} shards" if len(failing) > 1 else ""
+            yield (
+                f"{subject} has failed {times} at {worst.event} {worst.position} of {worst.machine}{others}: "
+                f"{worst.error}. Fix the cause, or drop the event with `raftlog handlers skip {worst.key}`"
+            )
+        if full := [each.machine for each in shards if each.is_full]:
+            yield f"{subject} has a full backlog, so commands are rejected and timers wait in {', '.join(full)}"
+
+
+def _by_handler(statuses: Sequence[HandlerStatus]) -> Iterator[tuple[str, list[HandlerStatus]]]:
+    return ((subject, list(shards)) for subject, shards in groupby(statuses, _subject))
+
+
+def _subject(status: HandlerStatus) -> str:
+    return f"handler {status.name} of {without_shard(status.machine)}"
+
+
+def _events(count: int) -> str:
+    return "1 event" if count == 1 else f"{count:,} events"

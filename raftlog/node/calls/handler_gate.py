@@ -1,0 +1,73 @@
+"""`HandlerGate`: what a leader does so that no event misses its handler, and no backlog grows without bound."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from raftlog.core.entry import HANDLER, Command
+from raftlog.core.ids import Micros, Term
+from raftlog.core.raft import Raft
+from raftlog.core.versions import HAS_HANDLERS
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.handler import handlers_of
+from raftlog.machine.outbox import Declaration, Outbox, outbox_command
+from raftlog.machine.result import Result
+from raftlog.machine.state_machine import MACHINE
+from raftlog.node.calls.error_replies import ErrorReplies
+
+_RETRY_AFTER: Final[Micros] = 100_000
+
+
+class HandlerGate:
+    """Declares the class's handlers once per term, and rejects commands while a handler's backlog is full.
+
+    Invariant: from `HAS_HANDLERS` on, the declaration precedes this leader's other commands in the log. Entries of one
+    term are committed in order, so the outbox queues the events of all those commands.
+    """
+
+    def __init__(
+        self, raft: Raft, applier: Applier, errors: ErrorReplies, history: Callable[[], str]
+    ) -> None:
+        self._raft = raft
+        self._applier = applier
+        self._errors = errors
+        self._history = history
+        self.declarations = [
+            Declaration(name, tuple(each.kinds), each.max_backlog)
+            for name, each in handlers_of(applier.class_versions.newest).items()
+        ]
+        self.declared_in: Term = 0
+        """The last term in which this node has proposed `due_declaration`."""
+
+    def due_declaration(self) -> Command | None:
+        """Return the command that this node must propose before any other, or None."""
+        state = self._raft.state
+        if self.declared_in == state.term or not self._raft.leads or not self._is_supported:
+            return None
+        return outbox_command(Outbox.declare, self._history(), self.declarations)
+
+    def rejections(self, commands: Sequence[Command]) -> Mapping[int, Result]:
+        """Return an error reply for each command that could add to a full backlog, keyed by position.
+
+        Handlers' own commands pass, because a backlog can shrink only through them.
+        """
+        if not self._raft.leads or not (name := self._applier.outbox.full):
+            return {}
+        reply = self._errors.busy(
+            f"the handler {name} has too many unhandled events (see `raftlog handlers list`)", _RETRY_AFTER
+        )
+        return {
+            position: reply
+            for position, command in enumerate(commands)
+            if command.machine == MACHINE and command.caller != HANDLER
+        }
+
+    @property
+    def warning(self) -> str:
+        """Why the class's handlers get no events; empty if they do."""
+        if not self.declarations or not self._raft.leads or self._is_supported:
+            return ""
+        return f"its handlers get no events until the cluster is at feature level {HAS_HANDLERS}: upgrade every node"
+
+    @property
+    def _is_supported(self) -> bool:
+        return self._raft.state.membership.versions.level >= HAS_HANDLERS
