@@ -21,6 +21,8 @@ _TEMPORARY_AFFIX = re.compile(
 )
 """Matches what tools add to the name of a table for its copy, as in `_alembic_tmp_person` and `person__tmp__`."""
 _TEMPORARY_NAME = re.compile(r"_knex_temp_alter\d*")
+_ALEMBIC_NAME_LENGTH = 50
+"""Alembic truncates the name of a copy to this many characters."""
 _SAMPLE_ROWS = 100
 _SAMPLE_BYTES = 64
 _DISTINCTIVE_COLUMNS = 3
@@ -63,7 +65,7 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
     ]
     if not keys:
         return None
-    # The copy of a table that refers to itself refers to the original. Other children are no copies.
+    # The copy of a table that refers to itself refers to the original. Other children are rarely copies.
     own_keys = [key.columns for _, key in _foreign_keys(run, original, [table])]
     children = {key.child for key in keys_to[table] if key.columns not in own_keys}
     copies = list[TableCopy]()
@@ -71,13 +73,18 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
         if name in ignored or name.startswith(("sqlite_", "raftlog_")):
             continue
         has_same_rows = partial(_has_same_rows, run, keys[0].parent_columns, original, name)
-        if _is_named_after(name.lower(), table) and _share_most_columns(run, original, name):
+        is_named, is_filled = _is_named_after(name.lower(), table), name.lower() in filled
+        if is_named and _share_most_columns(run, original, name):
             has_keys = all(_can_take_over(run, key, original, name) for key in keys)
             copies.append(TableCopy(name, has_keys and has_same_rows()))
-        elif _is_named_after(table, name.lower()) or (
-            name not in children
-            and has_same_rows(by_key=name.lower() in filled or _has_same_shape(run, original, name))
-        ):
+            continue
+        if (is_named and is_filled) or _is_named_after(table, name.lower()):
+            is_copy = True  # a rebuild may change the key and every column
+        elif name in children:
+            is_copy = _adds_self_references(run, keys_to[table], original, name) and has_same_rows()
+        else:
+            is_copy = has_same_rows(by_key=is_filled or _has_same_shape(run, original, name))
+        if is_copy:
             copies.append(TableCopy(name, is_successor=False))
     return max(reversed(copies), key=lambda copy: copy.is_successor, default=None)
 
@@ -94,7 +101,18 @@ def advice_for(copies: Mapping[str, TableCopy]) -> str:
 
 def _is_named_after(name: str, table: str) -> bool:
     affixes = {name.removeprefix(table), name.removesuffix(table)} - {name}
-    return any(map(_TEMPORARY_AFFIX.fullmatch, affixes)) or _TEMPORARY_NAME.fullmatch(name) is not None
+    return (
+        any(map(_TEMPORARY_AFFIX.fullmatch, affixes))
+        or _TEMPORARY_NAME.fullmatch(name) is not None
+        or name == f"_alembic_tmp_{table}"[:_ALEMBIC_NAME_LENGTH]
+    )
+
+
+def _adds_self_references(run: Run, keys: Sequence[_ForeignKey], original: str, copy: str) -> bool:
+    """Return whether `copy` has all columns of `original`, and refers to `original` only outside its primary key."""
+    referring = {column for key in keys if key.child == copy for column in key.columns}
+    has_all_columns = set(_columns(run, original)) <= set(_columns(run, copy))
+    return has_all_columns and referring.isdisjoint(_primary_key(run, copy))
 
 
 def _share_most_columns(run: Run, original: str, copy: str) -> bool:

@@ -56,6 +56,17 @@ def test_a_rebuild_in_steps_keeps_the_references(client, run, copy):
     assert references(client) == 1
 
 
+@pytest.mark.parametrize("added", ["age", "boss references {0} (id)"])
+def test_a_rebuild_keeps_the_references_if_alembic_truncates_the_name_of_the_copy(client, run, added):
+    table = "person_with_a_name_of_more_than_37_characters"
+    copy = f"_alembic_tmp_{table}"[:50]
+    run(f"alter table person rename to {table}")
+    run(f"create table {copy} (id integer primary key, name, {added.format(table)})")
+    run(f"insert into {copy} (id, name) select * from {table}")
+    run(f"drop table {table}; alter table {copy} rename to {table}")
+    assert references(client) == 3
+
+
 @pytest.mark.parametrize(
     "script",
     [
@@ -71,6 +82,18 @@ def test_a_rebuild_in_steps_keeps_the_references(client, run, copy):
         (
             "alter table person add age; create table stash (id integer primary key, name, age);"
             "insert into stash values (1, 'x', 5), (2, 'y', 6)"
+        ),
+        (
+            "create table _alembic_tmp_person (n integer primary key, slug, title);"
+            "insert into _alembic_tmp_person select id + 10, id, name from person"
+        ),
+        (
+            "create table person_new (tenant default 1, slug, title, primary key (tenant, slug));"
+            "insert into person_new (slug, title) select * from person"
+        ),
+        (
+            "create table people (id integer primary key, name, boss references person);"
+            "insert into people (id, name) select * from person"
         ),
     ],
 )
@@ -112,6 +135,9 @@ def test_a_plain_drop_cascades_beside_similar_tables(client, run):
         create table history (n integer primary key, id, name); insert into history select null, * from person;
         create table profile (id integer primary key references person on delete cascade, name);
         insert into profile select * from person;
+        create table new_person (n integer primary key, since); insert into new_person values (1, 'may');
+        create table badge (id integer primary key, holder references person on delete cascade, name);
+        insert into badge select id, id, 'gold' from person;
         alter table person add active default 1;
         create table tag (id integer primary key, label, visible default 1); insert into tag (label) values ('x');
         create view broken as select * from missing; create table odd (a references broken);
