@@ -122,7 +122,7 @@ EFFECTS = [
     ("today", r"uses date.today\(\): .* use context.log_time"),
     ("chance", r"uses random.Random.choice\(\): .* use context.random"),
     ("uuid", r"uses uuid.uuid4\(\): .* use context.random"),
-    ("file", r"_noted \(.*\) uses open\(\): every node does that .* in a subscriber of events"),
+    ("file", r"_noted \(.*\) uses open\(\): every node does that .* in a handler of events"),
     ("print", r"uses print\(\): every node does that"),
     ("environment", "uses os.environ: every node does that by itself"),
     ("thread", r"uses threading.Thread.start\(\)"),

@@ -43,7 +43,7 @@ def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     listed = re.findall(r"^  (\w+) ", capsys.readouterr().out.partition("Commands:")[2], re.MULTILINE)
     assert " ".join(listed) == (
         "init serve cluster kill restart demo status member machine placement call transfer compare accept "
-        "timers snapshot backup archive restore at history readdress skip salvage cert token log docs version "
+        "timers handlers snapshot backup archive restore at history readdress skip salvage cert token log docs version "
         "kv lock sql topics"
     )
 

@@ -9,6 +9,7 @@ from raftlog.core.placement import Placement
 from raftlog.core.status import ClockOffset, PeerStatus, Status
 from raftlog.core.versions import Versions
 from raftlog.machine.directory import ServedMachine
+from raftlog.machine.outbox import HandlerStatus
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server.status import DirectLinks, NodeStatus, status_reply
@@ -107,6 +108,23 @@ NODE = NodeStatus(
     measures=None,
     free_bytes=None,
     direct=DirectLinks(7002, (B,), 1),
+    handlers=(
+        HandlerStatus(
+            machine="shop",
+            name="mail",
+            applied=4,
+            backlog=2,
+            lag_seconds=0.5,
+            key="k",
+            event="Sold",
+            position="3.0.0",
+            failures=1,
+            error="OSError: down",
+            is_full=True,
+            is_held=True,
+            is_missing=True,
+        ),
+    ),
     archives=(
         ArchiveStatus(
             archive=1,
@@ -134,6 +152,7 @@ def test_every_field_of_a_status_is_written() -> None:
         *group.peers,
         *reply.machines,
         *reply.archives,
+        *reply.handlers,
         reply.start,
         reply.direct,
         reply.retention,

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import random
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 
 from raftlog import AnswerBeside, CallFailed, CallUnknown, Context, Kind, decode_result, encode_call
 from raftlog.core.versions import LEVEL
@@ -75,6 +75,9 @@ class Group:
 
     async def catch_up(self, group):
         pass
+
+    def leading(self):
+        return nullcontext(1)
 
     def leader(self, group):
         return 1
