@@ -21,7 +21,7 @@ MAX_SHARDS = 16
 Workload = Callable[[SimulatedClient, Random], Awaitable[object]]
 Afterwards = Callable[[SimulatedClient], Awaitable[object]]
 Check = Callable[[History], Finding]
-Invariant = Callable[[Sequence[Any]], object]
+Invariant = Callable[[list[Any]], object]
 """A function that is called with state machines between commands, and raises or returns False on a violation."""
 
 
@@ -122,7 +122,7 @@ class UserCode:
             Unsealed: the invariant used a real clock, entropy or a thread.
         """
         try:
-            if self.invariant is None or self.invariant(machines) is not False:
+            if self.invariant is None or self.invariant(list(machines)) is not False:
                 return None
             return "the invariant returned False"
         except Unsealed:
