@@ -38,7 +38,7 @@ _END_MARKERS: Final = {
 }
 """Marker commands that end a session, each with the session's id and a description of its client."""
 
-Invariant = Callable[[Sequence[Any]], object]
+Invariant = Callable[[list[Any]], object]
 """A user's check of state machines between two commands. It raises or returns False to report a violation."""
 _SINGLE_REPLICA_KINDS: Final = frozenset(("fault", "invariant", "query", "result", "rollback"))
 """The kinds of defects that can be reproduced with a single replica."""

@@ -1,7 +1,10 @@
 """Static types of machines' calls, as mypy checks them: under its strict mode an unused ignore is an error."""
 
+from collections.abc import Sequence
 from typing import assert_type
 
+from jepsen_like.user.user_code import UserCode
+from raftlog import check_machine
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.errors import MachineError
@@ -78,3 +81,16 @@ def test_on_an_instance_methods_are_called_as_written() -> None:
     assert len(assert_type(purse.toss(Context(group=META_GROUP), 2), tuple[bool, ...])) == 2
     assert assert_type(purse.count(), int) == 2
     assert_type(Spent(3).left, int)
+
+
+def test_an_invariant_may_take_a_list_or_a_sequence() -> None:
+    def of_list(purses: list[Purse]) -> bool:
+        return type(purses) is list
+
+    def of_sequence(purses: Sequence[Purse]) -> bool:
+        return len(purses) == 1
+
+    for invariant in (of_list, of_sequence):
+        assert UserCode(Purse, invariant=invariant).broken_invariant(Purse()) is None
+    check_machine(Purse, [encode_call(Purse.add, 3)], hash_seeds=(), invariant=of_list)
+    check_machine(Purse, [encode_call(Purse.add, 3)], hash_seeds=(), invariant=of_sequence)
