@@ -24,4 +24,6 @@ class Portable(BaseException):
 
 
 def _rebuild(kind: type[E], args: tuple[Any, ...]) -> E:
-    return kind.__new__(kind, *args)
+    error = kind.__new__(kind, *args)
+    error.args = args  # `OSError`, a base of `TimeoutError`, leaves them to `__init__`
+    return error

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from raftlog import CallError, CallFailed, CallUnknown, Client, SessionLost
-from statemachines.held.errors import LockBusy, is_transient
+from statemachines.held.errors import LockBusy, LockNested, is_transient
 from statemachines.held.holders import new_holder_name, value_of
 from statemachines.held.wakeups import POLL_SECONDS, Wakeups
 from statemachines.lock import MAX_TTL, Crowded, Held, Locks, NoSession, NotHeld, Offered
@@ -32,6 +32,8 @@ class LockRequest:
     ttl: float
     timeout: float | None
     at_least: float
+    waits_for_itself: Callable[[str], bool] = lambda holder: False
+    """Returns whether the lease with this holder name cannot be released while the caller waits."""
 
     def __post_init__(self) -> None:
         for label, text in (("name", self.name), ("value", self.value)):
@@ -95,7 +97,7 @@ class Acquisition:
         """Acquire the lock. On failure or cancellation, try to leave the queue and release anything granted.
 
         Raises:
-            LockBusy: the lock did not become free before the timeout.
+            LockBusy: the lock did not become free before the timeout, or the caller itself holds the lock.
             CallError: the first request failed, or a later request failed permanently.
         """
         try:
@@ -113,6 +115,8 @@ class Acquisition:
             return await self._acquire_full_lease()
         except Held as error:
             holder = value_of(error.holder)
+            if timeout is None and self._request.waits_for_itself(error.holder):
+                raise LockNested(self._request.name, holder) from None
         if timeout != 0:
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(until):

@@ -12,7 +12,9 @@ import socket
 import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from dataclasses import replace
 from types import CodeType, FrameType, TracebackType
+from weakref import WeakValueDictionary
 
 from raftlog import BlockingCalls, Client
 from statemachines.held import blocking_bridge
@@ -28,6 +30,8 @@ _SIGNAL = signal.SIGURG
 _REPEAT_SECONDS = 0.05
 
 _pending_interrupts: list["Interrupt"] = []
+_entered: WeakValueDictionary[str, "LockContext"] = WeakValueDictionary()
+"""The blocks of this process, by holder name. That name identifies a lease across clients, views and clusters."""
 
 
 def held(
@@ -44,8 +48,9 @@ def held(
     """Return a context manager that holds a lock for the duration of a block.
 
     The context manager waits in the lock's queue, renews the lease in the background, and releases the lock on
-    exit. Use `async with` for a `Client` and `with` for a `BlockingClient`. The lock is not reentrant. A paused
-    process learns too late that it has lost the lock; the only protection is a resource that checks `lock.token`.
+    exit. Use `async with` for a `Client` and `with` for a `BlockingClient`. The lock is not reentrant: a task or
+    thread that already holds the lock gets `LockBusy` after the timeout, or at once if there is none. A paused process
+    learns too late that it has lost the lock; the only protection is a resource that checks `lock.token`.
 
     Up to 1,000 clients wait in order of arrival, and further clients retry once per `ttl`. A waiter keeps waiting
     through a cluster outage, and leaves the queue if it is cancelled. A waiter that was killed delays the next
@@ -72,7 +77,7 @@ def held(
             the client.
 
     Raises:
-        LockBusy: on entry, if the lock did not become free before the timeout.
+        LockBusy: on entry, if the lock did not become free before the timeout, or the caller holds it.
         CallError: on entry, if the first request failed or the cluster permanently rejects this client.
         LockLost: on exit, if the lock was lost during the block and the block raised no error of its own.
 
@@ -91,6 +96,8 @@ class LockContext:
     _keeper: LeaseKeeper
     _cancellation: asyncio.Timeout
     _interrupt: "Interrupt"
+    _thread: threading.Thread
+    _task: asyncio.Task[object] | None
 
     def __init__(
         self,
@@ -107,7 +114,8 @@ class LockContext:
 
     async def __aenter__(self) -> HeldLock:
         client = self._asyncio_client()
-        lock = await self._begin(self._cancel_task).acquire(client)
+        lock = await self._begin(self._cancel_task, blocks_thread=False).acquire(client)
+        _entered[self._keeper.holder] = self
         # A timeout without a deadline acts as a cancel scope: `_cancel_task` moves the deadline to now.
         self._cancellation = await asyncio.timeout(None).__aenter__()
         return lock
@@ -129,12 +137,13 @@ class LockContext:
 
     def __enter__(self) -> HeldLock:
         client = self._blocking_client()
-        keeper = self._begin(lambda: self._interrupt.request())  # noqa: PLW0108 - it is made below
+        keeper = self._begin(lambda: self._interrupt.request(), blocks_thread=True)  # noqa: PLW0108 - it is made below
         self._interrupt = interrupt = Interrupt(
             (LockContext.__enter__.__code__, LockContext.__exit__.__code__)
         )
         try:
             lock = blocking_bridge.run(client, keeper.acquire)
+            _entered[keeper.holder] = self
         except BaseException:  # after Ctrl-C the client's thread may have got the lock all the same
             keeper.ending = interrupt.finished = True
             with suppress(RuntimeError):
@@ -157,7 +166,7 @@ class LockContext:
             loss = blocking_bridge.run(self._blocking_client(), keeper.release)
         _raise_loss(loss, error, caused_by_loss=error is self._interrupt.error)
 
-    def _begin(self, end_block: Callable[[], None]) -> LeaseKeeper:
+    def _begin(self, end_block: Callable[[], None], *, blocks_thread: bool) -> LeaseKeeper:
         if hasattr(self, "_keeper"):
             raise RuntimeError("the result of `held` can be entered only once: call `held` again")
 
@@ -171,8 +180,22 @@ class LockContext:
             if self._interrupts:
                 end_block()
 
-        self._keeper = LeaseKeeper(self._request, on_lost)
+        def waits_for_itself(holder: str) -> bool:
+            outer = _entered.get(holder)
+            if outer is None or outer._thread is not self._thread or not outer._is_holding():
+                return False
+            # A block that was entered outside any task surrounds the whole event loop.
+            return blocks_thread or outer._task in (None, self._task)
+
+        self._thread, self._task = threading.current_thread(), None
+        with suppress(RuntimeError):  # no event loop is running
+            self._task = asyncio.current_task()
+        self._keeper = LeaseKeeper(replace(self._request, waits_for_itself=waits_for_itself), on_lost)
         return self._keeper
+
+    def _is_holding(self) -> bool:
+        lock = self._keeper.lock
+        return lock is not None and not self._keeper.ending and not lock.lost
 
     def _cancel_task(self) -> None:
         self._cancellation.reschedule(asyncio.get_running_loop().time())

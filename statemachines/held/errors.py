@@ -17,6 +17,15 @@ class LockBusy(Portable, TimeoutError):
         """The `value` of the client that held the lock at the first attempt."""
 
 
+class LockNested(LockBusy):
+    """The task or thread that asked for the lock already holds the lock, and would wait for itself."""
+
+    def __init__(self, name: str, holder: str) -> None:
+        super().__init__(name, holder, 0)
+        remedy = "locks are not reentrant, so pass the outer block's lock to the inner code"
+        self.args = (f"{self}, in this very task or thread: {remedy}",)
+
+
 class LockLost(Portable, Exception):
     """The lease expired, or may have expired, before the block ended. Another client may hold the lock."""
 

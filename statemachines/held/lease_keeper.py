@@ -98,6 +98,11 @@ class LeaseKeeper:
         self._acquiring = asyncio.Lock()
         self._watcher: asyncio.Task[None] | None = None
 
+    @property
+    def holder(self) -> str:
+        """The unique holder name of the lease, once the lock is acquired."""
+        return self._holder
+
     async def acquire(self, client: Client) -> HeldLock:
         """Acquire the lock and start renewing it in the background. This raises the errors of `Acquisition.run`."""
         loop = asyncio.get_running_loop()

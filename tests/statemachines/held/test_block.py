@@ -1,6 +1,7 @@
 """`async with held(...)`, `holder_of` and `watch_holder` on a simulated cluster."""
 
 import asyncio
+import copy
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -326,3 +327,21 @@ async def test_a_loss_is_told_however_the_block_ends(world: SimulatedCluster) ->
 def test_senseless_arguments_are_refused(options: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=r"seconds|name"):
         held(Client(["127.0.0.1:1"]), **{"name": "a", **options})
+
+
+@locks_test
+async def test_a_task_that_holds_the_lock_is_rejected_at_once(world: SimulatedCluster) -> None:
+    async with client_of(world, "ann") as ann, client_of(world, "bob") as bob:
+        async with held(ann, "a") as lock, held(ann, "other"):
+            began = now()
+            for client in (ann, ann.options(deadline=60), bob):
+                with pytest.raises(LockBusy, match="not reentrant") as nested:
+                    await enter(client)
+            assert now() - began < 1
+            assert str(copy.copy(nested.value)) == str(nested.value)
+            waiter = asyncio.create_task(enter(ann))
+            await until_waiting(ann, 1)
+        assert (await waiter)[0] > lock.token
+        # After the block, the task may wait for the rest of its own lease.
+        _, began = await enter(ann, at_least=3)
+        assert (await enter(ann))[1] - began > 2

@@ -1,5 +1,6 @@
 """`with held(...)` and `raftlog lock` on a real node."""
 
+import asyncio
 import json
 import os
 import pty
@@ -12,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog import BlockingClient
+from raftlog import BlockingClient, Client
 from statemachines.held import Holder, LockBusy, LockLost, held, holder_of, watch_holder
 from statemachines.lock import Locks
 from tests.statemachines.held.contention import start_lock
@@ -207,3 +208,15 @@ def test_a_command_may_read_from_the_terminal(node: str) -> None:
             while data := terminal.read(100):
                 output += data
     assert (shell.returncode, output.split()[2:]) == (0, [b"one", b"again", b"two"])
+
+
+def test_a_thread_that_holds_the_lock_is_rejected_at_once(node: str, client: BlockingClient) -> None:
+    async def enter() -> None:
+        async with Client([node], deadline=TIMEOUT) as other, held(other, "nested"):
+            pass
+
+    with held(client, "nested", ttl=600):
+        with pytest.raises(LockBusy, match="not reentrant"), held(client, "nested"):
+            pass
+        with pytest.raises(LockBusy, match="not reentrant"):
+            asyncio.run(enter())
