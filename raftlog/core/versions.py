@@ -88,6 +88,8 @@ TOKENIZES_SQL = 9
 """The first level at which commands split and classify SQL statements by SQLite's tokens."""
 ANSWERS_INTERRUPTS = 9
 """The first level at which a `KeyboardInterrupt` that a command raises itself is an ordinary fault."""
+HAS_UNIQUE_IDS = 9
+"""The first level at which commands may read `Context.unique_id`."""
 ENCODES_MORE_TYPES = 9
 """The first level at which a subclass of a declared error may contain the types that msgspec lacks."""
 

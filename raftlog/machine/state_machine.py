@@ -7,12 +7,14 @@ the end keep classes working that define the members of `protocols` under their 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
+from hashlib import blake2b
 from random import Random
 from typing import Any, ClassVar, TypeAlias
+from uuid import UUID
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
-from raftlog.core.versions import HAS_TIMERS, KEEPS_TIME, KNOWS_CALLERS, LEVEL, SEEDS_BY_TIME
+from raftlog.core.versions import HAS_TIMERS, HAS_UNIQUE_IDS, KEEPS_TIME, KNOWS_CALLERS, LEVEL, SEEDS_BY_TIME
 from raftlog.machine.event import MAX_BYTES_PER_COMMAND, AnyEvent, EventBuffer, check_events
 from raftlog.machine.protocols import Detail
 from raftlog.machine.result import Result
@@ -128,7 +130,7 @@ class Context:
         """The id of the client's session, or 0 for a command without a session.
 
         If the state machine binds something to the session, `StateMachine.session_ended` tells it when to release
-        that. The client is notified of the loss too.
+        that. The client is notified of the loss too. Each shard has its own sessions, whose ids repeat in other shards.
         """
         if self._session and self.level >= KEEPS_TIME:
             self._bind(self._session)
@@ -157,8 +159,34 @@ class Context:
 
     @property
     def identity(self) -> int:
-        """The command's identity as one number: index in the upper 48 bits, ordinal in the lower 16."""
+        """The command's identity as one number: index in the upper 48 bits, ordinal in the lower 16.
+
+        The number repeats in other shards and state machines, and after a restore. `unique_id` does not.
+        """
         return self.index << 16 | self.ordinal
+
+    @property
+    def unique_id(self) -> UUID:
+        """The command's id, which is unique across shards, state machines and restores; equal on all replicas.
+
+        Use this property in place of `uuid4()`. The id is a hash of the command's group, position and log time in
+        the format of version 4, so a collision is as unlikely as with `uuid4`. The id can be guessed, and does not
+        sort by time. A command has one id; derive further ids with `uuid5(context.unique_id, name)`.
+
+        Raises:
+            RuntimeError: some members still run a release without this property.
+
+        Example:
+            self.orders[context.unique_id] = order
+        """
+        if self.level < HAS_UNIQUE_IDS:
+            raise RuntimeError(
+                f"unique_id needs feature level {HAS_UNIQUE_IDS}, and the cluster is at {self.level}: "
+                "upgrade all its members"
+            )
+        # States store these ids, so no release may change the hash. A restored log reuses positions, at later times.
+        place = b"%d %d %d %d" % (self.group, self.index, self.ordinal, self.log_time)
+        return UUID(bytes=blake2b(place, digest_size=16).digest(), version=4)
 
     @property
     def random(self) -> Random:
