@@ -64,7 +64,7 @@ from raftlog.machine.protocols import (
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import MachineRefused
-from raftlog.machine.shard_key import NotShardable, has_shard_tag, shard_of_key
+from raftlog.machine.shard_key import ANY_SHARD, NotShardable, has_shard_tag, shard_of_key
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater, Context, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.transport import fork_safety as _forks  # noqa: F401 - fork hooks must precede gRPC
@@ -170,6 +170,7 @@ def __dir__() -> list[str]:
 
 
 __all__ = [
+    "ANY_SHARD",
     "NOW",
     "AnswerBeside",
     "AnswerGone",

@@ -12,6 +12,7 @@ import msgspec
 from sortedcontainers import SortedList
 
 from raftlog import (
+    ANY_SHARD,
     Context,
     Event,
     LogClock,
@@ -541,7 +542,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     @command(
         errors=(*_PUT_ERRORS, NotANumber, Overflow),
-        shard_by=lambda call: _shard_keys(*call.conditions, *call.then, *call.otherwise),
+        shard_by=lambda call: [*_shard_keys(*call.conditions, *call.then, *call.otherwise)] or ANY_SHARD,
     )
     def txn(
         self, context: Context, conditions: Conditions = (), then: Operations = (), otherwise: Operations = ()
@@ -564,7 +565,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         results = self.__run(context, then if succeeded else otherwise)
         return TxnResult(succeeded, tuple(results), self._version)
 
-    @command(errors=_PUT_ERRORS, shard_by=lambda call: _shard_keys(*call.puts))
+    @command(errors=_PUT_ERRORS, shard_by=lambda call: [*_shard_keys(*call.puts)] or ANY_SHARD)
     def put_many(self, context: Context, puts: Puts) -> int:
         """Write up to 10,000 keys, all or nothing, and return the store's version.
 

@@ -17,6 +17,7 @@ from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.shard_key import NotShardable
+from raftlog.machine.sharding import fits_any_shard
 from raftlog.transport.client.consistency import Level
 
 MakeEngine: TypeAlias = Callable[[EngineOptions, Callable[[bytes], object]], OrderedEngine]
@@ -136,9 +137,20 @@ class _PipelineRoute:
 
     def _is_in_shard(self, method: Call | None, body: bytes) -> bool:
         try:
-            return self._sharded is not None and self._sharded[0].group_for(method, body) == self._sharded[1]
+            return (
+                self._sharded is not None
+                and self._group_for(self._sharded[0], method, body) == self._sharded[1]
+            )
         except NotShardable:
             return False
+
+    def _group_for(self, target: Target, method: Call | None, body: bytes) -> GroupId | None:
+        """Return the group of a call. A call that fits any shard stays in the pipeline's shard."""
+        group = target.group_for(method, body)
+        if group is not None or not fits_any_shard(method, body):
+            return group
+        own = None if self._sharded is None else self._sharded[1]
+        return own if own in target.groups else target.group
 
     def _group(self, calls: Iterable[tuple[tuple[str, Call | None], bytes]]) -> GroupId | str:
         """Return the single group that serves all these calls, or an error message if there is no such group."""
@@ -148,7 +160,7 @@ class _PipelineRoute:
                 target = self._router().target_of(name, method.owner if method else "")
                 if target.shards and self._sharded is None:
                     self._sharded = target, None  # a first command without a shard stops the pipeline too
-                if (group := target.group_for(method, body)) is None:
+                if (group := self._group_for(target, method, body)) is None:
                     return target.no_key_reason
             except (NoSuchMachine, NotShardable) as error:
                 return str(error)

@@ -24,7 +24,7 @@ from raftlog.machine.event import Position
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.shard_key import NotShardable
-from raftlog.machine.sharding import MalformedCall, shard_of
+from raftlog.machine.sharding import MalformedCall, fits_any_shard, shard_of
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import MISROUTED, POSITION_ONLY, Routing, decode_node_frame
@@ -177,6 +177,8 @@ class Router:
             return refusal(Kind.BAD_COMMAND if isinstance(error, MalformedCall) else Kind.FAILED, str(error))
         if group is not None:
             return self._engine_of(group)
+        if not all_shards and fits_any_shard(method, body):
+            return self._engine_of(target.group)
         return (
             list(map(self._engine_of, target.groups))
             if all_shards

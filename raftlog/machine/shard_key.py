@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from functools import partial
 from operator import attrgetter
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 from uuid import UUID
 
 import msgspec
@@ -23,6 +23,17 @@ ShardBy: TypeAlias = str | Sequence[str] | Callable[[Any], ShardKey | Iterable[S
 
 BY_FUNCTION = "a function"
 """The stored form of every rule that is a function."""
+
+ANY_SHARD: Final[Sequence[ShardKey]] = range(0)
+"""What a `shard_by` function returns for a call that touches no data, such as an empty batch.
+
+The call runs in the shards that its caller names, or else in a single shard. A call with an empty list of keys is
+rejected instead, because it may concern all shards.
+
+Example:
+    @command(shard_by=lambda call: call.users or ANY_SHARD)
+    def ban(self, users: list[str]) -> None: ...
+"""
 
 _KEY_TYPES = "str, bytes, int, UUID or an enum of strings or integers"
 _SCALARS = shapes.StrType, shapes.BytesType, shapes.IntType, shapes.UUIDType
@@ -109,6 +120,10 @@ class ShardRule:
         """Return the keys of a decoded call. Raises whatever the rule's function raises."""
         keys = self._read(arguments)
         return [keys] if self._has_one_key or isinstance(keys, ShardKey | _Path) else list(keys)
+
+    def fits_any_shard(self, arguments: msgspec.Struct) -> bool:
+        """Return whether the rule's function returns `ANY_SHARD` for a decoded call."""
+        return self._read(arguments) is ANY_SHARD
 
     def shard_of(self, arguments: msgspec.Struct, shards: int) -> int | None:
         """Return the shard of a decoded call, or None if the call has no key.

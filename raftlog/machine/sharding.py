@@ -1,9 +1,10 @@
 """Decides which shard an encoded call belongs to, and whether a class can be sharded.
 
-Clients and nodes use the same functions. There are three kinds of calls:
+Clients and nodes use the same functions. There are four kinds of calls:
 
 - A call with a key (`shard_by`) runs in the key's shard. Every other shard rejects the call.
 - A query without a key whose method has `merge` runs in all shards, and `merge_results` combines the results.
+- A call whose rule returns `ANY_SHARD` runs in the shards that its caller names, or else in shard 0.
 - Any other call runs only in the shards that its caller names.
 """
 
@@ -46,6 +47,8 @@ def shard_of_call(machine: type[StateMachine], body: bytes, shards: int) -> int:
     """
     call = call_in(machine, body)
     if (shard := shard_of(call, body, shards)) is None:
+        if fits_any_shard(call, body):
+            return 0
         raise NoShardKey(
             f"this call of {call.where} has no shard key: name one shard, as in NAME.0, or ask all shards"
         )
@@ -62,6 +65,15 @@ def shard_of(call: Call, body: bytes, shards: int) -> int | None:
         raise
     except USER_ERRORS as error:
         raise NotShardable(f"the shard key cannot be computed: {error!r}") from None
+
+
+def fits_any_shard(call: Call | None, body: bytes) -> bool:
+    """Return whether any one shard may run an encoded call, for which `shard_of` has returned None."""
+    return (
+        call is not None
+        and call.shard_rule is not None
+        and call.shard_rule.fits_any_shard(_arguments(call, body))
+    )
 
 
 def why_wrong_shard(machine: type[StateMachine], body: bytes, shard: int, shards: int) -> str | None:

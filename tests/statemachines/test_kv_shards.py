@@ -7,9 +7,10 @@ from random import Random
 
 import pytest
 
-from raftlog import NOW, CallFailed, Context, Position, decode_result, encode_call, shard_of_key
+from raftlog import NOW, CallFailed, Context, Ok, Position, decode_result, encode_call, shard_of_key
 from raftlog.client.methods import Calls
 from raftlog.machine.sharding import merge_results
+from raftlog.server.services.routing import groups_of_call, running_machines
 from statemachines import kv, kv_watch
 from statemachines.kv import DeletePrefix, IfVersion, KeyValue, Put, Scan
 from statemachines.kv_cli import _warn_of_outages
@@ -268,3 +269,23 @@ async def test_a_client_stops_rejecting_calls_once_the_store_is_no_longer_sharde
         await asyncio.sleep(1)
         await client.call(KeyValue.txn, [], puts)
         assert await client.call(KeyValue.count) == len(KEYS)
+
+
+@cluster_test()
+async def test_an_empty_batch_succeeds(world):
+    await add_placed(world, "kv", KeyValue, shards=3)
+    key = next(key for key in KEYS if shard_of_key(key, 3) == 2)
+    async with client_of(world, "c") as client:
+        assert await client.call(KeyValue.put_many, []) == 0
+        assert (await client.call(KeyValue.txn)).succeeded
+        assert await client.call(KeyValue.get_many, []) == ()
+        assert await client.call_many(KeyValue.put_many, [([],), ([Put(key, b"")],)]) == [Ok(0), Ok(1)]
+        # The caller may still choose the shards.
+        assert await client.machine("kv.2").call(KeyValue.put_many, []) == 1
+        assert await client.call_all_shards(KeyValue.put_many, []) == [0, 0, 1]
+        async with client.pipeline() as pipeline:
+            batches = [[Put(key, b"")], [], [Put(key, b"")]]
+            assert [await pipeline.call(KeyValue.put_many, puts) for puts in batches] == [2, 2, 3]
+    node = leader_of(world).node
+    [store] = [machine for machine in running_machines(node) if machine.shards]
+    assert groups_of_call(node, store, encode_call(KeyValue.put_many, []), None) == [store.group]

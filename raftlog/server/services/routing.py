@@ -10,7 +10,7 @@ from raftlog.machine.directory import NoSuchMachine, emits_since, event_name
 from raftlog.machine.method import Method
 from raftlog.machine.ready_made import ORIGINAL, Release, added_in, oldest
 from raftlog.machine.shard_key import NotShardable
-from raftlog.machine.sharding import NoShardKey, call_in, shard_of, why_wrong_shard
+from raftlog.machine.sharding import NoShardKey, call_in, fits_any_shard, shard_of, why_wrong_shard
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.node import Node
@@ -89,6 +89,8 @@ def groups_of_call(
     if (shard := shard_of(call, body, machine.shards)) is not None:
         return [GroupId(machine.group + shard)]
     if call.merge is None or level is None:
+        if fits_any_shard(call, body):
+            return [machine.group]
         raise NoShardKey(
             f"this call of {call.where} has no shard key: name one shard, from {shard_name(machine.name, 0)} to "
             f"{shard_name(machine.name, machine.shards - 1)}, or ask all shards"
