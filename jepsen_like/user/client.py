@@ -21,7 +21,7 @@ from raftlog.machine.method import Method, QueryMethod
 from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.machine.serialization import map_deep
 from raftlog.machine.shard_key import NotShardable
-from raftlog.machine.sharding import MalformedCall, shard_of
+from raftlog.machine.sharding import MalformedCall, fits_any_shard, shard_of
 from raftlog.machine.values.models import is_model
 from raftlog.machine.values.ordered_sets import in_order
 
@@ -114,7 +114,7 @@ class SimulatedClient:
         Example:
             total = await client.call(Counter.add, 3)
         """
-        if self.shards and self._shard_of(method, args, kwargs) is None and method.call.merge is None:
+        if self.shards and self._shard_of(method, args, kwargs) is None and _needs_key(method, args, kwargs):
             reason = "this call has no shard key: add shard_by to the method, or use call_all_shards"
             raise NoSingleShard(method.call.where, Refusal(reason))
         caller: Caller = await self._connect()
@@ -340,3 +340,7 @@ def _argument(method: Method[..., ..., Any], args: tuple[Any, ...], kwargs: dict
             return value
         case _:
             return values
+
+
+def _needs_key(method: Method[..., ..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
+    return method.call.merge is None and not fits_any_shard(method.call, method.call.encode(*args, **kwargs))

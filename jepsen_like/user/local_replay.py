@@ -207,6 +207,8 @@ class _Caller:
         body, shards = method.call.encode(*args, **kwargs), self._machine.shards
         if (shard := shard_of(method.call, body, shards) if shards else 0) is not None:
             return decode_result(method, await self._call_shard(shard, method, args, kwargs))
+        if method.call.merge is None:  # the call fits any shard
+            return decode_result(method, await self._call_shard(0, method, args, kwargs))
         results = [await self._call_shard(shard, method, args, kwargs) for shard in range(shards)]
         return decode_result(method, merge_results(method.call, body, results))
 
