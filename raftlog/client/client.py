@@ -6,6 +6,7 @@ subscriptions. A call passes from `Calls` through the `Router` to the `Engine` o
 
 import asyncio
 import inspect
+import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -35,9 +36,10 @@ from raftlog.transport.address import check_ports
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import Routing
 from raftlog.transport.client.link import AddressChecker, Dialer, Link, LinkBroken
+from raftlog.transport.client.optional_tls import OptionalTlsDialer
 from raftlog.transport.client.relay import RelayDialer
 from raftlog.transport.fork_safety import check_same_process, fork_count, grpc_works
-from raftlog.transport.tls import TlsFiles
+from raftlog.transport.tls import CA_VARIABLE, TlsFiles
 from raftlog.util.clock import SystemClock
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
 from raftlog.util.worker import refuse_if_importing
@@ -92,6 +94,7 @@ class Client(Calls):
             addresses: the `host:port` of one or more nodes, as a list or a comma-separated string. The directory of
                 a local cluster also works, and is read when the client is entered.
             tls: the CA to trust, and the certificate or token to present. New connections pick up changed files.
+                With None, a cluster that requires TLS is reached with `TlsFiles.from_environment()`.
             dialer: a replacement for the default gRPC dialer. It has its own TLS settings, and the caller closes it.
             random: the source of randomness for jitter and for the choice of the first node.
             deadline: the timeout of each call, in seconds.
@@ -373,12 +376,18 @@ class Client(Calls):
     def _default_dialer(self) -> Dialer:
         if self._tls is not None:
             self._tls.check()  # fail now, instead of later in a background task
-        if not grpc_works():
-            return RelayDialer(tls=self._tls)
-        # Imported late, because importing gRPC is slow.
-        from raftlog.transport.client.grpc_link import GrpcDialer
+        elif os.environ.get(CA_VARIABLE) and not isinstance(self._target, Path):  # a local cluster has no TLS
+            return OptionalTlsDialer(_new_dialer)
+        return _new_dialer(self._tls)
 
-        return GrpcDialer(tls=self._tls)
+
+def _new_dialer(tls: TlsFiles | None) -> Dialer:
+    if not grpc_works():
+        return RelayDialer(tls=tls)
+    # Imported late, because importing gRPC is slow.
+    from raftlog.transport.client.grpc_link import GrpcDialer
+
+    return GrpcDialer(tls=tls)
 
 
 async def _close(link: Link) -> None:

@@ -1,16 +1,19 @@
 """TLS configuration for clients and servers: loads PEM files, validates them and builds credentials."""
 
+import os
 import re
 import ssl
 from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Self
 
 from raftlog.util.text import encoding_by_mark, read_file
 
 if TYPE_CHECKING:  # `import raftlog` loads this module, and importing gRPC is slow
     import grpc
+
+CA_VARIABLE = "RAFTLOG_TLS_CA"
 
 _MAX_FILE_BYTES = 16 << 20
 """The max size of a PEM file. A system's whole CA bundle is about 250 KB."""
@@ -61,6 +64,30 @@ class TlsFiles:
             raise BadTlsFiles(
                 "the token has other characters than letters, digits and -._~+/=, so it cannot be sent"
             )
+
+    @classmethod
+    def from_environment(cls) -> Self:
+        """Return the client settings that the command line reads from the environment.
+
+        The variables are `RAFTLOG_TLS_CA`, `RAFTLOG_TLS_CERT`, `RAFTLOG_TLS_KEY`, `RAFTLOG_TLS_NAME` and
+        `RAFTLOG_TOKEN`. Only the first is required.
+
+        Raises:
+            BadTlsFiles: `RAFTLOG_TLS_CA` is not set, or the token has invalid characters.
+
+        Example:
+            client = Client(addresses, tls=TlsFiles.from_environment())  # never connects without TLS
+        """
+        ca, cert, key = (os.environ.get(f"RAFTLOG_TLS_{name}") for name in ("CA", "CERT", "KEY"))
+        if not ca:
+            raise BadTlsFiles(f"{CA_VARIABLE} is not set: set it to the PEM file of the authority to trust")
+        return cls(
+            Path(ca),
+            Path(cert) if cert else None,
+            Path(key) if key else None,
+            name_override=os.environ.get("RAFTLOG_TLS_NAME") or None,
+            token=os.environ.get("RAFTLOG_TOKEN", "").strip(),
+        )
 
     @property
     def paths(self) -> tuple[Path, ...]:
