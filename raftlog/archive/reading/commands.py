@@ -61,7 +61,29 @@ class CommandFilter(msgspec.Struct, frozen=True, kw_only=True):
             return False
         if self.method and self.method.rpartition(".")[2].lower() not in method_name(command).lower().split():
             return False
-        return not self.text or self.text.casefold() in command.body.decode(errors="replace").casefold()
+        wanted = self.text.casefold()
+        return not wanted or any(wanted in text.casefold() for text in _texts_of(command.body))
+
+
+def _texts_of(body: bytes) -> Iterator[str]:
+    """Yield the texts in which to search a command: its bytes, and the values that are not encoded as text."""
+    yield body.decode(errors="replace")
+    try:
+        pending = split_call(body)[1:]
+    except (ValueError, RecursionError):  # the state machine takes raw bytes
+        return
+    while pending:
+        match value := pending.pop():
+            case list() | tuple():
+                pending += value
+            case dict():
+                pending += value.items()
+            case int() | float():
+                yield str(value)
+            case datetime():
+                yield msgspec.to_builtins(value)
+            case _:
+                pass
 
 
 def list_commands(

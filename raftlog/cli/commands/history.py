@@ -57,7 +57,7 @@ def command() -> None:
 @machine_option
 @click.option("--method", default="", help="Only commands of this method.")
 @click.option("--session", type=click.IntRange(0), help="Only commands of this session.")
-@click.option("--grep", "text", default="", help="Only commands whose arguments contain this text.")
+@click.option("--grep", "text", default="", help="Only commands whose arguments contain this text or number.")
 @click.option("--all", "internal", is_flag=True, help="Include session keep-alives and moves of replicas.")
 @click.option(
     "--answers/--no-answers", default=True, help="Show results, which requires the class and a replay."
