@@ -2,9 +2,9 @@
 
 import asyncio
 import shutil
-import signal
 import tempfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
 import click
@@ -54,34 +54,36 @@ def command(context: click.Context, keep: bool, directory: Path | None, keys: in
     if directory is not None and directory.exists() and any(directory.iterdir()):
         raise click.UsageError(f"{directory} is not empty: the demonstration needs a directory of its own")
     home = directory or Path(tempfile.mkdtemp(prefix="raftlog-"))
+    invocation = context.ensure_object(Invocation)
     keep_files = keep or directory is not None
+    sigterm = ExitStack()
     try:
+        sigterm.enter_context(invocation.clean_up_on_sigterm())
         report = asyncio.run(_run(home, keys, callers))
         # Keep the nodes' data and logs for diagnosis if anything went wrong.
         keep_files |= bool(report.failures)
-        invocation = context.ensure_object(Invocation)
         invocation.report(
             {**msgspec.to_builtins(report), "ok": not report.failures},
             *_lines(report),
             failed=CommandFailed("; ".join(report.failures)) if report.failures else None,
         )
         if keep:
+            sigterm.close()  # the cluster handles the signal itself
             invocation.json = False  # the document was printed
             context.invoke(cluster.command, directory=home)
     except* (ClusterFailed, TimeoutError) as error:
         keep_files = True
         raise CommandFailed(f"{error.exceptions[0]}; see the nodes' logs in {home}") from error
     finally:
-        if keep_files:
-            print_note(f"the nodes' data and logs are in {home}")
-        else:
-            shutil.rmtree(home, ignore_errors=True)
+        with sigterm:  # a pending SIGTERM ends the process only after the cleanup
+            if keep_files:
+                print_note(f"the nodes' data and logs are in {home}")
+            else:
+                shutil.rmtree(home, ignore_errors=True)
 
 
 async def _run(home: Path, keys: int, callers: int) -> DemoReport:
-    task, began = asyncio.current_task(), time.monotonic()
-    assert task is not None, "this coroutine must run in a task"
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    began = time.monotonic()
     with progress(MofNCompleteColumn()) as bars:
         bar = bars.add_task("starting", total=None)
         return await run(

@@ -2,6 +2,10 @@
 
 import hashlib
 import json
+import os
+import signal
+import subprocess
+import sys
 
 import msgspec
 import pytest
@@ -34,6 +38,19 @@ def test_the_demo_loses_its_leader_and_no_write(tmp_path):
     assert report["killed"] != report["leader"]
     assert 0.5 <= report["killed_after"] / report["keys"] < 0.9
     assert "SIGKILL to the leader" in done.err
+
+
+@pytest.mark.medium
+@pytest.mark.real
+def test_sigterm_ends_the_demo_quietly_and_removes_its_files(tmp_path):
+    command = [sys.executable, "-m", "raftlog", "demo", "--keys", "100000"]
+    environment = {**os.environ, "TMPDIR": str(tmp_path)}
+    with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True) as demo:
+        assert demo.stderr.readline()
+        demo.terminate()
+        assert "Traceback" not in demo.stderr.read()
+    assert demo.returncode == -signal.SIGTERM
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize(
