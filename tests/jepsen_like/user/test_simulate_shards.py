@@ -6,7 +6,7 @@ import re
 import pytest
 
 from jepsen_like import SimulationFailed, simulate
-from raftlog import Context, Machine, MachineError, command, query
+from raftlog import ANY_SHARD, Context, Machine, MachineError, command, query
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.shard_key import shard_of_key
 from statemachines.counter import Counter
@@ -129,3 +129,18 @@ async def test_a_marked_test_names_the_shard(cluster) -> None:
     assert cluster.replicas(1)[leader].users == [LAST]
     cluster.crash(leader)
     assert await client.call_all_shards(Orders.count) == [0, 1]
+
+
+class Batches(Orders):
+    @command(shard_by=lambda call: call.users or ANY_SHARD)
+    def order_all(self, users: list[str]) -> int:
+        self.users += users
+        return len(users)
+
+
+@pytest.mark.medium
+def test_a_call_that_fits_any_shard_runs() -> None:
+    async def workload(client, random):
+        assert await client.call(Batches.order_all, []) == 0
+
+    simulate(Batches, workload, **BRIEF)
