@@ -833,7 +833,9 @@ class _Models(Form):
 
     def schema(self, components: Components, *, is_input: bool) -> Schema:
         mode = "validation" if is_input else "serialization"
-        roots, document = self._adapter.json_schemas([(0, mode, self._adapter)], ref_template="{model}")
+        roots, document = self._adapter.json_schemas(
+            [(0, mode, self._adapter)], ref_template="{model}", schema_generator=models.schema_generator()
+        )
         definitions = document.get("$defs", {})
 
         def expanded(part: Any, seen: tuple[str, ...] = ()) -> Any:

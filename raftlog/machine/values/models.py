@@ -8,7 +8,8 @@ import dis
 import ipaddress
 from collections.abc import Callable, Iterator
 from decimal import Decimal
-from enum import Enum
+from enum import Enum, Flag
+from functools import cache
 from importlib.util import find_spec
 from types import CodeType, FunctionType
 from typing import Annotated, Any, get_args
@@ -151,3 +152,28 @@ def input_keys(cls: Any) -> dict[str, list[str]]:
         aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
         keys[name] = [alias for alias in aliases if isinstance(alias, str)] or [name]
     return keys
+
+
+def input_paths(cls: Any) -> dict[str, list[str | int]]:
+    """Return the first `AliasPath` of each field that pydantic reads only from inside another value."""
+    paths = {}
+    for name, field in fields_of_class(cls).items():
+        aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
+        if all(hasattr(alias, "path") for alias in aliases):
+            paths[name] = aliases[0].path
+    return paths
+
+
+@cache
+def schema_generator() -> type:
+    """Return pydantic's generator of JSON schemas, corrected to allow the combinations of a `Flag`."""
+    from pydantic.json_schema import GenerateJsonSchema
+
+    class Generator(GenerateJsonSchema):
+        def enum_schema(self, schema: Any) -> dict[str, Any]:
+            listed = super().enum_schema(schema)
+            if not issubclass(schema["cls"], Flag):
+                return listed
+            return {key: part for key, part in listed.items() if key not in ("enum", "const")}
+
+    return Generator

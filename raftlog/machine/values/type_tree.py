@@ -5,6 +5,7 @@ A *native* annotation is encoded by msgspec alone, as in every release. `codec` 
 
 import collections.abc as abc
 import dataclasses
+import inspect
 import ipaddress
 import sys
 import typing
@@ -313,6 +314,10 @@ def _model(cls: Any, scope: _Scope) -> ModelType:
         raise UnsupportedType(f"({cls.__name__}) is a table of an ORM: use its base class without table=True")
     if models.is_of_pydantic(cls) and cls.__name__ == "BaseModel":
         raise UnsupportedType(f"(BaseModel) {OPAQUE}")
+    if inspect.isabstract(cls):
+        raise UnsupportedType(
+            f"({cls.__name__}) is abstract, so no node could build it: use a union of its subclasses"
+        )
     field = partial(_field, cls, scope)
     fields = tuple(
         field(name, models.annotation_of(info), *models.default_of(info))

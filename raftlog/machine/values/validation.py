@@ -6,7 +6,7 @@ The check changes nothing, and skips the validators that expect raw input.
 """
 
 import copy
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from typing import Annotated, Any, TypeAlias, get_args
@@ -102,9 +102,20 @@ def build_from_fields(node: PydanticClass, fields: Mapping[str, Any]) -> Any:
     if not models.is_model(cls) and (unknown := fields.keys() - keys.keys() - aliases):
         raise InvalidValue(f"unknown field; expected {', '.join(keys)}").within(min(map(str, unknown)))
     data = {key if key in aliases else keys.get(key, [key])[0]: value for key, value in fields.items()}
+    for name, path in models.input_paths(cls).items():
+        if name in data and name != path[0]:
+            data = _with_item(data, path, data.pop(name))
     if getattr(cls, "__pydantic_config__", {}).get("strict"):  # a strict dataclass takes no dict
         return run_validator(lambda arguments: cls(**arguments), data)
     return run_validator(adapter_of(node.cls).validate_python, data)
+
+
+def _with_item(container: Any, path: Sequence[str | int], item: Any) -> Any:
+    """Return a copy of nested input with an item at a path. pydantic finds an index in a dict as in a list."""
+    if not path:
+        return item
+    items = dict(enumerate(container) if isinstance(container, list | tuple) else container or {})
+    return items | {path[0]: _with_item(items.get(path[0]), path[1:], item)}
 
 
 def _step(node: shapes.Type, *, is_check: bool) -> Step:

@@ -31,6 +31,7 @@ from raftlog.machine.values.ordered_sets import PLAIN, in_order
 from raftlog.server.console.machine_page import forms_of
 
 Size = enum.Enum("Size", "SMALL LARGE")
+Feature = enum.Flag("Feature", "SCREEN WHITEBOARD")
 MOMENT = dt.datetime(2030, 1, 31, 12, tzinfo=dt.UTC)
 LEAVES = [
     (int, [0, -1, 2**62]),
@@ -42,6 +43,7 @@ LEAVES = [
     (Decimal, [Decimal("1.50")]),
     (UUID, [UUID(int=3)]),
     (Size, list(Size)),
+    (Feature, [Feature(0), Feature.SCREEN, Feature(3)]),
     (Literal["a", "b"], ["a", "b"]),
     (dt.date, [MOMENT.date()]),
     (dt.datetime, [MOMENT, MOMENT.replace(tzinfo=None)]),

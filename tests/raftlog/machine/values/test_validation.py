@@ -1,5 +1,6 @@
 """pydantic's rules run once where a value enters, are checked before the log, and never run on replay."""
 
+import abc
 import datetime as dt
 import enum
 from decimal import Decimal
@@ -256,3 +257,28 @@ def test_a_node_notices_that_a_small_snapshot_would_change_the_state():
     assert live_difference(applier, applier.capture()) is None
     applier.machine.values *= 2
     assert "comes back as two objects" in live_difference(applier, applier.capture())
+
+
+def test_an_abstract_model_is_rejected():
+    class Shape(BaseModel, abc.ABC):
+        @abc.abstractmethod
+        def area(self): ...
+
+    class Drawing(BaseModel):
+        shape: Shape
+
+    with pytest.raises(MachineRefused, match=r"Drawing\.shape.* is abstract.* union of its subclasses"):
+        machine_for(Drawing)
+
+
+def test_a_field_with_an_alias_path_can_be_given_by_name_and_generated():
+    class Person(BaseModel, extra="forbid"):
+        first: str = Field(validation_alias=pydantic.AliasPath("names", 0))
+        last: str = Field(validation_alias=pydantic.AliasPath("names", 1))
+
+    kind, raw = machine_for(Person), {"names": ["Ada", "King"]}
+    bodies = {
+        encode_call(kind.add, value) for value in (Person(**raw), raw, {"first": "Ada", "last": "King"})
+    }
+    assert len(bodies) == 1
+    assert kind().check(CallGenerator(kind, Random(1)).generate()) is None
