@@ -118,7 +118,10 @@ def move(invocation: Invocation, name: str, source: str, target: str, dry_run: b
 @_dry_run_option
 @click.pass_obj
 def cancel(invocation: Invocation, name: str, dry_run: bool) -> None:
-    """Cancel a shard's move, and pin the shard to its nodes. A repair or drain goes to another node instead."""
+    """Cancel a shard's move, and pin the shard to its nodes.
+
+    A running repair or drain goes to another node instead. A repair or drain that has not begun cannot be cancelled.
+    """
     _change(invocation, PlacementChange(cancel=_group_name(name), dry_run=dry_run))
 
 
