@@ -41,8 +41,13 @@ async def wait_to_read(shards: int, *, timeout: float) -> Callable[[], None]:
     """
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout):
-            return await wait_to_dial(f"reads of {shards} shards", places=max(_MAX_SHARD_READS // shards, 1))
+            return await wait_to_dial(f"reads of {shards} shards", places=concurrent_reads(shards))
     return no_dial
+
+
+def concurrent_reads(shards: int) -> int:
+    """Return how many reads of all shards may run at a time."""
+    return max(_MAX_SHARD_READS // shards, 1)
 
 
 def no_dial() -> None:
