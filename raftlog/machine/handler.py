@@ -46,8 +46,8 @@ class Delivery:
         """Run a command or a linearizable query of the handler's state machine, in the shard of the call's key.
 
         The call is retried until it has a result or the handler times out. If a later attempt at the same event sends
-        an equal command, the command returns its first result and is not applied again. That holds for as long as
-        the cluster keeps an idempotency key.
+        an equal command, the command returns its first result and is not applied again. That holds unless the
+        cluster forgets the idempotency key between two attempts. A command that raised a declared error runs again.
 
         Raises:
             MachineError: the method raised one of its declared errors.

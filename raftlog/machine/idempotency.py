@@ -8,6 +8,10 @@ rejects the command.
 A node's HTTP port sends all its callers' commands as one caller, and hashes each key together with its owner. Such a
 command also has a `key_alias`, by which the same command is recognized if its owner repeats it through another
 entrance, in either order. Different commands may use one key at different entrances.
+
+A handler of events (`HANDLER`) derives its key from the call, so its `answered_below` holds a round instead, which
+rises whenever the handler has seen the command rejected. A later round runs a rejected command again; a delayed
+duplicate does not. `raftlog.server.handlers.calls` chooses the rounds.
 """
 
 import hashlib
@@ -18,9 +22,9 @@ from typing import Final
 
 import msgspec
 
-from raftlog.core.entry import Command, KeyId
+from raftlog.core.entry import HANDLER, Command, KeyId
 from raftlog.core.ids import Micros
-from raftlog.core.versions import KNOWS_CALLERS, LEVEL, SHARES_KEYS
+from raftlog.core.versions import HAS_HANDLERS, KNOWS_CALLERS, LEVEL, SHARES_KEYS
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.values.codec import without_unset_fields
 
@@ -47,6 +51,8 @@ TABLE_FULL: Final = refusal(
     retry_after=1_000_000,
 )
 _RESULT_GONE: Final = Result(Kind.ANSWER_GONE)
+REJECTED: Final = frozenset((Kind.ERROR, Kind.BAD_COMMAND, Kind.SKIPPED))
+"""The kinds of stored results whose commands had no effect."""
 
 
 def key_fields(key: str, body: bytes) -> tuple[int, int, int]:
@@ -68,7 +74,7 @@ def key_alias(key: str, caller: int) -> KeyId:
 
 class _Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
     call: int
-    """The hash of the call that first used the key."""
+    """The hash of the call that first used the key, or the round of a handler's command."""
     stored_at: Micros
     result: Result
     alias: KeyId | None = None
@@ -102,6 +108,8 @@ class IdempotencyKeys:
         while records and self._oldest_age(now) >= RETENTION:
             self._remove_oldest()
         if (record := records.get(_key_of(command))) is not None:
+            if command.caller == HANDLER and level >= HAS_HANDLERS:
+                return self._readmit(command, record, now)
             return record.result if record.call == command.answered_below else KEY_REUSED
         if level >= SHARES_KEYS and (record := self._at_other_entrance(command)) is not None:
             return record.result
@@ -110,6 +118,18 @@ class IdempotencyKeys:
                 return TABLE_FULL
             self._remove_oldest()
         return None
+
+    def _readmit(self, command: Command, record: _Record, now: Micros) -> Result | None:
+        """Admit a handler's command whose key has a record."""
+        is_rejected = record.result.kind in REJECTED
+        if is_rejected and command.answered_below <= record.call:
+            return record.result
+        self._remove(key := _key_of(command))
+        if is_rejected:
+            return None
+        # Renew the record: a handler may fail for days after its command, and sends the command in each attempt.
+        self._add(key, msgspec.structs.replace(record, stored_at=now))
+        return record.result
 
     def _at_other_entrance(self, command: Command) -> _Record | None:
         """Return the record of the same call with the same caller and key, if only one of the two came over HTTP."""
@@ -143,11 +163,15 @@ class IdempotencyKeys:
         return now - next(iter(self._records.values())).stored_at
 
     def _remove_oldest(self) -> None:
-        _, record = self._records.popitem(last=False)
+        self._remove(next(iter(self._records)))
+
+    def _remove(self, key: KeyId) -> None:
+        """Remove a record, in a time that grows with the number of older records."""
+        record = self._records.pop(key)
         if record.alias is not None:
             del self._aliases[record.alias, record.call]
         if record.result.kind != Kind.ANSWER_GONE:
-            self._with_result.popleft()
+            self._with_result.remove(key)
             self._bytes -= len(record.result.body)
 
     def capture(self, now: Micros) -> Callable[[], Iterator[bytes]]:

@@ -2,8 +2,9 @@
 
 import asyncio
 import hashlib
-from collections import Counter
-from typing import Any
+from collections import defaultdict
+from itertools import count, filterfalse
+from typing import Any, Final
 
 import msgspec
 
@@ -12,6 +13,7 @@ from raftlog.core.group_list import without_shard
 from raftlog.core.ids import GroupId
 from raftlog.machine.calls import CallFailed, decode_result, is_query, version_of
 from raftlog.machine.handler import Handler
+from raftlog.machine.idempotency import REJECTED, key_fields
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, UnknownCallRefusal
 from raftlog.machine.typed_machine import Machine
@@ -21,12 +23,18 @@ from raftlog.server.services.routing import RunningMachine, find_machine, match_
 from raftlog.transport.backoff import Backoff
 from raftlog.transport.client.consistency import Level
 
+_ROUND_BITS: Final = 32
+
 
 class HandlerCalls:
-    """The calls of all attempts at one event.
+    """The calls of one leader's attempts at one event.
 
-    A command's idempotency key consists of the event's key, the command, and how often the attempt has sent that
-    command before. So a repeated attempt repeats no command, even if it sends its commands in another order.
+    A command's idempotency key consists of the event's key, the command, and a number that tells equal commands of one
+    attempt apart. So a repeated attempt repeats no command, even if it sends its commands in another order.
+
+    A command that was rejected or given up frees its number, so a retry has the same key, whichever attempt or leader
+    sends the retry. With a new key, the next leader would get the old key's error for a command that has since
+    succeeded. The retry has a higher round instead: see `raftlog.machine.idempotency`.
     """
 
     def __init__(self, dispatcher: Dispatcher, group: GroupId, handler: Handler, key: str) -> None:
@@ -34,37 +42,56 @@ class HandlerCalls:
         self._group = group
         self._handler = handler
         self.key = key
-        self._sent = Counter[str]()
-        self._rejected = set[str]()
-        """The keys of commands that had no effect. Such a key would return the same error for ever."""
+        self._used = defaultdict[str, set[int]](set)
+        """For each command, the numbers that have taken effect in the current attempt, or are in flight."""
+        self._round = dispatcher.node.term(group) << _ROUND_BITS
+        """The term, followed by the number of rejected commands."""
         self.last_rejection = ""
         """Why a call of the current attempt is being retried; empty if none is."""
 
     def begin_attempt(self) -> None:
-        self._sent.clear()
+        self._used.clear()
         self.last_rejection = ""
 
     async def run(self, machine_name: str, method: Method[..., ..., Any], body: bytes) -> Any:
         """Run an encoded call until it has a result. An empty name stands for the handler's own state machine."""
         machine = self._machine(machine_name, method)
-        key = "" if is_query(method) else self._next_key(machine.name, body)
         request = Request(
             machine=machine,
             body=body,
             level=Level.LINEARIZABLE if is_query(method) else None,
             permit=None,
             version=version_of(method),
-            key=key,
             caller=HANDLER,
         )
+        send = self._send if is_query(method) else self._send_command
+        return decode_result(method, await send(method, request))
+
+    async def _send_command(self, method: Method[..., ..., Any], request: Request) -> Result:
+        """Send a command with its idempotency key and the current round."""
+        command = f"{request.machine.name} {hashlib.sha256(without_unset_fields(request.body)).hexdigest()}"
+        used = self._used[command]
+        used.add(number := next(filterfalse(used.__contains__, count(1))))
+        client_id, sequence, _ = key_fields(f"{self.key} {command} {number}", b"")
+        request = msgspec.structs.replace(request, session=(client_id, sequence, self._round % (1 << 64)))
+        try:
+            result = await self._send(method, request)
+        except BaseException:
+            used.remove(number)
+            raise
+        if result.kind is Kind.FAILED or result.kind in REJECTED:
+            used.remove(number)
+            self._round += 1
+        return result
+
+    async def _send(self, method: Method[..., ..., Any], request: Request) -> Result:
+        """Repeat a request until its result is final."""
         backoff = Backoff()
         while reason := _why_retry(result := (await self._dispatcher.run(request)).result):
             self.last_rejection = f"{method.call.where}: {reason}"
             await asyncio.sleep(backoff.next())
         self.last_rejection = ""
-        if result.kind in (Kind.ERROR, Kind.BAD_COMMAND, Kind.SKIPPED):
-            self._rejected.add(key)
-        return decode_result(method, result)
+        return result
 
     def _machine(self, name: str, method: Method[..., ..., Any]) -> RunningMachine:
         node, own_class = self._dispatcher.node, self._handler.machine
@@ -75,13 +102,6 @@ class HandlerCalls:
             reason = f"{machine.name} has no such method: name its state machine with delivery.machine(...)"
             raise CallFailed(method.call.where, Refusal(reason))
         return machine
-
-    def _next_key(self, machine: str, body: bytes) -> str:
-        command = f"{self.key} {machine} {hashlib.sha256(without_unset_fields(body)).hexdigest()}"
-        while True:
-            self._sent[command] += 1
-            if (key := f"{command} {self._sent[command]}") not in self._rejected:
-                return key
 
 
 def _why_retry(result: Result) -> str:

@@ -17,7 +17,7 @@ from raftlog import (
     command,
     query,
 )
-from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command, encode_commands
+from raftlog.core.entry import HANDLER, OWN_NODE, AuthenticatedCommand, Command, encode_commands
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import encode_call
 from raftlog.machine.idempotency import (
@@ -85,6 +85,22 @@ def test_callers_have_separate_keys():
     )
     assert first == again != other
     assert applier.machine.marks == ["x", "x"]
+
+
+def test_a_handlers_rejected_command_runs_again_only_in_a_later_round():
+    log, applier = started()
+
+    def send(round):
+        sent = msgspec.structs.replace(keyed("k", caller=HANDLER), answered_below=round)
+        return applier.apply(log.entry(sent))[0].kind
+
+    applier.machine.set_open(False)
+    assert send(5) is Kind.ERROR
+    applier.machine.set_open(True)
+    assert [send(4), send(5)] == [Kind.ERROR] * 2
+    assert [send(6), send(5), send(7)] == [Kind.OK] * 3
+    assert applier.machine.marks == ["x"]
+    assert len(applier.sessions.keys) == 1
 
 
 def over_http(key, mark="x", caller=0, owner=7):

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from collections import defaultdict
+from contextlib import suppress
 from itertools import pairwise
 
 import pytest
@@ -15,9 +16,11 @@ from raftlog.admin.handlers import describe_handlers, known_handlers
 from raftlog.admin.status import cluster_warnings
 from raftlog.core.ids import ClusterId
 from raftlog.core.versions import HAS_HANDLERS
+from raftlog.machine import idempotency
 from raftlog.machine.event import Position
 from raftlog.machine.outbox import Outbox
 from raftlog.machine.state_machine import OUTBOX
+from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.testing.network import NetworkConditions
 from statemachines.kv import KeyValue
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
@@ -185,10 +188,101 @@ async def test_a_command_that_raised_a_declared_error_runs_again(world, receiver
         await client.call(Shop.sell, "ada")
         await asyncio.sleep(1)
         await client.call(Shop.set_open, "ada", True)
-        await restart_with(world, Shop)  # the next leader first gets the stored errors
+        await restart_with(world, Shop)
         await asyncio.sleep(10)
         assert await client.call(Shop.counts, "ada") == (1, 1)
     assert (await status(world)).backlog == 0
+
+
+@cluster_test(machine=Shop, nodes=1)
+async def test_a_new_leader_never_gets_an_old_error_of_a_command_that_has_since_succeeded(world, receiver):
+    results = []
+
+    async def confirm(sold, delivery):
+        try:
+            results.append(await delivery.call(Shop.confirm, "ada"))
+        except Closed:
+            results.append("closed")
+        raise ConnectionError
+
+    await ready(world)
+    receiver.behaviour = confirm
+    async with client_of(world, "c") as client:
+        await client.call(Shop.set_open, "ada", False)
+        await client.call(Shop.sell, "ada")
+        await until(lambda: len(results) == 3)
+        await client.call(Shop.set_open, "ada", True)
+        await until(lambda: len(results) == 4)
+        await restart_with(world, Shop)
+        await until(lambda: len(results) >= 6)
+    assert results[:6] == ["closed"] * 3 + [1] * 3
+
+
+@cluster_test(machine=Shop, nodes=1)
+async def test_a_command_that_a_handler_retries_by_itself_applies_once(world, receiver):
+    async def insist(sold, delivery):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.5):
+                await delivery.call(Shop.confirm, "ada")
+        await delivery.call(Shop.confirm, "ada")
+
+    async def stall_once(self, request):
+        response = await run(self, request)
+        if not stalled:
+            stalled.append(request)
+            await asyncio.sleep(1)
+        return response
+
+    await ready(world)
+    run, stalled = Dispatcher.run, []
+    async with client_of(world, "c") as client:
+        receiver.behaviour = insist
+        with pytest.MonkeyPatch.context() as patch:  # the first call applies, but the handler gives it up
+            patch.setattr(Dispatcher, "run", stall_once)
+            await client.call(Shop.sell, "ada")
+            await asyncio.sleep(0.6)
+        assert stalled
+        assert await client.call(Shop.counts, "ada") == (1, 1)
+
+
+@cluster_test(machine=Shop, nodes=1)
+async def test_a_later_attempt_does_not_repeat_a_command_that_needed_several_tries(world, receiver):
+    async def insist(sold, delivery):
+        while True:
+            with suppress(Closed):
+                await delivery.call(Shop.confirm, "ada")
+                break
+            await asyncio.sleep(0.2)
+        if delivery.attempt == 1:
+            raise ConnectionError
+
+    await ready(world)
+    receiver.behaviour = insist
+    async with client_of(world, "c") as client:
+        await client.call(Shop.set_open, "ada", False)
+        await client.call(Shop.sell, "ada")
+        await asyncio.sleep(1)
+        await client.call(Shop.set_open, "ada", True)
+        await asyncio.sleep(1)
+        assert (receiver.numbers, await client.call(Shop.counts, "ada")) == ([1, 1], (1, 1))
+
+
+@cluster_test(machine=Shop, nodes=1)
+async def test_a_handler_that_fails_for_longer_than_keys_are_kept_repeats_no_command(
+    world, receiver, monkeypatch
+):
+    async def confirm_and_fail(sold, delivery):
+        await delivery.call(Shop.confirm, "ada")
+        raise ConnectionError
+
+    monkeypatch.setattr(idempotency, "RETENTION", 10_000_000)
+    await ready(world)
+    receiver.behaviour = confirm_and_fail
+    async with client_of(world, "c") as client:
+        await client.call(Shop.sell, "ada")
+        await asyncio.sleep(17)
+        assert receiver.times[-1] - receiver.times[0] > 10
+        assert await client.call(Shop.counts, "ada") == (1, 1)
 
 
 @cluster_test(machine=SmallShop)
