@@ -3,12 +3,20 @@
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, T]]
+
+MAX_THREADS: Final = 512
+"""The max number of threads for `asyncio.to_thread` and name lookups, which start on demand.
+
+A thread outlives the attempt that timed out. With asyncio's default, 6 threads on 2 cores, one receiver that hangs
+would soon stop all handlers of the node.
+"""
 
 
 class HandlerLoop:
@@ -20,7 +28,7 @@ class HandlerLoop:
     def __init__(self) -> None:
         self._node_loop = asyncio.get_running_loop()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._is_closing = asyncio.Event()
+        self._is_closing = False
 
     def start(self, work: Work[None]) -> "tuple[asyncio.Future[BaseException | None], Callable[[], None]]":
         """Start a coroutine. Return a future of its exception, if any, and a function that cancels the coroutine.
@@ -59,16 +67,22 @@ class HandlerLoop:
     def close(self) -> None:
         """End the thread, once the cancelled handlers have ended."""
         if self._loop is not None:
-            _call_soon(self._loop, self._is_closing.set)
+            _call_soon(self._loop, self._stop)
+
+    def _stop(self) -> None:
+        if not self._is_closing:
+            self._is_closing = True
+            asyncio.get_running_loop().stop()
 
     def _open(self) -> asyncio.AbstractEventLoop:
         loop = asyncio.new_event_loop()
+        loop.set_default_executor(ThreadPoolExecutor(MAX_THREADS, "handler"))
 
         def run() -> None:
             with asyncio.Runner(loop_factory=lambda: loop):
-                while not self._is_closing.is_set():
+                while not self._is_closing:  # a handler may stop the loop, or cancel all its tasks
                     with suppress(SystemExit, KeyboardInterrupt):  # from a task that a handler has started
-                        loop.run_until_complete(self._is_closing.wait())
+                        loop.run_forever()
 
         try:
             threading.Thread(target=run, name="handlers", daemon=True).start()

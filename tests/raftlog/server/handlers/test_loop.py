@@ -47,3 +47,38 @@ async def test_an_exit_in_a_handlers_own_task_does_not_end_the_thread():
     assert [thread is threading.current_thread() for thread in threads] == [False, True] * 2
     loop.close()
     await asyncio.to_thread(threads[0].join)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("how", ["stop", "cancel"])
+async def test_a_handler_that_cleans_up_the_loop_does_not_end_the_thread(how):
+    loop, threads = HandlerLoop(), []
+
+    async def clean_up():
+        threads.append(threading.current_thread())
+        if how == "stop":
+            asyncio.get_running_loop().stop()
+        else:
+            for task in asyncio.all_tasks() - {asyncio.current_task()}:
+                task.cancel()
+        for _ in range(10):
+            await asyncio.sleep(0)
+
+    async with asyncio.timeout(10):
+        for _ in range(2):
+            assert await loop.start(clean_up)[0] is None
+    loop.close()
+    await asyncio.to_thread(threads[0].join)
+
+
+@pytest.mark.asyncio
+async def test_threads_that_hang_leave_threads_for_other_handlers():
+    loop, is_released = HandlerLoop(), threading.Event()
+    try:
+        hanging = [loop.start(lambda: asyncio.to_thread(is_released.wait))[0] for _ in range(40)]
+        async with asyncio.timeout(10):
+            assert await loop.start(lambda: asyncio.to_thread(int))[0] is None
+    finally:
+        is_released.set()
+    await asyncio.wait(hanging)
+    loop.close()
