@@ -137,10 +137,17 @@ def _share(folders: pytest.TempPathFactory) -> "Iterator[SharedClusters]":
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup() -> None:
-    """Heal the shared clusters before the next test's fixtures run, since any fixture may use a cluster indirectly."""
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Prepare real clusters before the next test's fixtures run.
+
+    Any fixture may use a shared cluster indirectly, or replace an `outside` function before the cluster starts.
+    """
     for clusters in _shared:
         clusters.heal()
+    if (mark := item.get_closest_marker("raft_cluster")) is not None and "outside" in mark.kwargs:
+        from jepsen_like.real.outside_calls import note_originals
+
+        note_originals(mark.kwargs["outside"])
 
 
 @pytest.hookimpl(hookwrapper=True)  # the newer `wrapper` breaks every pytest that comes with pluggy 1.0

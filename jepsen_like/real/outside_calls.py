@@ -21,6 +21,14 @@ from raftlog.machine.values.codec import RESULTS, decoder, own_encoder
 from raftlog.machine.values.deferred_imports import with_deferred_imports
 
 _POLL_SECONDS = 0.05
+_originals: "dict[str, _OutsideFunction]" = {}
+
+
+def note_originals(names: Sequence[str]) -> None:
+    """Look up these functions now for the next `serve_outside_calls`, before a fixture can replace them."""
+    _originals.clear()
+    with suppress(ValueError, TypeError):  # `serve_outside_calls` reports a bad name
+        _originals.update({name: _OutsideFunction(name) for name in names})
 
 
 @contextmanager
@@ -34,7 +42,7 @@ def serve_outside_calls(names: Sequence[str]) -> Iterator[str]:
     """
     if isinstance(names, str):
         raise ValueError(f"outside takes a list, as in outside=[{names!r}]")
-    functions = {name: _OutsideFunction(name) for name in names}
+    functions = {name: _originals.pop(name, None) or _OutsideFunction(name) for name in names}
     if not functions:
         yield ""
         return
@@ -121,7 +129,9 @@ class _OutsideFunction:
         """Run the function's replacement."""
         try:
             if (replacement := pkgutil.resolve_name(self.name)) == self.original:
-                raise RuntimeError(f"the test has not replaced {self.name}: use monkeypatch.setattr")
+                raise RuntimeError(
+                    f"the test has not replaced {self.name} since the cluster started: use monkeypatch.setattr"
+                )
             pairs = [(name, self._decode(name, data)) for name, data in request.arguments.items()]
             args, kwargs = dict(pairs[: request.positional]).values(), dict(pairs[request.positional :])
             result = replacement(*args, **kwargs)

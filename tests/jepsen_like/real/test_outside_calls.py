@@ -32,6 +32,20 @@ def test_arguments_results_and_exceptions_keep_their_types(monkeypatch):
             stub.call(path, day, set())
 
 
+@pytest.fixture
+def fake_charge(monkeypatch):
+    monkeypatch.setattr(sys.modules[__name__], "charge", Mock(return_value=date(2030, 1, 3)))
+
+
+STUB = _OutsideFunction(f"{__name__}.charge")
+
+
+@pytest.mark.raft_cluster(outside=[STUB.name])
+def test_a_fixture_may_replace_a_function_before_the_cluster_starts(fake_charge):
+    with serve_outside_calls([STUB.name]) as path:
+        assert STUB.call(path, date(2030, 1, 2), set()) == date(2030, 1, 3)
+
+
 @pytest.mark.parametrize(
     "names, words",
     [
