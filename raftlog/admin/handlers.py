@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
-from raftlog.admin.codec import StatusReply
+from raftlog.admin.group_view import group_views
 from raftlog.core.group_list import without_shard
 from raftlog.machine.outbox import HandlerStatus
 from raftlog.pb import admin_pb2 as pb
@@ -14,10 +14,22 @@ _codec = StructCodec(HandlerStatus, pb.HandlerStatus)
 
 def known_handlers(answers: Iterable[object]) -> list[HandlerStatus]:
     """Return the status of each handler in each group, from the replica that has applied the most."""
-    replies = (answer for answer in answers if isinstance(answer, StatusReply))
-    reported = sorted((each for reply in replies for each in reply.handlers), key=lambda each: each.applied)
-    newest = {(each.machine, each.name): _codec.read(each) for each in reported}
-    return sorted(newest.values(), key=lambda each: (_subject(each), len(each.machine), each.machine))
+    statuses: list[HandlerStatus] = []
+    for view in group_views(answers):
+        # Ask only that replica: a lagging replica still lists a handler that has been removed.
+        if newest := max(view.replicas, key=lambda replica: replica.status.applied, default=None):
+            statuses += (_codec.read(each) for each in newest.node.handlers if each.machine == view.name)
+    return sorted(statuses, key=lambda each: (_subject(each), len(each.machine), each.machine))
+
+
+def unreported_groups(answers: Sequence[object]) -> list[str]:
+    """Return the names of the state machines and shards that may have handlers, but have no responding replica."""
+    views = group_views(answers)
+    without_handlers = {without_shard(view.name) for view in views if view.replicas}
+    without_handlers -= {without_shard(each.machine) for each in known_handlers(answers)}
+    return [
+        view.name for view in views if not view.replicas and without_shard(view.name) not in without_handlers
+    ]
 
 
 def describe_handlers(statuses: Sequence[HandlerStatus]) -> Iterator[str]:

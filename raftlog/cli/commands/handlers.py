@@ -1,6 +1,6 @@
 """`raftlog handlers`: shows the progress of event handlers, and unblocks them."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import click
@@ -9,7 +9,7 @@ from rich.table import Table
 from rich.text import Text
 
 from raftlog.admin import StatusReply
-from raftlog.admin.handlers import handler_warnings, known_handlers
+from raftlog.admin.handlers import handler_warnings, known_handlers, unreported_groups
 from raftlog.admin.status import cluster_problem, cluster_statuses
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, add_connection_flags
@@ -30,7 +30,7 @@ def command() -> None:
 @click.pass_obj
 def list_(invocation: Invocation) -> None:
     """Show each handler's backlog, oldest event and last error, for all state machines or one --machine."""
-    statuses = _statuses(invocation)
+    statuses, unreported = _statuses(invocation)
     table = Table("machine", "handler", "backlog", "lag", "failures", "last error", box=None, pad_edge=False)
     for each in statuses:
         cells = (
@@ -45,6 +45,7 @@ def list_(invocation: Invocation) -> None:
     invocation.report(
         {"handlers": msgspec.to_builtins(statuses)}, table if statuses else "there are no handlers", *warnings
     )
+    _require_all_groups(unreported)
 
 
 @command.command()
@@ -56,7 +57,10 @@ def skip(invocation: Invocation, key: str) -> None:
     `raftlog handlers list` shows the KEY. Other handlers and subscribers still get the event.
     """
     key = key.strip().lower()
-    blocked = [each for each in _statuses(invocation) if key and each.key == key]
+    statuses, unreported = _statuses(invocation)
+    blocked = [each for each in statuses if key and each.key == key]
+    if not blocked:
+        _require_all_groups(unreported)
     if not any(_call_each(invocation, blocked, Outbox.skip, key)):
         raise CommandFailed(f"no handler waits at an event with the key {key!r}: see `raftlog handlers list`")
     [status] = blocked
@@ -76,8 +80,10 @@ def skip(invocation: Invocation, key: str) -> None:
 @click.pass_obj
 def remove(invocation: Invocation, name: str) -> None:
     """Drop the unhandled events of a handler that you have deleted from its class, and stop keeping new events."""
-    named = [each for each in _statuses(invocation) if each.name == name]
+    statuses, unreported = _statuses(invocation)
+    named = [each for each in statuses if each.name == name]
     if not named:
+        _require_all_groups(unreported)
         raise CommandFailed(f"there is no handler {name!r}: see `raftlog handlers list`")
     if len(machines := sorted({without_shard(each.machine) for each in named})) > 1:
         raise CommandFailed(f"{' and '.join(machines)} have a handler {name}: choose with --machine")
@@ -91,6 +97,7 @@ def remove(invocation: Invocation, name: str) -> None:
             f"a leader still has the handler {name}: first run a class without it on every node"
         )
     invocation.report({"dropped": sum(dropped)}, f"removed {name}; events dropped: {sum(dropped):,}")
+    _require_all_groups(unreported)
 
 
 @command.command()
@@ -101,14 +108,16 @@ def resume(invocation: Invocation) -> None:
     A restore pauses a handler that has such events, because the old cluster may have handled them since. The events
     keep their keys.
     """
-    held = [each for each in _statuses(invocation) if each.is_held]
+    statuses, unreported = _statuses(invocation)
+    held = [each for each in statuses if each.is_held]
     _call_each(invocation, held, Outbox.resume)
     backlog = sum(each.backlog for each in held)
     invocation.report({"resumed": backlog}, f"handlers run; events that were waiting: {backlog:,}")
+    _require_all_groups(unreported)
 
 
-def _statuses(invocation: Invocation) -> list[HandlerStatus]:
-    """Return the statuses of the handlers of the selected state machines."""
+def _statuses(invocation: Invocation) -> tuple[list[HandlerStatus], list[str]]:
+    """Return the statuses of the selected state machines' handlers, and the groups whose statuses are missing."""
     answers, name = invocation.run(cluster_statuses), invocation.machine
     replies = [answer for answer in answers.values() if isinstance(answer, StatusReply)]
     if not replies:
@@ -116,11 +125,21 @@ def _statuses(invocation: Invocation) -> list[HandlerStatus]:
     names = {each.name for reply in replies for each in reply.machines}
     if name and name not in {*names, *map(without_shard, names)}:
         raise CommandFailed(f"there is no state machine {name!r}: see `raftlog machine list`")
-    return [
-        each
-        for each in known_handlers(replies)
-        if name in ("", None, each.machine, without_shard(each.machine))
-    ]
+
+    def is_selected(group: str) -> bool:
+        return name in ("", None, group, without_shard(group))
+
+    statuses = [each for each in known_handlers(replies) if is_selected(each.machine)]
+    return statuses, list(filter(is_selected, unreported_groups(replies)))
+
+
+def _require_all_groups(unreported: Sequence[str]) -> None:
+    if unreported:
+        raise CommandFailed(
+            f"no replica of {', '.join(unreported)} responds, so their handlers are left out: see `raftlog status`, "
+            "and repeat this command later",
+            Exit.UNREACHABLE,
+        )
 
 
 def _call_each(

@@ -285,21 +285,18 @@ class ProposalQueue:
             len(in_flight) >= 3 and in_flight.commands >= BATCHING_THRESHOLD and now < self._batching_deadline
         )
 
-    def declare_handlers(self, now: Micros) -> bool:
-        """Propose the declaration of the handlers if it is due, and return whether other commands may follow."""
+    def declare_handlers(self, now: Micros) -> Busy | NoSpace | NotLeader | None:
+        """Propose the declaration of the handlers if it is due. Return why other commands may not follow, or None."""
         gate = self.handlers
         if not (gate.declarations or self._applier.outbox.queues) or (due := gate.due_declaration()) is None:
-            return True
-        if not isinstance(self._raft.propose(encode_commands([due]), now), Proposed):
-            return False
+            return None
+        if not isinstance(outcome := self._raft.propose(encode_commands([due]), now), Proposed):
+            return outcome
         gate.declared_in = self._raft.state.term
-        return True
+        return None
 
     def _propose_entry(self, batches: Sequence[CommandBatch], now: Micros) -> None:
         self._write_deadline = None
-        if not self.declare_handlers(now):
-            reject_all(batches, self._errors.busy("the leader has yet to declare its handlers"))
-            return
         commands = (
             batches[0].commands
             if len(batches) == 1
@@ -309,7 +306,7 @@ class ProposalQueue:
             reject_all(batches, self._errors.busy("a failpoint is armed"))
             return
         commands = self._command_versions.in_group_version(commands)
-        match self._raft.propose(encode_commands(commands), now):
+        match self.declare_handlers(now) or self._raft.propose(encode_commands(commands), now):
             case Proposed(id=id):
                 if self._failpoints.armed:
                     self._failpoints.hit_now("replica.after_propose")

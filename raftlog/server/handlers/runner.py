@@ -29,7 +29,10 @@ FIRST_BACKOFF_SECONDS: Final = 0.25
 MAX_BACKOFF_SECONDS: Final = 30.0
 _CANCEL_SECONDS: Final = 5.0
 """How long a cancelled attempt may take to end before that is reported."""
+_SKIP_CHECK_SECONDS: Final = 1.0
+"""How often a running attempt checks whether an operator has skipped its event."""
 _MAX_ERROR_LENGTH: Final = 500
+_MAX_TRACEBACK_LINES: Final = 200
 
 
 class HandlerRunner:
@@ -124,10 +127,12 @@ class _Worker:
             if (error := await self._run_attempt(due, failures + 1, calls)) is None:
                 await self._record(outbox_command(Outbox.acknowledge, name, position))
                 return
+            if self._waiting != position:
+                return
             failures += 1
-            reason = printable(describe_error(error))[:_MAX_ERROR_LENGTH]
+            reason = _reason_of(error)
             if reason != logged:
-                logged, trace = reason, "".join(traceback.format_tb(error.__traceback__)).splitlines()
+                logged, trace = reason, _traceback_of(error)
                 text = f"the handler {name} has failed, and will be retried: {reason}"
                 self._log(text, group=self._group, key=due.key, level="warning", traceback=trace)
             await self._record(outbox_command(Outbox.fail, name, position, reason))
@@ -174,7 +179,10 @@ class _Worker:
         except (RuntimeError, OSError) as error:  # out of threads or descriptors
             return error
         try:
-            await asyncio.wait([self._attempt], timeout=handler.timeout)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(handler.timeout):
+                    while not self._attempt.done() and self._waiting == event.position:
+                        await asyncio.wait([self._attempt], timeout=_SKIP_CHECK_SECONDS)
         finally:
             is_over = True
             if not self._attempt.done():
@@ -196,3 +204,22 @@ class _Worker:
             if results[0].kind is Kind.OK:
                 return
             await asyncio.sleep(backoff.next())
+
+
+def _reason_of(error: BaseException) -> str:
+    """Describe a failure on one line. A group's own message says nothing, so describe its first member."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return printable(describe_error(error))[:_MAX_ERROR_LENGTH]
+
+
+def _traceback_of(error: BaseException) -> list[str]:
+    """Return the lines of a traceback, with the exception's causes and a group's members."""
+    try:
+        parts = traceback.format_exception(error)
+    except BaseException:  # noqa: BLE001 - formatting reads attributes, which run the user's code
+        parts = traceback.format_tb(error.__traceback__)
+    lines = "".join(parts).splitlines()
+    if len(lines) > _MAX_TRACEBACK_LINES:
+        lines[_MAX_TRACEBACK_LINES // 2 : -_MAX_TRACEBACK_LINES // 2] = ["..."]
+    return [printable(line[:_MAX_ERROR_LENGTH]) for line in lines]

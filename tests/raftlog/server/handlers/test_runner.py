@@ -12,9 +12,11 @@ from jepsen_like import SimulationFailed, simulate
 from raftlog import CallFailed
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
-from raftlog.admin.handlers import describe_handlers, known_handlers
+from raftlog.admin.handlers import describe_handlers, known_handlers, unreported_groups
 from raftlog.admin.status import cluster_warnings
 from raftlog.core.ids import ClusterId
+from raftlog.core.raft import Raft
+from raftlog.core.ready import NoSpace
 from raftlog.core.versions import HAS_HANDLERS
 from raftlog.machine import idempotency
 from raftlog.machine.event import Position
@@ -138,7 +140,53 @@ async def test_a_failing_handler_backs_off_and_an_operator_skips_its_event(world
     assert (await status(world)).error.startswith("ConnectionError")
 
 
-@pytest.mark.parametrize("error", [SystemExit(1), KeyboardInterrupt(), asyncio.CancelledError()], ids=repr)
+@cluster_test(machine=Shop, nodes=1)
+async def test_skipping_an_event_ends_the_attempt_that_hangs_at_it(world, receiver):
+    await ready(world)
+    receiver.behaviour = hangs
+    async with client_of(world, "c") as client:
+        for _ in range(2):
+            await client.call(Shop.sell, "ada")
+        await until(lambda: receiver.attempts)
+        receiver.behaviour = None
+        assert await client.options(machine=OUTBOX).call(Outbox.skip, receiver.attempts[0][1])
+    await asyncio.sleep(2)
+    assert receiver.numbers == [1, 2]
+    assert not any("will be retried" in line for line in world.log)
+
+
+@cluster_test(machine=Shop, nodes=1)
+async def test_a_failure_is_reported_with_its_group_members_and_causes(world, receiver):
+    async def post():
+        raise ConnectionError("no answer") from OSError("the root cause" + "!" * 100_000)
+
+    async def in_a_group(sold, delivery):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(post())
+
+    await ready(world)
+    receiver.behaviour = in_a_group
+    async with client_of(world, "c") as client:
+        await client.call(Shop.sell, "ada")
+    await asyncio.sleep(1)
+    assert (await status(world)).error == "ConnectionError: no answer"
+    [line] = [line for line in world.log if "will be retried" in line]
+    assert "in post" in line
+    assert "OSError: the root cause" in line
+    assert len(line) < 10_000
+
+
+class Unprintable(Exception):
+    def __getattr__(self, name):
+        raise KeyError(name)
+
+    def __str__(self):
+        raise KeyError
+
+
+@pytest.mark.parametrize(
+    "error", [Unprintable(), SystemExit(1), KeyboardInterrupt(), asyncio.CancelledError()], ids=repr
+)
 @cluster_test(machine=Shop, nodes=1)
 async def test_no_exception_of_a_handler_stops_the_node(world, receiver, error):
     async def fail_once(sold, delivery):
@@ -371,6 +419,45 @@ async def test_a_handler_is_added_and_deleted(world, receiver):
         await client.call(Shop.sell, "ada")
         assert await client.options(machine=OUTBOX).call(Outbox.remove, "notify") == 1
     assert not known_handlers((await statuses(world)).values())
+
+
+@cluster_test(machine=Shop, nodes=1)
+async def test_a_leader_that_cannot_declare_its_handlers_says_why(world, receiver, monkeypatch):
+    await ready(world)
+    async with client_of(world, "c", deadline=1) as client:
+        await client.call(Shop.sell, "ada")
+        leader = leader_of(world)
+        monkeypatch.setattr(Raft, "propose", lambda *_: NoSpace((leader.id,), 100_000))
+        leader.node.replica(0).proposals.handlers.declared_in = 0  # as after an election
+        with pytest.raises(CallFailed, match="the disk of h1 is full"):
+            await client.call(Shop.sell, "ada")
+
+
+@cluster_test(machine=Shop)
+async def test_a_lagging_replica_does_not_bring_back_a_removed_handler(world, receiver):
+    await ready(world)
+    await restart_with(world, PlainShop)
+    await asyncio.sleep(1)
+    before = list((await statuses(world)).values())
+    async with client_of(world, "c") as client:
+        assert await client.options(machine=OUTBOX).call(Outbox.remove, "notify") == 0
+    await asyncio.sleep(1)
+    assert known_handlers(before)
+    assert not known_handlers([before[0], *list((await statuses(world)).values())[1:]])
+
+
+@pytest.mark.medium
+@cluster_test(machine=KeyValue)
+async def test_shards_without_a_responding_replica_are_named(world, receiver):
+    await ready(world)
+    await add_placed(world, "shop", Shop, shards=3, replicas=1)
+    await add_placed(world, "other", KeyValue, shards=3, replicas=1)
+    await asyncio.sleep(1)
+    replies = list((await statuses(world)).values())
+    assert not unreported_groups(replies)
+    lost = next(reply for reply in replies if reply.handlers)
+    others = [reply for reply in replies if reply is not lost]
+    assert unreported_groups(others) == [each.machine for each in lost.handlers]
 
 
 @cluster_test(machine=Shop, level=HAS_HANDLERS - 1)
