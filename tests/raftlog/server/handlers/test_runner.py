@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from collections import defaultdict
+from contextlib import suppress
 from itertools import pairwise
 
 import pytest
@@ -11,13 +12,17 @@ from jepsen_like import SimulationFailed, simulate
 from raftlog import CallFailed
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
-from raftlog.admin.handlers import describe_handlers, known_handlers
+from raftlog.admin.handlers import describe_handlers, known_handlers, unreported_groups
 from raftlog.admin.status import cluster_warnings
 from raftlog.core.ids import ClusterId
+from raftlog.core.raft import Raft
+from raftlog.core.ready import NoSpace
 from raftlog.core.versions import HAS_HANDLERS
+from raftlog.machine import idempotency
 from raftlog.machine.event import Position
 from raftlog.machine.outbox import Outbox
 from raftlog.machine.state_machine import OUTBOX
+from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.testing.network import NetworkConditions
 from statemachines.kv import KeyValue
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
@@ -135,7 +140,53 @@ async def test_a_failing_handler_backs_off_and_an_operator_skips_its_event(world
     assert (await status(world)).error.startswith("ConnectionError")
 
 
-@pytest.mark.parametrize("error", [SystemExit(1), KeyboardInterrupt(), asyncio.CancelledError()], ids=repr)
+@cluster_test(machine=Shop, nodes=1)
+async def test_skipping_an_event_ends_the_attempt_that_hangs_at_it(world, receiver):
+    await ready(world)
+    receiver.behaviour = hangs
+    async with client_of(world, "c") as client:
+        for _ in range(2):
+            await client.call(Shop.sell, "ada")
+        await until(lambda: receiver.attempts)
+        receiver.behaviour = None
+        assert await client.options(machine=OUTBOX).call(Outbox.skip, receiver.attempts[0][1])
+    await asyncio.sleep(2)
+    assert receiver.numbers == [1, 2]
+    assert not any("will be retried" in line for line in world.log)
+
+
+@cluster_test(machine=Shop, nodes=1)
+async def test_a_failure_is_reported_with_its_group_members_and_causes(world, receiver):
+    async def post():
+        raise ConnectionError("no answer") from OSError("the root cause" + "!" * 100_000)
+
+    async def in_a_group(sold, delivery):
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(post())
+
+    await ready(world)
+    receiver.behaviour = in_a_group
+    async with client_of(world, "c") as client:
+        await client.call(Shop.sell, "ada")
+    await asyncio.sleep(1)
+    assert (await status(world)).error == "ConnectionError: no answer"
+    [line] = [line for line in world.log if "will be retried" in line]
+    assert "in post" in line
+    assert "OSError: the root cause" in line
+    assert len(line) < 10_000
+
+
+class Unprintable(Exception):
+    def __getattr__(self, name):
+        raise KeyError(name)
+
+    def __str__(self):
+        raise KeyError
+
+
+@pytest.mark.parametrize(
+    "error", [Unprintable(), SystemExit(1), KeyboardInterrupt(), asyncio.CancelledError()], ids=repr
+)
 @cluster_test(machine=Shop, nodes=1)
 async def test_no_exception_of_a_handler_stops_the_node(world, receiver, error):
     async def fail_once(sold, delivery):
@@ -185,10 +236,101 @@ async def test_a_command_that_raised_a_declared_error_runs_again(world, receiver
         await client.call(Shop.sell, "ada")
         await asyncio.sleep(1)
         await client.call(Shop.set_open, "ada", True)
-        await restart_with(world, Shop)  # the next leader first gets the stored errors
+        await restart_with(world, Shop)
         await asyncio.sleep(10)
         assert await client.call(Shop.counts, "ada") == (1, 1)
     assert (await status(world)).backlog == 0
+
+
+@cluster_test(machine=Shop, nodes=1)
+async def test_a_new_leader_never_gets_an_old_error_of_a_command_that_has_since_succeeded(world, receiver):
+    results = []
+
+    async def confirm(sold, delivery):
+        try:
+            results.append(await delivery.call(Shop.confirm, "ada"))
+        except Closed:
+            results.append("closed")
+        raise ConnectionError
+
+    await ready(world)
+    receiver.behaviour = confirm
+    async with client_of(world, "c") as client:
+        await client.call(Shop.set_open, "ada", False)
+        await client.call(Shop.sell, "ada")
+        await until(lambda: len(results) == 3)
+        await client.call(Shop.set_open, "ada", True)
+        await until(lambda: len(results) == 4)
+        await restart_with(world, Shop)
+        await until(lambda: len(results) >= 6)
+    assert results[:6] == ["closed"] * 3 + [1] * 3
+
+
+@cluster_test(machine=Shop, nodes=1)
+async def test_a_command_that_a_handler_retries_by_itself_applies_once(world, receiver):
+    async def insist(sold, delivery):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.5):
+                await delivery.call(Shop.confirm, "ada")
+        await delivery.call(Shop.confirm, "ada")
+
+    async def stall_once(self, request):
+        response = await run(self, request)
+        if not stalled:
+            stalled.append(request)
+            await asyncio.sleep(1)
+        return response
+
+    await ready(world)
+    run, stalled = Dispatcher.run, []
+    async with client_of(world, "c") as client:
+        receiver.behaviour = insist
+        with pytest.MonkeyPatch.context() as patch:  # the first call applies, but the handler gives it up
+            patch.setattr(Dispatcher, "run", stall_once)
+            await client.call(Shop.sell, "ada")
+            await asyncio.sleep(0.6)
+        assert stalled
+        assert await client.call(Shop.counts, "ada") == (1, 1)
+
+
+@cluster_test(machine=Shop, nodes=1)
+async def test_a_later_attempt_does_not_repeat_a_command_that_needed_several_tries(world, receiver):
+    async def insist(sold, delivery):
+        while True:
+            with suppress(Closed):
+                await delivery.call(Shop.confirm, "ada")
+                break
+            await asyncio.sleep(0.2)
+        if delivery.attempt == 1:
+            raise ConnectionError
+
+    await ready(world)
+    receiver.behaviour = insist
+    async with client_of(world, "c") as client:
+        await client.call(Shop.set_open, "ada", False)
+        await client.call(Shop.sell, "ada")
+        await asyncio.sleep(1)
+        await client.call(Shop.set_open, "ada", True)
+        await asyncio.sleep(1)
+        assert (receiver.numbers, await client.call(Shop.counts, "ada")) == ([1, 1], (1, 1))
+
+
+@cluster_test(machine=Shop, nodes=1)
+async def test_a_handler_that_fails_for_longer_than_keys_are_kept_repeats_no_command(
+    world, receiver, monkeypatch
+):
+    async def confirm_and_fail(sold, delivery):
+        await delivery.call(Shop.confirm, "ada")
+        raise ConnectionError
+
+    monkeypatch.setattr(idempotency, "RETENTION", 10_000_000)
+    await ready(world)
+    receiver.behaviour = confirm_and_fail
+    async with client_of(world, "c") as client:
+        await client.call(Shop.sell, "ada")
+        await asyncio.sleep(17)
+        assert receiver.times[-1] - receiver.times[0] > 10
+        assert await client.call(Shop.counts, "ada") == (1, 1)
 
 
 @cluster_test(machine=SmallShop)
@@ -277,6 +419,45 @@ async def test_a_handler_is_added_and_deleted(world, receiver):
         await client.call(Shop.sell, "ada")
         assert await client.options(machine=OUTBOX).call(Outbox.remove, "notify") == 1
     assert not known_handlers((await statuses(world)).values())
+
+
+@cluster_test(machine=Shop, nodes=1)
+async def test_a_leader_that_cannot_declare_its_handlers_says_why(world, receiver, monkeypatch):
+    await ready(world)
+    async with client_of(world, "c", deadline=1) as client:
+        await client.call(Shop.sell, "ada")
+        leader = leader_of(world)
+        monkeypatch.setattr(Raft, "propose", lambda *_: NoSpace((leader.id,), 100_000))
+        leader.node.replica(0).proposals.handlers.declared_in = 0  # as after an election
+        with pytest.raises(CallFailed, match="the disk of h1 is full"):
+            await client.call(Shop.sell, "ada")
+
+
+@cluster_test(machine=Shop)
+async def test_a_lagging_replica_does_not_bring_back_a_removed_handler(world, receiver):
+    await ready(world)
+    await restart_with(world, PlainShop)
+    await asyncio.sleep(1)
+    before = list((await statuses(world)).values())
+    async with client_of(world, "c") as client:
+        assert await client.options(machine=OUTBOX).call(Outbox.remove, "notify") == 0
+    await asyncio.sleep(1)
+    assert known_handlers(before)
+    assert not known_handlers([before[0], *list((await statuses(world)).values())[1:]])
+
+
+@pytest.mark.medium
+@cluster_test(machine=KeyValue)
+async def test_shards_without_a_responding_replica_are_named(world, receiver):
+    await ready(world)
+    await add_placed(world, "shop", Shop, shards=3, replicas=1)
+    await add_placed(world, "other", KeyValue, shards=3, replicas=1)
+    await asyncio.sleep(1)
+    replies = list((await statuses(world)).values())
+    assert not unreported_groups(replies)
+    lost = next(reply for reply in replies if reply.handlers)
+    others = [reply for reply in replies if reply is not lost]
+    assert unreported_groups(others) == [each.machine for each in lost.handlers]
 
 
 @cluster_test(machine=Shop, level=HAS_HANDLERS - 1)
