@@ -1,15 +1,60 @@
-"""The steps by which a group's membership follows the cluster's membership."""
+"""How a group follows the members of the cluster, and a leader that has left hands its group over."""
 
-from raftlog.core.membership import Member, Membership
+from types import SimpleNamespace as Stub
+
+from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.membership_change import Remove
-from raftlog.node.membership_sync import steps_towards
+from raftlog.node.membership_sync import MembershipFollower, steps_towards
 
 
-def voters(*ids):
-    return Membership.of_voters(
-        [Member(id=id, name=f"n{id}", peer_address=f"n{id}:1", client_address=f"n{id}:2") for id in ids]
+def membership(*voters: int) -> Membership:
+    members = tuple(Member(each, f"n{each}", f"n{each}:1", f"n{each}:2") for each in voters)
+    return Membership(voters=voters, members=members)
+
+
+def test_a_removed_leader_asks_another_voter_after_a_refusal() -> None:
+    """Node 2 was removed first, and so never learns that node 4, its favourite, was removed too."""
+    asked = []
+    raft = Stub(
+        leads=True,
+        set_leaving=lambda is_leaving: None,
+        state=Stub(membership=membership(1, 2, 4)),
+        role=Stub(peers=[Stub(id=each, match=9, silent=False) for each in (1, 4)]),
     )
+    replica = Stub(
+        raft=raft,
+        transfer=Stub(request=lambda target, done, now: (asked.append(target), done(None))),
+        context=Stub(schedule_full_run=lambda: None),
+    )
+    removal = MembershipAt(5, membership(1, 4))
+    state = Stub(node=2, is_member=False, membership=removal.membership, announced=None, committed=5)
+    state.membership_at = lambda index: removal
+    first = Stub(raft=Stub(state=state))
+    follower = MembershipFollower(replica, first)
+    for second in range(3):
+        follower.follow(second * 1_000_000)
+    assert asked == [4, 1, 4]
 
 
-def test_surplus_voters_leave_together_so_that_the_group_depends_on_neither():
-    assert next(steps_towards(voters(1, 2, 3), voters(1))) == [Remove(2), Remove(3)]
+def test_a_removed_leader_skips_a_voter_whose_removal_is_uncommitted() -> None:
+    """Nodes 2 and 4 never learn that their removal is committed, and must not hand the group back and forth."""
+    asked = []
+    raft = Stub(
+        leads=True,
+        set_leaving=lambda is_leaving: None,
+        state=Stub(membership=membership(1, 2, 4)),
+        role=Stub(peers=[Stub(id=each, match=9, silent=False) for each in (1, 4)]),
+    )
+    replica = Stub(
+        raft=raft,
+        transfer=Stub(request=lambda target, done, now: asked.append(target)),
+        context=Stub(schedule_full_run=lambda: None),
+    )
+    state = Stub(node=2, is_member=False, membership=membership(1), announced=None, committed=5)
+    state.membership_at = lambda index: MembershipAt(5, membership(1, 2, 4))
+    MembershipFollower(replica, Stub(raft=Stub(state=state))).follow(0)
+    assert asked == [1]
+
+
+def test_surplus_voters_leave_together_so_that_the_group_depends_on_neither() -> None:
+    assert next(steps_towards(membership(1, 2, 3), membership(1))) == [Remove(2), Remove(3)]

@@ -73,7 +73,7 @@ def modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "spec_script.py").write_text("raise SystemExit(3)")
     (tmp_path / "spec_refused.py").write_text(
         "from raftlog import Machine, command\n"
-        "class Bad(Machine):\n    @command\n    def go(self, names: set[str]) -> None: ...\n"
+        "class Bad(Machine):\n    @command\n    def go(self, number: complex) -> None: ...\n"
     )
     monkeypatch.syspath_prepend(tmp_path)
     for name in [name for name in sys.modules if name.startswith("spec_")]:
@@ -107,7 +107,7 @@ def test_every_bundled_machine_is_documented_and_loads() -> None:
         ("statemachines.absent:Good", "no module 'statemachines.absent'"),
         ("spec_needs:Good", "needs 'not_installed_anywhere', which is not installed"),
         ("spec_broken:Good", "failed to load: ZeroDivisionError"),
-        ("spec_refused:Bad", "is a set"),
+        ("spec_refused:Bad", "complex"),
         ("spec_good:Gooood", "has no 'Gooood'; it has: Good, Half, Lost, Needy, Raising, Wrong"),
         ("spec_good:number", "is not a state machine"),
         ("spec_good:Outer", "is not a state machine"),
