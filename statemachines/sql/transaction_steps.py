@@ -5,6 +5,7 @@ the commit. A digest of each result shows whether the two runs agree. The client
 transaction's open savepoints with `Savepoints`.
 """
 
+import re
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing
@@ -35,6 +36,11 @@ _ERRORS = (
     sqlite3.InterfaceError,
     sqlite3.Warning,
 )
+_SCHEMA_ERROR: Final = re.compile(
+    r'no such [a-z ]+: "?[^\s"]*|duplicate column name|already exists|there is already another|has no column named \S*'
+    r"|ambiguous column name|values were supplied|values for \d+ columns"
+)
+"""The phrases that tell apart the errors which depend on the schema. All of them have the code `SQLITE_ERROR`."""
 
 
 class Transaction(msgspec.Struct, array_like=True, frozen=True):
@@ -134,16 +140,24 @@ class StepOptions(msgspec.Struct, array_like=True, frozen=True):
 
 
 def ordered_digest_of(answer: StepAnswer) -> int:
-    """Hash everything in a result that a transaction may depend on, except the wording of an error.
+    """Hash everything in a result that a transaction may depend on, except words that SQLite's releases change.
 
     The digest must never change between releases: commits in the log contain it, and a replay that computed another
     digest would reject them. Its negative sign marks the format, so clients of all releases can pass it on.
     """
-    failure = answer.failure and (answer.failure.kind, answer.failure.code)
+    failure = answer.failure and (answer.failure.kind, answer.failure.code, _cause_of(answer.failure))
     # SQLite makes the names in a subquery unique with a suffix such as `:1`, which may be random.
     names = [name.partition(":")[0] for name in answer.columns or ()]
     seen = names, answer.rows, answer.more, answer.changes, answer.last_id, failure
     return ~(xxhash.xxh3_64_intdigest(msgspec.msgpack.encode(seen)) >> 1)
+
+
+def _cause_of(failure: Failure) -> str:
+    """Return the part of an error message by which programs decide, such as whether a column exists already."""
+    if failure.code & 0xFF == sqlite3.SQLITE_CONSTRAINT:
+        return failure.reason  # names the constraint, or is a trigger's own text
+    match = _SCHEMA_ERROR.search(failure.reason)
+    return "" if match is None else match[0].replace('"', "")
 
 
 def digest_of(answer: StepAnswer) -> int:

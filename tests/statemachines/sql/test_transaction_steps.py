@@ -6,7 +6,7 @@ import pytest
 
 from raftlog import Context
 from statemachines.sql import Blob, Sql, dbapi, transaction_steps
-from statemachines.sql.transaction_steps import Step, StepAnswer, Transaction, ordered_digest_of
+from statemachines.sql.transaction_steps import Failure, Step, StepAnswer, Transaction, ordered_digest_of
 from tests.statemachines.sql import in_process_client
 from tests.statemachines.sql.in_process_client import LocalClient, connect
 
@@ -26,6 +26,29 @@ def test_a_changed_order_or_column_name_is_a_conflict(query, change):
     connection = connect(client)
     connection.executescript(f"{WORKERS}; create table job (name); begin concurrent")
     connection.execute("insert into job values (?)", connection.execute(query).fetchone()[:1])
+    connect(client).executescript(change)
+    with pytest.raises(dbapi.Conflict):
+        connection.commit()
+
+
+@pytest.mark.parametrize(
+    "statement, change",
+    [
+        ("alter table worker add column jobs", "drop table worker"),
+        ("select age from worker", "drop table worker"),
+        ("select age, height from worker", "alter table worker add column age"),
+        ("insert into worker values ('ann', 0)", "update worker set name = 'amy' where name = 'ann'"),
+    ],
+)
+def test_another_error_with_the_same_code_is_a_conflict(statement, change):
+    client = LocalClient(replicas=1)
+    connection = connect(client)
+    connection.executescript(
+        f"{WORKERS}; create table job (name); update worker set jobs = rowid - 1; create unique index by_jobs on "
+        "worker (jobs); create unique index by_name on worker (name); begin concurrent; insert into job values (1)"
+    )
+    with pytest.raises(dbapi.DatabaseError):
+        connection.execute(statement)
     connect(client).executescript(change)
     with pytest.raises(dbapi.Conflict):
         connection.commit()
@@ -62,6 +85,12 @@ def test_no_commit_depends_on_the_memory_of_one_connection(monkeypatch, query, l
 def test_the_ordered_digest_never_changes():
     answer = StepAnswer(["a", "b"], [[1, "x"], [2.5, None], [Blob(b"\0"), "é"]], -1, 0)
     assert ordered_digest_of(answer) == -7217742728384806530
+
+
+def test_the_digest_of_an_error_is_the_same_in_the_words_of_a_later_sqlite():
+    reasons = "no such column: x", 'no such column: "x" - should this be a string literal in single-quotes?'
+    old, new = (StepAnswer(None, [], -1, 0, Failure("OperationalError", reason, 1)) for reason in reasons)
+    assert ordered_digest_of(old) == ordered_digest_of(new) == -5581078794711039030
 
 
 @pytest.mark.parametrize("start", ["", "begin", "begin; create table t (n)"])
