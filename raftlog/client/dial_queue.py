@@ -5,14 +5,14 @@ slow each other down until all time out, and then start again.
 """
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from weakref import WeakValueDictionary
 
 _MAX_DIALS = 16
 _HOLD_SECONDS = 1.0
 """How long a dial keeps its place at most, so that the subscriptions behind it soon find out that a node is silent."""
-_MAX_SHARD_READS = 128
+_MAX_SHARD_DIALS = 128
 _queues: WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], asyncio.Semaphore] = WeakValueDictionary()
 
 
@@ -34,20 +34,28 @@ async def wait_to_dial(
     return free
 
 
-async def wait_to_read(shards: int, *, timeout: float) -> Callable[[], None]:
-    """Wait like `wait_to_dial` to read all shards, as a watch does first, but for at most `timeout` seconds.
+@asynccontextmanager
+async def place_to_read(
+    shards: int, is_connected: Callable[[], bool], *, timeout: float
+) -> AsyncIterator[None]:
+    """Hold a place for a read of all shards that must first connect to them. Wait for at most `timeout` seconds.
 
-    A client's first such read opens a connection for each shard.
+    Reads over open connections need no place. Together they share frames and heartbeat rounds, and cost far less
+    than one after the other.
     """
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout):
-            return await wait_to_dial(f"reads of {shards} shards", places=concurrent_reads(shards))
-    return no_dial
-
-
-def concurrent_reads(shards: int) -> int:
-    """Return how many reads of all shards may run at a time."""
-    return max(_MAX_SHARD_READS // shards, 1)
+    free = no_dial
+    if not is_connected():
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                free = await wait_to_dial(
+                    f"reads of {shards} shards", places=max(_MAX_SHARD_DIALS // shards, 1)
+                )
+        if is_connected():  # an earlier read has connected the client meanwhile
+            free()
+    try:
+        yield
+    finally:
+        free()
 
 
 def no_dial() -> None:

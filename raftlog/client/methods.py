@@ -10,7 +10,7 @@ from copy import copy
 from functools import partial
 from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
 
-from raftlog.client.dial_queue import no_dial, wait_to_read
+from raftlog.client.dial_queue import place_to_read
 from raftlog.client.engine import Engine
 from raftlog.client.engine.blocking_attempts import RunOnLoop
 from raftlog.client.engine.pending_calls import COMMAND, CallState, PendingCall
@@ -201,21 +201,33 @@ class Calls:
         while result is MISROUTED:
             if isinstance(found := await self._find_engines(query.call, body, expires_at), Result):
                 return decode_result(query, found), position
-            # Hundreds of watches that read all shards at once would time out together, and then start again.
-            on_response = no_dial
             if isinstance(found, list):
-                on_response = await wait_to_read(len(found), timeout=(expires_at - _now()) / 2)
-            read = body, self._query_level(), expires_at - _now(), self._machine, version_of(query)
-            if isinstance(found, list):
-                try:
-                    answers = await asyncio.gather(*(engine.query_with_position(*read) for engine in found))
-                finally:
-                    on_response()
+                answers = await self._read_shards(found, query, body, expires_at)
                 result = merge_results(query.call, body, [result for result, _ in answers])
                 position = Position.of_shards([position for _, position in answers])
             else:
-                result, position = await found.query_with_position(*read)
+                result, position = await self._read_with_position(found, query, body, expires_at)
         return decode_result(query, result), position
+
+    async def _read_shards(
+        self, engines: Sequence[Engine], query: Method[..., ..., Any], body: bytes, expires_at: float
+    ) -> list[tuple[Result, Position]]:
+        """Read each shard. Hundreds of watches that did so at once would time out together, and then start again."""
+        async with place_to_read(
+            len(engines),
+            lambda: all(engine.is_connected for engine in engines),
+            timeout=(expires_at - _now()) / 2,
+        ):
+            reads = (self._read_with_position(engine, query, body, expires_at) for engine in engines)
+            return await asyncio.gather(*reads)
+
+    def _read_with_position(
+        self, engine: Engine, query: Method[..., ..., Any], body: bytes, expires_at: float
+    ) -> Awaitable[tuple[Result, Position]]:
+        timeout = expires_at - _now()
+        return engine.query_with_position(
+            body, self._query_level(), timeout, self._machine, version_of(query)
+        )
 
     async def call_all_shards(
         self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs

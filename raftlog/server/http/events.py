@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 
 from raftlog.client import Compacted, SubscriptionRefused, TooManySubscribers
-from raftlog.client.dial_queue import concurrent_reads, no_dial, wait_to_dial
+from raftlog.client.dial_queue import no_dial, wait_to_dial
 from raftlog.client.merged_shards import UNAVAILABLE_SECONDS
 from raftlog.client.subscription import Batch
 from raftlog.core.versions import BEGINS_HISTORY
@@ -130,11 +130,7 @@ async def stream_events(
         # A new stream often begins with a read of every shard. Hundreds of those at once would stall the node.
         on_response = no_dial
         if machine.shards and "Last-Event-ID" not in request.headers:
-            # Any more would spend their deadlines in the client's own queue, and then leave it together.
-            places = concurrent_reads(machine.shards)
-            on_response = await wait_to_dial(
-                f"shards of {machine.name}", places=places, hold_seconds=_START_SECONDS
-            )
+            on_response = await wait_to_dial(f"shards of {machine.name}", hold_seconds=_START_SECONDS)
         # Read the first chunk before sending headers, so that a failure can still set the HTTP status.
         try:
             text = await next_chunk(_FIRST_CHUNK_SECONDS)
