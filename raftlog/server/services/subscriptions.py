@@ -132,7 +132,11 @@ class EventService:
                     return _refused(group, _UNKNOWN_MACHINE, elsewhere=True)
                 return _refused(group, str(error), elsewhere=not self._node.knows_all_machines)
             group = machines[0].group
-            if not (is_current or any(self._may_be_running(machine.group) for machine in machines)):
+            # A node that is joining knows only group 0, which then stands in for any emitter.
+            is_plausible = machines[0].emits(request.emitter_of)
+            if not (
+                is_current or (is_plausible and any(self._may_be_running(each.group) for each in machines))
+            ):
                 return _refused(group, _UNKNOWN_MACHINE, elsewhere=True)
             if machines[0].shards and machines[0].name != request.machine.strip().lower():
                 return _refused(group, SHARDED)
