@@ -135,6 +135,7 @@ def test_a_plain_drop_cascades_beside_similar_tables(client, run):
         create table history (n integer primary key, id, name); insert into history select null, * from person;
         create table profile (id integer primary key references person on delete cascade, name);
         insert into profile select * from person;
+        create table member (id references person on delete cascade, name); insert into member select * from person;
         create table new_person (n integer primary key, since); insert into new_person values (1, 'may');
         create table badge (id integer primary key, holder references person on delete cascade, name);
         insert into badge select id, id, 'gold' from person;
