@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from raftlog.core.ids import META_GROUP, NodeId
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import AddLearner
@@ -23,3 +25,27 @@ async def test_a_membership_change_does_not_use_the_closed_transport(world: Simu
     node._transport.close = close_slowly
     await host.stop()
     assert len(node.status().membership.members) == 2
+
+
+@cluster_test(nodes=1)
+async def test_a_failure_during_the_exit_does_not_close_the_log_under_a_write(
+    world: SimulatedCluster,
+) -> None:
+    host = leader_of(world)
+    node = node_of(host)
+    close = node._transport.close
+
+    async def fail_during_a_write() -> None:
+        node._transport.close = close
+        await close()
+        learner = AddLearner(Member(NodeId(9), "h9", "h9:1", "h9:2"))
+        await node.request(META_GROUP, lambda raft, now: raft.propose_membership([learner], now))
+        for _ in range(100):  # no virtual time passes, so the sync cannot end
+            await asyncio.sleep(0)
+        assert node.wal._writer.busy
+        raise ConnectionError
+
+    node._transport.close = fail_during_a_write
+    host._stop.set()
+    error = await host.death()
+    assert pytest.RaisesGroup(ConnectionError, flatten_subgroups=True, allow_unwrapped=True).matches(error)
