@@ -42,7 +42,9 @@ def serve_outside_calls(names: Sequence[str]) -> Iterator[str]:
     """
     if isinstance(names, str):
         raise ValueError(f"outside takes a list, as in outside=[{names!r}]")
-    functions = {name: _originals.pop(name, None) or _OutsideFunction(name) for name in names}
+    functions = {
+        name: _originals.pop(name) if name in _originals else _OutsideFunction(name) for name in names
+    }
     if not functions:
         yield ""
         return

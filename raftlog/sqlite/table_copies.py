@@ -109,7 +109,7 @@ def _is_named_after(name: str, table: str) -> bool:
 
 
 def _adds_self_references(run: Run, keys: Sequence[_ForeignKey], original: str, copy: str) -> bool:
-    """Return whether `copy` has all columns of `original`, and refers to `original` only with columns that are no keys."""
+    """Return whether `copy` has all columns of `original`, and refers to `original` only outside their keys."""
     referring = {column for key in keys if key.child == copy for column in key.columns}
     has_all_columns = set(_columns(run, original)) <= set(_columns(run, copy))
     referenced = (column for key in keys for column in key.parent_columns)
