@@ -27,7 +27,7 @@ _CHUNK_BYTES: Final = 1 << 18
 
 
 class Declaration(msgspec.Struct, frozen=True, array_like=True):
-    """What the log records about a handler."""
+    """A handler's name, event types and backlog limit, as a leader writes them to the log."""
 
     name: str
     kinds: tuple[str, ...]
@@ -213,9 +213,9 @@ class Outbox(Machine):
     @query
     def next_event(self, handler: str, restored_at: Index) -> NextEvent | None:
         """Return the event to handle next, or None if there is none or the queue is held."""
-        queue = self.queues.get(handler)
-        if queue is None or not queue.events or self._is_held(queue.events[0], restored_at):
+        if self.waiting(handler, restored_at) is None:
             return None
+        queue = self.queues[handler]
         return NextEvent(queue.events[0], queue.key_of(queue.events[0]), queue.progress.failures)
 
     # -- for the event loop, which may call these while a command runs
@@ -289,14 +289,6 @@ class Outbox(Machine):
                 queue.append(event)
         self._update_full()
 
-    def restore_and_filter(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """Restore the outbox's chunks in a snapshot's first section, and yield the remaining chunks."""
-        for chunk in chunks:
-            if chunk.startswith(_CHUNK_PREFIX):
-                self.restore((chunk,), self.version)
-            else:
-                yield chunk
-
 
 class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="outbox"):
     """Events of one queue in a snapshot."""
@@ -310,9 +302,14 @@ _decode_chunk = msgspec.msgpack.Decoder(_Chunk).decode
 _CHUNK_PREFIX: Final = b"\x94" + msgspec.msgpack.encode("outbox")
 
 
+def is_chunk_of_outbox(chunk: bytes) -> bool:
+    """Return whether a chunk in a snapshot's first section belongs to the outbox."""
+    return chunk.startswith(_CHUNK_PREFIX)
+
+
 def has_unhandled_events(chunk: bytes) -> bool:
     """Return whether a chunk in a snapshot's first section holds events of the outbox."""
-    return chunk.startswith(_CHUNK_PREFIX) and bool(_decode_chunk(chunk).events)
+    return is_chunk_of_outbox(chunk) and bool(_decode_chunk(chunk).events)
 
 
 def outbox_command(method: Method[..., ..., Any], *arguments: object) -> Command:

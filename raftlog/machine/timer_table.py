@@ -191,14 +191,6 @@ class Timers(Machine):
             for timer in chunk.timers:
                 self._list_of(timer).add(timer)
 
-    def restore_and_filter(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """Restore the timer chunks in a snapshot's first section, and yield the remaining chunks (the sessions)."""
-        for chunk in chunks:
-            if is_chunk_of_timers(chunk):
-                self.restore((chunk,), self.version)
-            else:
-                yield chunk
-
 
 class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="timers"):
     """Timers in a snapshot."""

@@ -14,7 +14,7 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.versions import COMPOSES_STATE, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
-from raftlog.machine.outbox import Outbox
+from raftlog.machine.outbox import Outbox, is_chunk_of_outbox
 from raftlog.machine.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState, detect_composed, part_for
@@ -28,7 +28,7 @@ from raftlog.machine.saving.stream_format import (
 )
 from raftlog.machine.sessions import SessionLimits, Sessions
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.timer_table import Timers
+from raftlog.machine.timer_table import Timers, is_chunk_of_timers
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.text import describe_error
 
@@ -93,7 +93,8 @@ def rebuild(
     machine = class_versions.new_machine(class_version)
     # The first section holds the built-in tables; the second holds the user's state machine.
     timers, outbox = Timers(), Outbox()
-    session_chunks = outbox.restore_and_filter(timers.restore_and_filter(reader.parts()))
+    other_chunks = restore_table(timers, is_chunk_of_timers, reader.parts())
+    session_chunks = restore_table(outbox, is_chunk_of_outbox, other_chunks)
     _restore_machine(sessions, head.machines[0][1], session_chunks, sessions.restore)
     composed = False
     if head.format == WITH_FILES:
@@ -134,6 +135,17 @@ def rebuild(
         missing,
         outbox,
     )
+
+
+def restore_table(
+    table: StateMachine, is_own: Callable[[bytes], bool], chunks: Iterable[bytes]
+) -> Iterator[bytes]:
+    """Restore a built-in table from its chunks in a snapshot's first section, and yield the remaining chunks."""
+    for chunk in chunks:
+        if is_own(chunk):
+            table.restore((chunk,), table.version)
+        else:
+            yield chunk
 
 
 def _origin_after(previous: Origin, code: int, index: Index) -> Origin:
