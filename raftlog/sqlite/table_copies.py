@@ -81,7 +81,11 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
         if (is_named and is_filled) or _is_named_after(table, name.lower()):
             is_copy = True  # a rebuild may change the key and every column
         elif name in children:
-            is_copy = _adds_self_references(run, keys_to[table], original, name) and has_same_rows()
+            is_copy = _adds_self_references(run, keys_to[table], original, name) and has_same_rows(
+                by_key=is_filled and _has_root(run, keys_to[table], name)
+            )
+        elif is_filled and _is_renumbered(run, keys[0].parent_columns, original, name):
+            is_copy = True
         else:
             is_copy = has_same_rows(by_key=is_filled or _has_same_shape(run, original, name))
         if is_copy:
@@ -116,6 +120,21 @@ def _adds_self_references(run: Run, keys: Sequence[_ForeignKey], original: str, 
     return has_all_columns and referring.isdisjoint((*_primary_key(run, copy), *referenced))
 
 
+def _has_root(run: Run, keys: Sequence[_ForeignKey], copy: str) -> bool:
+    """Return whether a row of `copy` refers to nothing. A child that was filled from its parent has no such row."""
+    own_keys = (key for key in keys if key.child == copy)
+    return all(_any_child(run, key, f"c.{quoted(key.columns[0])} is null") for key in own_keys)
+
+
+def _is_renumbered(run: Run, referenced: Sequence[str], original: str, copy: str) -> bool:
+    """Return whether `copy` could replace `original` once the children have the copy's key values."""
+    return (
+        _is_unique(run, copy, referenced)
+        and _share_most_columns(run, original, copy)
+        and _have_equal_counts(run, original, copy)
+    )
+
+
 def _share_most_columns(run: Run, original: str, copy: str) -> bool:
     old, new = set(_columns(run, original)), set(_columns(run, copy))
     return 2 * len(old & new) >= min(len(old), len(new))
@@ -126,6 +145,10 @@ def _has_same_shape(run: Run, original: str, copy: str) -> bool:
     old, new = set(_columns(run, original)), set(_columns(run, copy))
     if len(old & new) < _DISTINCTIVE_COLUMNS or not (old <= new or new <= old):
         return False
+    return _have_equal_counts(run, original, copy)
+
+
+def _have_equal_counts(run: Run, original: str, copy: str) -> bool:
     counts = (f"(select count(*) from {quoted(table)})" for table in (original, copy))
     return run(f"select {' = '.join(counts)}").fetchall() == [(1,)]
 

@@ -95,6 +95,15 @@ def test_a_rebuild_keeps_the_references_if_alembic_truncates_the_name_of_the_cop
             "create table people (id integer primary key, name, boss references person);"
             "insert into people (id, name) select * from person"
         ),
+        (
+            "create table people (id integer primary key, name, boss references person);"
+            "insert into people (id, name) select id, upper(name) from person"
+        ),
+        (
+            "create table person_v2 (id text primary key, name, former_id);"
+            "insert into person_v2 select 'p-' || id, name, id from person"
+        ),
+        FILLED.format("people").replace("*", "id + 1000, name"),
     ],
 )
 def test_a_doubtful_drop_fails_with_advice_that_works(client, run, script):
