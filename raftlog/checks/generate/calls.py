@@ -66,6 +66,7 @@ class CallGenerator:
             )
         self._weights = [1 if ties else random.choice((1, 2, 4, 8)) for _ in self.commands]
         self._last: bytes | None = None
+        self._last_by_method: dict[str, bytes] = {}
         for method in (*self.commands, *self.queries):
             self.generate_call(method)
 
@@ -76,11 +77,19 @@ class CallGenerator:
         return self._last
 
     def generate_call(self, method: Method[..., ..., Any]) -> bytes:
-        """Generate an encoded call of `method`.
+        """Generate an encoded call of `method`. If no valid arguments are found, repeat the method's last call.
 
         Raises:
-            CannotGenerate: no valid arguments could be generated.
+            CannotGenerate: no valid arguments have ever been found for the method.
         """
+        try:
+            self._last_by_method[method.name] = self._new_call(method)
+        except CannotGenerate:
+            if method.name not in self._last_by_method:
+                raise
+        return self._last_by_method[method.name]
+
+    def _new_call(self, method: Method[..., ..., Any]) -> bytes:
         call, last_problem = method.call, ""
         for _ in range(_ATTEMPTS):
             try:

@@ -9,6 +9,7 @@ import re
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
 from random import Random
@@ -59,6 +60,8 @@ _WIDE_UNITS: Final = frozenset(("ns", "nanos", "nanoseconds", "wei"))
 
 _ATTEMPTS: Final = 1000
 """Max attempts to generate a value that a pattern or validator accepts."""
+_CLEAR_INTERVAL: Final = 100
+"""The number of rejections after which a model is tried with fewer optional fields."""
 _LIMITS: Final = (
     "gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "uuid_version", "examples",
 )  # fmt: skip
@@ -245,13 +248,18 @@ class ValueGenerator:
                 else:
                     values[field.name] = self._candidate(field.type, field.name, is_retry=attempt > 0)
             try:
-                return cls(*values.values()) if is_root_model(cls) else build_from_fields(node, values)
+                return _build_object(node, values)
             except Exception as error:  # noqa: BLE001 - a validator may expect another type
                 problem, key = error, re.split(r"[.\[]", getattr(error, "path", ""))[0]
                 rejected = [
                     field for field in fields if key in (field.name, infos[field.name].validation_alias)
                 ]
                 rejected = (attempt % 10 < 9 and rejected) or random.sample(fields, min(1, len(fields)))
+            if (attempt + 1) % _CLEAR_INTERVAL == 0:
+                # A model validator names no field, so the search rarely gets many fields right at once.
+                for fewer in _clear_optional(values, random.sample(fields, len(fields))):
+                    with suppress(Exception):
+                        return _build_object(node, fewer)
         raise CannotGenerate(f"{_NEVER_VALID} ({cls.__name__}: {problem}); `Field(examples=[...])` helps")
 
     def _candidate(self, node: types.Type, name: str, *, is_retry: bool) -> Any:
@@ -356,6 +364,22 @@ class ValueGenerator:
                 return moment.replace(tzinfo=None)
             case _:
                 return moment
+
+
+def _build_object(node: PydanticClass, values: Mapping[str, Any]) -> Any:
+    cls = classes_of(node)[0]
+    return cls(*values.values()) if is_root_model(cls) else build_from_fields(node, values)
+
+
+def _clear_optional(values: dict[str, Any], fields: Iterable[types.Field]) -> Iterator[dict[str, Any]]:
+    """Yield copies of `values`, each with one more field left to its default or set to None."""
+    for field in fields:
+        if field.default is not msgspec.NODEFAULT or field.default_factory in (list, dict, set):
+            values = {name: value for name, value in values.items() if name != field.name}
+            yield values
+        elif type(None) in classes_of(field.type):
+            values = values | {field.name: None}
+            yield values
 
 
 def _between(low: Any, high: Any) -> Any:

@@ -1,0 +1,52 @@
+"""Generated arguments for models whose validators reject most values."""
+
+from random import Random
+from typing import Any, Self
+
+import pytest
+from pydantic import BaseModel, create_model, model_validator
+
+from raftlog import Machine, command
+from raftlog.checks.generate.calls import CallGenerator
+
+
+class Codes(BaseModel):
+    @model_validator(mode="after")
+    def check_codes(self) -> Self:
+        if any(code not in (None, "x,y,z") for _, code in self):
+            raise ValueError("unknown code")
+        return self
+
+
+@pytest.mark.parametrize("field", [(str, "x,y,z"), (str | None, ...)])
+def test_optional_fields_that_a_model_validator_rejects_are_cleared(field: Any) -> None:
+    fields: dict[str, Any] = {f"code{number}": field for number in range(30)}
+    crystal = create_model("Crystal", __base__=Codes, **fields)
+
+    class Crystals(Machine):
+        @command
+        def add(self, value: crystal) -> None: ...  # type: ignore[valid-type]
+
+    assert Crystals().check(CallGenerator(Crystals, Random(0)).generate()) is None
+
+
+def test_a_failed_search_repeats_the_last_valid_call() -> None:
+    is_rejecting = False
+
+    class Rare(BaseModel):
+        number: int
+
+        @model_validator(mode="after")
+        def check_number(self) -> Self:
+            if is_rejecting:
+                raise ValueError("no luck")
+            return self
+
+    class Finds(Machine):
+        @command
+        def add(self, value: Rare) -> None: ...
+
+    calls = CallGenerator(Finds, Random(0))
+    first = calls.generate()
+    is_rejecting = True
+    assert calls.generate_call(calls.commands[0]) == first
