@@ -174,6 +174,11 @@ class _Scalar(Codec):
         else:
             self.wire = (cls if cls in SCALAR_TYPES else bytes if cls is bytearray else str,)
 
+    def plain(self, value: Any) -> Any:
+        if type(value) not in self.classes or (type(value) is int and value.bit_length() >= 64):
+            encode(value)  # fails while the enclosing codecs can still name the field
+        return value
+
 
 class _Zoned(Codec):
     """A datetime or time as text, with its zone as in RFC 9557: `2030-01-31T12:00:00+01:00[Europe/Paris]`."""

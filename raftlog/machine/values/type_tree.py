@@ -71,6 +71,15 @@ _ADDRESSES: Mapping[Any, str] = {
     ipaddress.IPv6Address: "2001:db8::1", ipaddress.IPv6Network: "2001:db8::/32",
     ipaddress.IPv6Interface: "2001:db8::1/32",
 }  # fmt: skip
+_REPLACEMENTS: Mapping[type, str] = {
+    **{
+        cls: f"{cls.__name__}, a NewType or Annotated[{cls.__name__}, ...]"
+        for cls in (str, bytes, int, float)
+    },
+    abc.Mapping: "a dict",
+    abc.Set: "a set",
+    abc.Sequence: "a list",
+}
 _QUALIFIERS = ("Final", "Required", "NotRequired", "ReadOnly")
 
 
@@ -242,11 +251,20 @@ def _leaf(annotation: Any, scope: _Scope) -> shapes.Type:
                 f"({cls.__name__}) is a model of pydantic 1: derive it from pydantic 2's BaseModel"
             )
         case shapes.CustomType(cls=cls) if cls is not object:
-            raise UnsupportedType(f"({getattr(cls, '__name__', cls)}) {CUSTOM}")
+            raise UnsupportedType(f"({getattr(cls, '__name__', cls)}) {CUSTOM}{_replacement_of(cls)}")
         case _ if isinstance(node, _NOT_NATIVE):
             raise UnsupportedType(OPAQUE)
         case _:
             return node
+
+
+def _replacement_of(annotation: Any) -> str:
+    """Return a sentence that names the nearest supported type, or "" if there is none."""
+    cls = get_origin(annotation) or annotation
+    for base, replacement in _REPLACEMENTS.items():
+        if isinstance(cls, type) and issubclass(cls, base):
+            return f". Here, use {replacement}"
+    return ""
 
 
 def _by_msgspec(annotation: Any) -> shapes.Type:
@@ -286,8 +304,13 @@ def _object(annotation: Any, scope: _Scope) -> shapes.Type | None:
         return _record(annotation, scope)
     except NameError as error:
         reason = str(error).partition("\n")[0]
+        remedy = (
+            f"Give {cls.__name__} its type arguments, or import the name in its module"
+            if getattr(annotation, "__parameters__", ())
+            else "Define or import the name at the top level of the class's module"
+        )
         raise UnsupportedType(
-            f"({cls.__name__}) has an annotation that cannot be resolved: {reason}"
+            f"({cls.__name__}) has an annotation that cannot be resolved: {reason}. {remedy}"
         ) from None
 
 

@@ -3,6 +3,7 @@
 import abc
 import datetime as dt
 import enum
+from collections import Counter, deque
 from decimal import Decimal
 from random import Random
 from typing import Annotated, Any, Generic, Literal, TypeVar
@@ -269,6 +270,42 @@ def test_an_abstract_model_is_rejected():
 
     with pytest.raises(MachineRefused, match=r"Drawing\.shape.* is abstract.* union of its subclasses"):
         machine_for(Drawing)
+
+
+class Slug(str):
+    __slots__ = ()
+
+
+@pytest.mark.parametrize(
+    "annotation, remedy", [(Slug, "str, a NewType"), (deque[int], "a list"), (Counter[str], "a dict")]
+)
+def test_a_rejection_names_the_nearest_supported_type(annotation, remedy):
+    class Page(BaseModel, arbitrary_types_allowed=True):
+        part: annotation
+
+    with pytest.raises(MachineRefused, match=rf"Page\.part.* Here, use {remedy}"):
+        machine_for(Page)
+
+
+def test_a_generic_model_with_an_unknown_bound_is_told_to_take_arguments():
+    Item = TypeVar("Item", bound="Unknown")  # noqa: F821
+
+    class Listing(BaseModel, Generic[Item]):
+        items: list[Item]
+
+    with pytest.raises(MachineRefused, match="Give Listing its type arguments"):
+        machine_for(Listing)
+    machine_for(Listing[int])
+
+
+@pytest.mark.parametrize("given", [{"slug": "a"}, {"views": 1 << 64}])
+def test_a_valid_value_without_an_encoding_names_its_field(given):
+    class Page(BaseModel):
+        slug: Annotated[str, AfterValidator(Slug)] = ""
+        views: int = 0
+
+    with pytest.raises(TypeError, match=rf"\.{min(given)}"):
+        encode_call(machine_for(Page).add, Page(**given))
 
 
 def test_a_field_with_an_alias_path_can_be_given_by_name_and_generated():
