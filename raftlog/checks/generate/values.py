@@ -4,6 +4,7 @@ It prefers `KnownValues`: keys of the initial state, constants in the code, and 
 values reach more of the state machine's code than arbitrary ones.
 """
 
+import copy
 import datetime as dt
 import re
 import sys
@@ -62,6 +63,8 @@ _ATTEMPTS: Final = 1000
 """Max attempts to generate a value that a pattern or validator accepts."""
 _CLEAR_INTERVAL: Final = 100
 """The number of rejections after which a model is tried with fewer optional fields."""
+_MEAN_REJECTIONS: Final = 20
+"""The mean number of rejections that a model may cost. Rarer values are reused, as nested searches would multiply."""
 _LIMITS: Final = (
     "gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "uuid_version", "examples",
 )  # fmt: skip
@@ -114,6 +117,9 @@ class ValueGenerator:
         self._ties = ties
         self._wide = wide
         self._converters: dict[int, tuple[Validated, Callable[[Any], Any]]] = {}
+        self._rejections = 0
+        self._last_objects: dict[type, tuple[Any, int]] = {}
+        """The last rare value of each model, with the number of rejections that its search took."""
         self._random = random
         self._known = known
         self._names = random.sample(_NAMES, 3)
@@ -231,7 +237,19 @@ class ValueGenerator:
         raise CannotGenerate(f"{_NEVER_VALID} ({name}: {problem})")
 
     def _valid_object(self, node: PydanticClass) -> Any:
-        """Generate a model or pydantic dataclass. After a rejection, generate only the rejected field again."""
+        """Generate a model or pydantic dataclass, or reuse a value that was hard to find."""
+        cls = classes_of(node)[0]
+        value, cost = self._last_objects.get(cls, (None, 0))
+        if not cost or self._random.randrange(cost) < _MEAN_REJECTIONS:
+            before = self._rejections
+            value = self._search_object(node)
+            if (cost := self._rejections - before) <= _MEAN_REJECTIONS:
+                return value
+            self._last_objects[cls] = value, cost
+        return copy.deepcopy(value)  # an enclosing validator may change the value
+
+    def _search_object(self, node: PydanticClass) -> Any:
+        """Search for a valid object. After a rejection, generate only the rejected field again."""
         infos, random = fields_of_class(cls := classes_of(node)[0]), self._random
         fields = [field for field in node.fields if field.name in infos]
         values, rejected, problem = dict[str, Any](), fields, None
@@ -250,6 +268,7 @@ class ValueGenerator:
             try:
                 return _build_object(node, values)
             except Exception as error:  # noqa: BLE001 - a validator may expect another type
+                self._rejections += 1
                 problem, key = error, re.split(r"[.\[]", getattr(error, "path", ""))[0]
                 rejected = [
                     field for field in fields if key in (field.name, infos[field.name].validation_alias)

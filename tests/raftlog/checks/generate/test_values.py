@@ -8,6 +8,9 @@ from pydantic import BaseModel, create_model, model_validator
 
 from raftlog import Machine, command
 from raftlog.checks.generate.calls import CallGenerator
+from raftlog.checks.generate.values import KnownValues, ValueGenerator
+from raftlog.machine.values.type_tree import type_tree
+from tests.raftlog.machine.values.test_codec import machine_for
 
 
 class Codes(BaseModel):
@@ -50,3 +53,23 @@ def test_a_failed_search_repeats_the_last_valid_call() -> None:
     first = calls.generate()
     is_rejecting = True
     assert calls.generate_call(calls.commands[0]) == first
+
+
+def test_values_that_are_hard_to_find_are_reused() -> None:
+    validations = 0
+
+    class Rare(BaseModel):
+        number: int
+
+        @model_validator(mode="after")
+        def check_number(self) -> Self:
+            nonlocal validations
+            validations += 1
+            if validations % 500:
+                raise ValueError("no luck")
+            return self
+
+    values = ValueGenerator(Random(0), KnownValues(machine_for(Rare)))
+    numbers = {values.generate(type_tree(Rare)).number for _ in range(200)}
+    assert len(numbers) > 1
+    assert validations < 200 * 50
