@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 
 import pytest
 import pytest_asyncio
+from pydantic import BaseModel, Field
 
 from raftlog import Client, Machine, MachineError, command, query
 from raftlog.client.cluster_file import reserve_ports
@@ -71,6 +72,24 @@ class Orders(Machine):
         return self.orders
 
 
+class TopUp(BaseModel):
+    amount: int = Field(gt=0, alias="cents")
+    note: str = "gift"
+
+
+class Wallet(Machine):
+    last: TopUp | None = None
+
+    @command
+    def add(self, payment: TopUp) -> TopUp:
+        self.last = payment
+        return payment
+
+    @query
+    def latest(self) -> TopUp | None:
+        return self.last
+
+
 class Careless(Machine):
     console_view = f"{__name__}:careless"
 
@@ -115,7 +134,8 @@ async def console(tmp_path_factory):
     (directory / "stock.py").write_text(*python_blocks("docs/console.md"))
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(directory)
-        classes = Orders, Careless, Notes, Sql, Topics, Locks, Queue, importlib.import_module("stock").Stock
+        stock = importlib.import_module("stock").Stock
+        classes = Orders, Wallet, Careless, Notes, Sql, Topics, Locks, Queue, stock
         further = {each.__name__.lower(): each for each in classes}
         kafka = Address("127.0.0.1", *reserve_ports(1))
         async with (
@@ -155,7 +175,7 @@ async def act(page, label, question, **typed):
 
 async def test_each_machine_takes_a_snapshot_and_lists_its_entries(console):
     async with opened(console, "") as (page, _, _):
-        await page.shows("leads 9 of 9", "#members")
+        await page.shows("leads 10 of 10", "#members")
         await page.click("Take snapshot", "#machine-1")
         await page.click("Take snapshot", "#confirm")
         await page.shows("n1 has a snapshot of ", "#note")
@@ -183,6 +203,18 @@ async def test_a_class_without_a_view_shows_its_queries_and_has_forms(console):
         assert await client.call(Orders.all) == {MARKUP: Order(2**63 - 1, Size.LARGE, None, [0])}
         await page.shows(str(2**63 - 1), "#entries")
         assert len(await labels(page, "#entries .outcome")) == 1
+
+
+async def test_a_form_validates_a_model(console):
+    async with opened(console, "wallet") as (page, client, _):
+        for cents, shown, stored in (-500, "greater than 0", None), (5, "gift", TopUp(cents=5)):
+            await page.type("#method-add [name=payment]", f'{{"cents": {cents}}}')
+            await page.click("Run", "#method-add")
+            await page.shows(f": {cents}", "#confirm")
+            await page.click("Run", "#confirm")
+            await page.shows(shown, "#method-add output")
+            assert await client.call(Wallet.latest) == stored
+        await page.shows("gift", "#entries")
 
 
 async def test_keys_are_browsed_and_changed_unless_another_client_was_quicker(console):
