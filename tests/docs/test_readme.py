@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from jepsen_like.user.outcome import MAX_SEEDS_VARIABLE
 from raftlog.cli.app import app
 from tests.docs.reader import follow
 from tests.support import ROOT
@@ -25,7 +26,10 @@ def blocks(text: str, language: str) -> list[str]:
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 @pytest.mark.parametrize("page, outputs", [("README.md", 2), ("docs/tutorial.md", 5)])
-def test_a_reader_gets_what_the_page_promises(tmp_path: Path, page: str, outputs: int) -> None:
+@pytest.mark.parametrize("max_seeds", ["3", pytest.param(None, marks=pytest.mark.accept)])
+def test_a_reader_gets_what_the_page_promises(tmp_path, monkeypatch, page, outputs, max_seeds) -> None:
+    if max_seeds:
+        monkeypatch.setenv(MAX_SEEDS_VARIABLE, max_seeds)
     assert follow(page, tmp_path) == outputs
 
 

@@ -1,18 +1,25 @@
-"""`few`, which splits the seeds or cases of a parametrized test into quick and slow ones."""
+"""`few`, which splits the seeds or cases of a parametrized test by the suite that runs them."""
 
 import pytest
 
 
-def few(cases, quick):
+def few(cases, quick, *, sample=None):
     """Return pytest parameters for `cases`, marking all except the first `quick` as slow.
 
-    Integer cases get ids such as `seed0007`, so that `-k seed0007` selects one.
+    Cases after the first `sample` are left to `make accept`. Integer cases get ids such as `seed0007`, so that
+    `-k seed0007` selects one.
     """
+
+    def marks(place):
+        if sample is not None and place >= sample:
+            return [pytest.mark.accept]
+        return [pytest.mark.slow] if place >= quick else []
+
     return [
         pytest.param(
             case,
             id=f"seed{case:04d}" if isinstance(case, int) else None,
-            marks=[pytest.mark.slow] if place >= quick else [],
+            marks=marks(place),
         )
         for place, case in enumerate(cases)
     ]

@@ -18,7 +18,7 @@ BEGIN = [Statement(text) for text in BEGINNING]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", few(range(40), quick=2))
+@pytest.mark.parametrize("seed", few(range(40), quick=2, sample=10))
 def test_copied_and_restored_databases_stay_equal(seed: int, tmp_path: Path) -> None:
     random = Random(seed)
     commands = [encode_call(Impatient.execute, BEGIN)]

@@ -15,7 +15,7 @@ import pytest
 from statemachines.topics import Topics
 from tests.support import ROOT
 
-pytestmark = [pytest.mark.real, pytest.mark.slow]
+pytestmark = [pytest.mark.real, pytest.mark.accept]
 
 EXAMPLE = ROOT / "examples" / "windowed_count"
 PARTITIONS = 3
@@ -125,7 +125,7 @@ def faults(cluster, counters):
 
 
 @pytest.mark.raft_cluster(machine=Topics, disk="volatile")
-@pytest.mark.parametrize("clicks, count", [(10_000, 2), pytest.param(100_000, 20, marks=pytest.mark.accept)])
+@pytest.mark.parametrize("clicks, count", [(10_000, 2), (100_000, 20)])
 def test_each_click_is_counted_once_and_in_order(
     raft_cluster, environment, tmp_path, record_property, clicks, count
 ):

@@ -30,6 +30,7 @@ from tests.support.cluster import (
     wait_for_leader,
 )
 from tests.support.polling import until
+from tests.support.seeds import few
 from tests.support.tally import Tally
 
 
@@ -38,7 +39,7 @@ def lags(world: SimulatedCluster) -> list[float]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", few(range(3), quick=0, sample=1))
 @cluster_test(retention=SMALL)
 async def test_every_moment_is_there_after_faults(
     world: SimulatedCluster, tmp_path, seed, monkeypatch

@@ -33,7 +33,7 @@ async def try_crash_states(scenario: Scenario, groups: int, seed: int, *, syncs:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("case", few([*SCENARIOS, *range(80)], 14))
+@pytest.mark.parametrize("case", few([*SCENARIOS, *range(80)], 14, sample=len(SCENARIOS) + 16))
 async def test_nothing_acknowledged_is_lost(case: str | int) -> None:
     scenario, groups = SCENARIOS[case] if isinstance(case, str) else random_scenario(case)
     tried = await try_crash_states(scenario, groups, seed=case if isinstance(case, int) else 1)
