@@ -6,7 +6,6 @@ from typing import Any, Self
 import pytest
 from pydantic import BaseModel, create_model, model_validator
 
-from raftlog import Machine, command
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.generate.values import KnownValues, ValueGenerator
 from raftlog.machine.values.type_tree import type_tree
@@ -24,13 +23,8 @@ class Codes(BaseModel):
 @pytest.mark.parametrize("field", [(str, "x,y,z"), (str | None, ...)])
 def test_optional_fields_that_a_model_validator_rejects_are_cleared(field: Any) -> None:
     fields: dict[str, Any] = {f"code{number}": field for number in range(30)}
-    crystal = create_model("Crystal", __base__=Codes, **fields)
-
-    class Crystals(Machine):
-        @command
-        def add(self, value: crystal) -> None: ...  # type: ignore[valid-type]
-
-    assert Crystals().check(CallGenerator(Crystals, Random(0)).generate()) is None
+    kind = machine_for(create_model("Crystal", __base__=Codes, **fields))
+    assert kind().check(CallGenerator(kind, Random(0)).generate()) is None
 
 
 def test_a_failed_search_repeats_the_last_valid_call() -> None:
@@ -45,11 +39,7 @@ def test_a_failed_search_repeats_the_last_valid_call() -> None:
                 raise ValueError("no luck")
             return self
 
-    class Finds(Machine):
-        @command
-        def add(self, value: Rare) -> None: ...
-
-    calls = CallGenerator(Finds, Random(0))
+    calls = CallGenerator(machine_for(Rare), Random(0))
     first = calls.generate()
     is_rejecting = True
     assert calls.generate_call(calls.commands[0]) == first
