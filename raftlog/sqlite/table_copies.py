@@ -128,11 +128,7 @@ def _has_root(run: Run, keys: Sequence[_ForeignKey], copy: str) -> bool:
 
 def _is_renumbered(run: Run, referenced: Sequence[str], original: str, copy: str) -> bool:
     """Return whether `copy` could replace `original` once the children have the copy's key values."""
-    return (
-        _is_unique(run, copy, referenced)
-        and _share_most_columns(run, original, copy)
-        and _have_equal_counts(run, original, copy)
-    )
+    return _is_unique(run, copy, referenced) and _share_most_columns(run, original, copy)
 
 
 def _share_most_columns(run: Run, original: str, copy: str) -> bool:
@@ -145,10 +141,6 @@ def _has_same_shape(run: Run, original: str, copy: str) -> bool:
     old, new = set(_columns(run, original)), set(_columns(run, copy))
     if len(old & new) < _DISTINCTIVE_COLUMNS or not (old <= new or new <= old):
         return False
-    return _have_equal_counts(run, original, copy)
-
-
-def _have_equal_counts(run: Run, original: str, copy: str) -> bool:
     counts = (f"(select count(*) from {quoted(table)})" for table in (original, copy))
     return run(f"select {' = '.join(counts)}").fetchall() == [(1,)]
 

@@ -104,6 +104,7 @@ def test_a_rebuild_keeps_the_references_if_alembic_truncates_the_name_of_the_cop
             "insert into person_v2 select 'p-' || id, name, id from person"
         ),
         FILLED.format("people").replace("*", "id + 1000, name"),
+        FILLED.format("people").replace("*", "id + 1000, name") + " where id = 1",
     ],
 )
 def test_a_doubtful_drop_fails_with_advice_that_works(client, run, script):
