@@ -2,7 +2,6 @@
 
 import asyncio
 import faulthandler
-import os
 import re
 import subprocess
 import sys
@@ -34,6 +33,11 @@ GROUPS = 2 + SHARDS
 FLAGS = ("--machine=kv", f"--machine={LEDGER}={CLASS}", "--snapshot-entries=200", "--keep-entries=0")
 ROUNDS = 4
 """The rounds of calls that each client completes after every step."""
+REPAIR = re.compile(r"(fenced: |its state and that of node|damaged|cannot restore the snapshot).*")
+"""Matches what both releases log before a node repairs itself from the others.
+
+Files named `*.bad` prove nothing: 0.3.0 also leaves them if a fetched snapshot overtakes a snapshot in progress.
+"""
 
 
 @pytest.fixture(scope="module")
@@ -307,11 +311,9 @@ class MixedCluster:
         def checked_condition() -> Awaitable[T]:
             for name, process in self._processes.items():
                 assert process.poll() is None, f"{name} has exited: {self._output(name)[-3000:]}"
-            # A node that diverges repairs itself from the others, and leaves only its renamed snapshots as a trace.
-            repaired = [
-                file for _, _, files in os.walk(self._directory) for file in files if file.endswith(".bad")
-            ]
-            assert repaired == [], "a replica has diverged, or could not read its snapshot"
+            for name in NODES:
+                repair = REPAIR.search(self._output(name))
+                assert repair is None, f"{name} has diverged, or could not read a file: {repair[0]}"
             return condition()
 
         return await until(checked_condition, TIMEOUT, what=what, interval=0.1)

@@ -387,10 +387,10 @@ class SnapshotSchedule:
                 duration = self._context.clock.monotonic() - started_at
                 self._cooldown_until = started_at + _CAPTURE_COOLDOWN_FACTOR * duration
             last_entry = manifest.meta.last
-            if (
-                self._aborted or last_entry.index > self._raft.state.applied
-            ):  # its state is replaced, or about to be
-                await self._context.wal.snapshots.quarantine(manifest)
+            if self._aborted or last_entry.index > self._raft.state.applied:
+                # The state is being replaced. Only a wrong state leaves evidence for the operator.
+                snapshots = self._context.wal.snapshots
+                await (snapshots.quarantine if self._raft.state.fence.reason else snapshots.drop)(manifest)
                 return
             self._count += 1
             self._failures_in_a_row, self.problem = 0, None

@@ -136,6 +136,7 @@ async def test_snapshot_of_a_replaced_state_is_not_used(world: SimulatedCluster)
     await asyncio.sleep(0.5)
     assert not replica.snapshot_schedule.progress.writing
     assert snapshots_of(host) == before
+    assert files_set_aside(host) == [], "a node that has only fallen behind has no damaged files"
 
 
 @pytest.mark.medium
