@@ -16,6 +16,7 @@ FIRST_WORDS: Final = 10
 _MAX_CACHED_STATEMENTS = 1000
 _MAX_CACHED_LENGTH = 4000
 _CHANGE_VERBS = ("insert", "update", "delete", "replace")
+_SUMMARY_FUNCTIONS = ("avg", "count", "sum", "total")
 
 T = TypeVar("T")
 
@@ -129,19 +130,37 @@ class SqlStatement:
                 | ["create" | "alter" | "drop", "table", *rest]
                 | ["create", "virtual" | "temp" | "temporary", "table", *rest]
             ):
-                condition = 3 if rest[:2] == ["if", "not"] else 2 if rest[:2] == ["if", "exists"] else 0
-                at = len(head) - len(rest) + condition + 2 * (rest[condition + 1 : condition + 2] == ["."])
-                return _name(head[at]) if at < len(head) else ""
+                return _object_name(head[len(head) - len(rest) :])
             case _:
                 return ""
 
     @lazy
-    def possible_sources(self) -> frozenset[str]:
-        """All names after the `from` of an `insert ... select` or a `create table ... as select`."""
-        may_fill = self.main_verb in ("insert", "replace", "create") and self._may_mention(["select"])
-        if not may_fill or not self.table or self.contains("values"):
-            return frozenset()
-        return frozenset(map(_name, dropwhile(lambda token: folded(token[0]) != "from", self.tokens())))
+    def new_table_name(self) -> str:
+        """The name after `alter table ... rename to`; otherwise ""."""
+        if self.verb != "alter":
+            return ""
+        head = self._head(self._start)
+        return _name(head[-1]) if _keywords(head[-3:-1]) == ["rename", "to"] else ""
+
+    @lazy
+    def fill(self) -> tuple[str, frozenset[str]] | None:
+        """The table or view that gets the rows of a `select`, and all names after `from`; None if there is none.
+
+        A summary, whose `select` counts or sums outside subqueries, is no fill.
+        """
+        if self.main_verb not in ("insert", "replace", "create") or not self._may_mention(["select"]):
+            return None
+        head = self._head(self._main_start)
+        target = _object_name(head[2:]) if _keywords(head[:2]) == ["create", "view"] else self.table
+        outermost = self._outermost_words()
+        if not target or "values" in outermost:
+            return None
+        calls = {word for word, after in pairwise(outermost) if after == "("}
+        if not calls.isdisjoint(_SUMMARY_FUNCTIONS) and "over" not in outermost:
+            return None
+        return target, frozenset(
+            map(_name, dropwhile(lambda token: folded(token[0]) != "from", self.tokens()))
+        )
 
     @lazy
     def pragma(self) -> tuple[str, str]:
@@ -224,6 +243,15 @@ class SqlStatement:
     def _head(self, start: int, count: int = FIRST_WORDS) -> list[Token]:
         return list(takewhile(lambda token: token[0] != ";", islice(self.tokens(start), count)))
 
+    def _outermost_words(self) -> list[str]:
+        """Return the tokens outside parentheses in lower case, with a "(" for each outermost pair."""
+        words, depth = list[str](), 0
+        for token in self.tokens():
+            if depth == 0:
+                words.append(folded(token[0]))
+            depth += (token[0] == "(") - (token[0] == ")")
+        return words
+
     def _may_mention(self, names: Sequence[str]) -> bool:
         text = folded(self.sql)
         return any(name in text for name in names)
@@ -244,6 +272,14 @@ def _cached(kind: Callable[[str], SqlStatement], sql: str) -> SqlStatement:
 def _keywords(tokens: Sequence[Token]) -> list[str]:
     """Return tokens in lower case. Quotes stay, so that a quoted name equals no keyword."""
     return [folded(token[0]) for token in tokens]
+
+
+def _object_name(tokens: Sequence[Token]) -> str:
+    """Return the name from tokens that begin like `if not exists main.name`, or ""."""
+    words = _keywords(tokens)
+    at = 3 if words[:2] == ["if", "not"] else 2 if words[:2] == ["if", "exists"] else 0
+    at += 2 * (words[at + 1 : at + 2] == ["."])
+    return _name(tokens[at]) if at < len(tokens) else ""
 
 
 def _name(token: Token) -> str:

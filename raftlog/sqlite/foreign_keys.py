@@ -35,7 +35,7 @@ class ForeignKeys:
         self._copies: dict[str, TableCopy] | None = None
         """The copies of the tables that the current command has dropped; None without `watch_for_copies`."""
         self.fills = set[tuple[str, str]]()
-        """Replicated state: each table that a statement has filled from another table, with that source."""
+        """Replicated state: each table or view that has rows from another, perhaps indirectly, with that source."""
         self._new_fills = set[tuple[str, str]]()
         self.rebuild_advice = ""
         """The error message for the current command, should it fail after `undo_cascades` has restarted it."""
@@ -56,8 +56,8 @@ class ForeignKeys:
     def keep_fills(self) -> None:
         """Remember the fills of a successful command, and forget those of tables that no longer exist."""
         if self._new_fills or (self.fills and self._rules.changes_schema):
-            tables = self._schema.table_names()
-            self.fills = {fill for fill in self.fills | self._new_fills if tables.issuperset(fill)}
+            names = self._schema.table_and_view_names()
+            self.fills = {fill for fill in self.fills | self._new_fills if names.issuperset(fill)}
 
     def resume(self) -> None:
         """Turn suspended foreign keys on after a transaction. They stay on if the command restarts to cascade."""
@@ -75,8 +75,10 @@ class ForeignKeys:
         ):
             return
         statement = self._connection.classifier().of(sql)
-        if statement.possible_sources and not statement.table.startswith("raftlog_"):
-            self._new_fills.update((statement.table, source) for source in statement.possible_sources)
+        if statement.fill is not None:
+            self._record_fill(*statement.fill)
+        elif statement.new_table_name:
+            self._record_rename(statement.table, statement.new_table_name)
         elif self._copies is not None and statement.verb == "drop":
             for table in self._scan([sql]).dropped:
                 self._activity.require_own_transaction()
@@ -191,6 +193,18 @@ class ForeignKeys:
                 self._cascades = True
                 raise NeedsOwnTransaction
             raise sqlite3.IntegrityError(f"FOREIGN KEY constraint failed: {reason}")
+
+    def _record_fill(self, target: str, sources: frozenset[str]) -> None:
+        if not target.startswith("raftlog_"):
+            indirect = {source for name, source in self.fills | self._new_fills if name in sources}
+            self._new_fills.update((target, source) for source in sources | indirect)
+
+    def _record_rename(self, old: str, new: str) -> None:
+        self._new_fills |= {
+            (new if name == old else name, new if source == old else source)
+            for name, source in self.fills | self._new_fills
+            if old in (name, source)
+        }
 
     def _scan(self, statements: Iterable[str]) -> ForeignKeyPragmas:
         return foreign_key_pragmas(statements, self._connection.classifier())

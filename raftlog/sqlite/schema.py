@@ -88,6 +88,10 @@ class Schema:
         names = self._connection.execute_own("select name from sqlite_schema where type = 'table'")
         return {name.lower() for (name,) in names}
 
+    def table_and_view_names(self) -> set[str]:
+        names = self._connection.execute_own("select name from sqlite_schema where type in ('table', 'view')")
+        return {name.lower() for (name,) in names}
+
     def referenced_tables(self) -> set[str]:
         """Return the lower-case names of the tables that other tables reference by foreign key."""
         references = self._connection.execute_own(

@@ -45,8 +45,9 @@ class _ForeignKey(NamedTuple):
 def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection[str]) -> TableCopy | None:
     """Return a copy of `table`, or None if there is no copy or no row of another table refers to `table`.
 
-    A copy is younger than its original, and has a temporary name or the original's rows. `filled` has the tables that
-    were filled from `table`. Both are in lower case. The tables in `ignored` are never copies.
+    A copy is younger than its original. It was filled from the original and is no ordinary child table, or it has a
+    temporary name or the original's rows. `filled` has the tables that were filled from `table`. Both are in lower
+    case. The tables in `ignored` are never copies.
     """
     listing = "select name from sqlite_schema where type = 'table' and rootpage order by rowid"
     names = {name.lower(): name for (name,) in run(listing).fetchall()}
@@ -81,13 +82,11 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
         if (is_named and is_filled) or _is_named_after(table, name.lower()):
             is_copy = True  # a rebuild may change the key and every column
         elif name in children:
-            is_copy = _adds_self_references(run, keys_to[table], original, name) and has_same_rows(
-                by_key=is_filled and _has_root(run, keys_to[table], name)
+            is_copy = (is_filled and _has_root(run, keys_to[table], name)) or (
+                _adds_self_references(run, keys_to[table], original, name) and has_same_rows()
             )
-        elif is_filled and _is_renumbered(run, keys[0].parent_columns, original, name):
-            is_copy = True
         else:
-            is_copy = has_same_rows(by_key=is_filled or _has_same_shape(run, original, name))
+            is_copy = is_filled or has_same_rows(by_key=_has_same_shape(run, original, name))
         if is_copy:
             copies.append(TableCopy(name, is_successor=False))
     return max(reversed(copies), key=lambda copy: copy.is_successor, default=None)
@@ -124,11 +123,6 @@ def _has_root(run: Run, keys: Sequence[_ForeignKey], copy: str) -> bool:
     """Return whether a row of `copy` refers to nothing. A child that was filled from its parent has no such row."""
     own_keys = (key for key in keys if key.child == copy)
     return all(_any_child(run, key, f"c.{quoted(key.columns[0])} is null") for key in own_keys)
-
-
-def _is_renumbered(run: Run, referenced: Sequence[str], original: str, copy: str) -> bool:
-    """Return whether `copy` could replace `original` once the children have the copy's key values."""
-    return _is_unique(run, copy, referenced) and _share_most_columns(run, original, copy)
 
 
 def _share_most_columns(run: Run, original: str, copy: str) -> bool:

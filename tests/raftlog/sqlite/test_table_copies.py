@@ -19,6 +19,11 @@ SCHEMA = """
 """
 FILLED = "create table {0} (id integer primary key, name not null); insert into {0} select * from person"
 CHANGED = FILLED.format("stash").replace("*", "id, upper(name)")
+RESHAPED = (
+    "create table humans (uid text primary key, label);"
+    "insert into humans (uid, label) select 'p-' || id, upper(name) from {}"
+)
+"""A copy that shares no name and no value with its original."""
 
 
 @pytest.fixture
@@ -105,6 +110,15 @@ def test_a_rebuild_keeps_the_references_if_alembic_truncates_the_name_of_the_cop
         ),
         FILLED.format("people").replace("*", "id + 1000, name"),
         FILLED.format("people").replace("*", "id + 1000, name") + " where id = 1",
+        RESHAPED.format("person"),
+        RESHAPED.format("person") + " where id in (select * from (values (1)))",
+        RESHAPED.format("person") + "; alter table humans rename to folk",
+        RESHAPED.format("person").replace("upper(name)", "(select count(*) from post)"),
+        RESHAPED.format("person").replace("upper(name)", "count(*) over ()"),
+        RESHAPED.format("person").replace("label)", "label, boss references person)", 1),
+        "create view if not exists shown as select * from person;" + RESHAPED.format("shown"),
+        "create table staging as select * from person;" + RESHAPED.format("staging") + "; drop table staging",
+        "create table people (n integer primary key, id, name); insert into people select null, * from person",
     ],
 )
 def test_a_doubtful_drop_fails_with_advice_that_works(client, run, script):
@@ -139,10 +153,23 @@ def test_a_rebuild_that_renames_the_original_first_deletes_nothing(client, run):
     assert references(client) == 3
 
 
+def test_a_rebuild_that_swaps_the_names_deletes_nothing(client, run):
+    run(RESHAPED.format("person") + "; alter table person rename to old; alter table humans rename to person")
+    with pytest.raises((sqlite3.IntegrityError, SqlError), match="person looks like a copy of old"):
+        run("drop table old")
+    assert references(client) == 3
+
+
 def test_a_plain_drop_cascades_beside_similar_tables(client, run):
     connect(client).executescript("""
         create table person_news (id integer primary key, name); insert into person_news values (1, 'x'), (2, 'y');
-        create table history (n integer primary key, id, name); insert into history select null, * from person;
+        create table history (n integer primary key, id, name);
+        create trigger audit after update on person begin
+            insert into history select null, id, name from person where id = old.id;
+        end;
+        update person set name = name;
+        create table report as select name, count(*) as n from person group by name;
+        create table latest (name); insert into latest values ((select max(name) from person));
         create table profile (id integer primary key references person on delete cascade, name);
         insert into profile select * from person;
         create table member (id references person on delete cascade, name); insert into member select * from person;
