@@ -26,6 +26,8 @@ _ALEMBIC_NAME_LENGTH = 50
 _SAMPLE_ROWS = 100
 _SAMPLE_BYTES = 64
 _DISTINCTIVE_COLUMNS = 3
+_DISTINCTIVE_ROWS = 10
+_INTERNAL = ("sqlite_", "raftlog_")
 
 
 class TableCopy(NamedTuple):
@@ -45,8 +47,8 @@ class _ForeignKey(NamedTuple):
 def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection[str]) -> TableCopy | None:
     """Return a copy of `table`, or None if there is no copy or no row of another table refers to `table`.
 
-    A copy is younger than its original. It was filled from the original and is no ordinary child table, or it has a
-    temporary name or the original's rows. `filled` has the tables that were filled from `table`. Both are in lower
+    A copy was filled from the original and is no ordinary child table, or it has a temporary name, or it is younger
+    and has the original's keys or rows. `filled` has the tables that were filled from `table`. Both are in lower
     case. The tables in `ignored` are never copies.
     """
     listing = "select name from sqlite_schema where type = 'table' and rootpage order by rowid"
@@ -70,23 +72,32 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
     own_keys = [key.columns for _, key in _foreign_keys(run, original, [table])]
     children = {key.child for key in keys_to[table] if key.columns not in own_keys}
     copies = list[TableCopy]()
-    for name in list(names.values())[list(names).index(table) + 1 :]:
-        if name in ignored or name.startswith(("sqlite_", "raftlog_")):
-            continue
-        has_same_rows = partial(_has_same_rows, run, keys[0].parent_columns, original, name)
+    tables = [name for name in names.values() if name not in ignored and not name.startswith(_INTERNAL)]
+    younger = list(names.values())[list(names).index(table) + 1 :]
+    referenced = keys[0].parent_columns
+    for name in tables:
         is_named, is_filled = _is_named_after(name.lower(), table), name.lower() in filled
+        if name == original or not (is_named or is_filled or name in younger):
+            continue
+        has_same_rows = partial(_has_same_rows, run, referenced, original, name)
         if is_named and _share_most_columns(run, original, name):
             has_keys = all(_can_take_over(run, key, original, name) for key in keys)
             copies.append(TableCopy(name, has_keys and has_same_rows()))
             continue
-        if (is_named and is_filled) or _is_named_after(table, name.lower()):
+        if (is_named and is_filled) or (name in younger and _is_named_after(table, name.lower())):
             is_copy = True  # a rebuild may change the key and every column
         elif name in children:
             is_copy = (is_filled and _has_root(run, keys_to[table], name)) or (
                 _adds_self_references(run, keys_to[table], original, name) and has_same_rows()
             )
+        elif is_filled:
+            is_copy = _share_most_columns(run, original, name) or not _is_trivial(run, name)
         else:
-            is_copy = is_filled or has_same_rows(by_key=_has_same_shape(run, original, name))
+            # Small tables often have the same keys by chance, so these need a further sign.
+            is_suspect = is_named or name == tables[-1] or _count(run, original) >= _DISTINCTIVE_ROWS
+            is_copy = (is_suspect and _has_same_keys(run, referenced, original, name)) or has_same_rows(
+                by_key=_has_same_shape(run, original, name)
+            )
         if is_copy:
             copies.append(TableCopy(name, is_successor=False))
     return max(reversed(copies), key=lambda copy: copy.is_successor, default=None)
@@ -97,8 +108,8 @@ def advice_for(copies: Mapping[str, TableCopy]) -> str:
     table, copy = min(copies.items(), key=lambda item: item[1].is_successor)
     return (
         f"nothing was dropped, because {copy.name} looks like a copy of {table}. To rebuild {table}, send all steps in "
-        "one transaction or request, and rename the copy, never the original. To remove it and run its foreign key "
-        "actions, delete its rows first"
+        f"one transaction or request, and rename the copy, never the original. To remove {table} for good, delete its "
+        "rows first, which also deletes or changes the rows that refer to them"
     )
 
 
@@ -135,8 +146,26 @@ def _has_same_shape(run: Run, original: str, copy: str) -> bool:
     old, new = set(_columns(run, original)), set(_columns(run, copy))
     if len(old & new) < _DISTINCTIVE_COLUMNS or not (old <= new or new <= old):
         return False
-    counts = (f"(select count(*) from {quoted(table)})" for table in (original, copy))
-    return run(f"select {' = '.join(counts)}").fetchall() == [(1,)]
+    return _count(run, original) == _count(run, copy)
+
+
+def _has_same_keys(run: Run, referenced: Sequence[str], original: str, copy: str) -> bool:
+    """Return whether the primary key of `copy` has exactly the values of the original's referenced key."""
+    key = _primary_key(run, copy)
+    if len(key) != len(referenced) or _count(run, original) != _count(run, copy):
+        return False
+    as_child = _ForeignKey(copy, key, list(referenced))
+    return not _any_child(run, as_child, f"not {_has_parent(as_child, original)}")
+
+
+def _is_trivial(run: Run, table: str) -> bool:
+    """Return whether a table is empty, or holds a single result such as `select max(id)`."""
+    return _count(run, table) <= (0 if _primary_key(run, table) else 1)
+
+
+def _count(run: Run, table: str) -> int:
+    [(count,)] = run(f"select count(*) from {quoted(table)}").fetchall()
+    return int(count)
 
 
 def _can_take_over(run: Run, key: _ForeignKey, original: str, copy: str) -> bool:

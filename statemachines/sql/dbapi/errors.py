@@ -3,7 +3,7 @@
 import sqlite3
 from typing import NoReturn, TypeVar
 
-from raftlog import BadCommand, CallError, CallFailed
+from raftlog import BadCommand, CallError, CallFailed, CallForbidden, MachineFault
 from statemachines.sql.errors import HEADER_PRAGMA_REJECTED, LOCKED, Locked
 from statemachines.sql.transaction_steps import Failure
 
@@ -43,6 +43,8 @@ def add_code(error: E) -> E:
             name = "SQLITE_CONSTRAINT_FOREIGNKEY"
         elif str(error).startswith("database is locked"):
             name = "SQLITE_BUSY"
+        elif isinstance(error.__cause__, CallForbidden):
+            name = "SQLITE_AUTH"
         elif isinstance(error, sqlite3.OperationalError):
             name = "SQLITE_IOERR" if isinstance(error.__cause__, CallError) else "SQLITE_ERROR"
         else:
@@ -59,5 +61,10 @@ def to_operational_error(error: Exception) -> sqlite3.OperationalError:
         return sqlite3.OperationalError(
             "some nodes run a release of raftlog that has no transactions: upgrade them, see `raftlog status`; nothing "
             "has changed"
+        )
+    if isinstance(error, MachineFault) and error.method.endswith(".run_step"):
+        return sqlite3.OperationalError(
+            f"{error}. If the statement is slow: under the write lock it may use about 2 s of processor time, unless "
+            "you raise the driver's option limit_factor"
         )
     return sqlite3.OperationalError(str(error))

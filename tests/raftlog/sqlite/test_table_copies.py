@@ -119,6 +119,20 @@ def test_a_rebuild_keeps_the_references_if_alembic_truncates_the_name_of_the_cop
         "create view if not exists shown as select * from person;" + RESHAPED.format("shown"),
         "create table staging as select * from person;" + RESHAPED.format("staging") + "; drop table staging",
         "create table people (n integer primary key, id, name); insert into people select null, * from person",
+        "create table people (id integer primary key, doc); insert into people values (1, 'A'), (2, 'B')",
+        (
+            "create table person_new (n integer primary key, label); create table later (x);"
+            "insert into person_new values (1, 'A'), (2, 'B')"
+        ),
+        (
+            "create table people (id integer primary key, label, posts); insert into people "
+            "select p.id, upper(name), count(author) from person p left join post on author = p.id group by p.id"
+        ),
+        (
+            f"insert into person (id) values {', '.join(f'({id})' for id in range(3, 11))};"
+            "create table people (id integer primary key, doc); create table later (x);"
+            f"insert into people (id) values {', '.join(f'({id})' for id in range(1, 11))}"
+        ),
     ],
 )
 def test_a_doubtful_drop_fails_with_advice_that_works(client, run, script):
@@ -153,6 +167,14 @@ def test_a_rebuild_that_renames_the_original_first_deletes_nothing(client, run):
     assert references(client) == 3
 
 
+def test_a_copy_may_be_older_than_its_original(client, run):
+    run("create table saved (id, name)")
+    run(FILLED.format("person_new") + "; drop table person; alter table person_new rename to person")
+    with pytest.raises((sqlite3.IntegrityError, SqlError), match="saved looks like a copy of person"):
+        run("insert into saved select * from person; drop table person")
+    assert references(client) == 3
+
+
 def test_a_rebuild_that_swaps_the_names_deletes_nothing(client, run):
     run(RESHAPED.format("person") + "; alter table person rename to old; alter table humans rename to person")
     with pytest.raises((sqlite3.IntegrityError, SqlError), match="person looks like a copy of old"):
@@ -169,6 +191,8 @@ def test_a_plain_drop_cascades_beside_similar_tables(client, run):
         end;
         update person set name = name;
         create table report as select name, count(*) as n from person group by name;
+        create table highest as select max(id) from person;
+        create table emptied (label); insert into emptied select name from person; delete from emptied;
         create table latest (name); insert into latest values ((select max(name) from person));
         create table profile (id integer primary key references person on delete cascade, name);
         insert into profile select * from person;
