@@ -52,6 +52,8 @@ class GroupRedundancy:
     """The sets of voters to which a move or a replacement may switch at any moment."""
     arriving: frozenset[int] = frozenset()
     """The responding nodes that vote only in those sets."""
+    expects_voters: bool = False
+    """Whether the group is going to get more voters, from a repair or from a node that is joining."""
 
     @property
     def voters(self) -> frozenset[int]:
@@ -217,7 +219,10 @@ class Redundancy:
             at_risk=at_risk,
             reason=self._summary({name: [text] for name, text in at_risk.items()}),
             is_permanent=bool(affected)
-            and all(group.is_complete and not group.next_voter_sets for group in affected),
+            and all(
+                group.is_complete and not group.next_voter_sets and not group.expects_voters
+                for group in affected
+            ),
         )
 
     def verdicts_by_name(self) -> dict[str, bool]:
@@ -285,7 +290,12 @@ class Redundancy:
             if other in self._replies[one].disconnected or one in self._replies[other].disconnected
         }
         next_sets = tuple(ids for ids in _next_voter_sets(view) if ids and ids not in voter_sets)
+        cluster = self._views[0].newest
+        available = sum(
+            member.id in cluster.voters or member.promote_when_ready for member in cluster.members
+        )
         return GroupRedundancy(
+            expects_voters=len(voters) < min(view.listed.replicas or available, available),
             next_voter_sets=next_sets,
             arriving=frozenset[int]().union(*next_sets).intersection(self._replies).difference(voters),
             name=view.name,

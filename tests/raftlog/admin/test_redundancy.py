@@ -130,6 +130,14 @@ def test_waiting_does_not_help_a_group_of_two():
     assert verdict.at_risk == {"g1": "no majority would be left, only 1 of 2 voters"}
 
 
+def test_waiting_helps_a_group_of_two_that_is_to_have_three_replicas():
+    answers = answers_of([([1, 2, 3], []), ([1, 2], [])])
+    for reply in answers.values():
+        reply.machines[1].replicas = 3
+    verdict = Redundancy(answers).may_stop("n1")
+    assert (verdict.may_stop, verdict.is_permanent) == (False, False)
+
+
 def test_nothing_may_stop_without_a_response_and_unknown_names_are_rejected():
     assert "none of the nodes responds" in Redundancy(answers_of(THREE, down=NODES)).may_stop("n1").reason
     with pytest.raises(NoSuchNode, match="name one of n1, n2, n3"):
