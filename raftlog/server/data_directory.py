@@ -11,8 +11,8 @@ from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.server.errors import CannotServe
 from raftlog.server.options import ServeOptions
 from raftlog.server.ports import Ports
-from raftlog.storage import DirectoryIdentity, LocalDisk, Wal, check_machine_name, load_or_create
-from raftlog.storage.directory.identity import record_joined, save_identity
+from raftlog.storage import DirectoryIdentity, DiskError, LocalDisk, Wal, check_machine_name, load_or_create
+from raftlog.storage.directory.identity import FILE, record_joined, save_identity
 from raftlog.storage.directory.new_addresses import NewAddresses, load_new_addresses
 from raftlog.storage.directory.restored import Restored, load_restored
 from raftlog.storage.directory.skipped_commands import Skipped, load_all_skipped
@@ -20,6 +20,8 @@ from raftlog.storage.failpoints import with_failpoints
 from raftlog.storage.wal.recovery import OnRead
 from raftlog.util.clock import Clock
 from raftlog.util.event_loop import require_asyncio
+
+_DELETION_POLL_SECONDS = 0.5
 
 
 class DataDirectory:
@@ -133,6 +135,23 @@ class DataDirectory:
             segment_size=self._ports.segment_size,
             entropy=self._clock.entropy,
         )
+
+    async def raise_when_deleted(self) -> None:
+        """Poll a real directory, and raise `DiskError` once its files are gone.
+
+        Writes and syncs of an unlinked log still succeed, so the node would go on counting toward majorities.
+        """
+        while (file := self.disk.path(FILE)) is not None:
+            await asyncio.sleep(_DELETION_POLL_SECONDS)
+            try:
+                await self.disk.size(FILE)
+            except DiskError as error:
+                if isinstance(error.__cause__, FileNotFoundError):
+                    raise DiskError(
+                        f"the data directory {file.parent} was deleted or moved while the node ran, so nothing that "
+                        "the node writes would be durable. Move the directory back, or replace the node: see "
+                        "`raftlog docs membership`"
+                    ) from error
 
     async def record_joined(self, *, is_ready: bool = False) -> None:
         """Record that a committed membership includes this node and, with `is_ready`, that the node has been ready."""

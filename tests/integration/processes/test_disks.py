@@ -1,6 +1,7 @@
 """Real nodes under load whose disks are full, slow, failing or damaged (docs/disk-trouble.md)."""
 
 import asyncio
+import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -100,6 +101,15 @@ async def test_a_failed_sync_ends_one_node_and_loses_nothing(tmp_path: Path) -> 
             await wait_for_more_writes(load)
             await host.start()
         await nodes.caught_up()
+
+
+async def test_a_node_stops_when_its_data_directory_is_deleted(tmp_path: Path) -> None:
+    async with KeyValueProcesses(tmp_path) as nodes:
+        host = nodes.hosts[NAMES[0]]
+        shutil.rmtree(host.directory, ignore_errors=True)
+        async with asyncio.timeout(TIMEOUT):
+            assert await host.wait() != 0
+        assert "was deleted or moved while the node ran" in host.last_words(3_000)
 
 
 def arm(rule: str) -> Begin:
