@@ -126,7 +126,7 @@ SITUATIONS = {
     ],
     "question under two locks": [
         Step("lock a lock b ask\n", ["sure?"], held=True),
-        Step("yes\n", ["got yes", OK], held=False),
+        Step("fine\n", ["got fine", OK], held=False),
     ],
     "terminal shared with a pipeline": [
         Step("lock a sh -c 'ask >&2; echo; read _ <gate' | { read; ask; echo >gate; }\n", ["sure?"]),
@@ -136,7 +136,7 @@ SITUATIONS = {
     "Ctrl-Z and fg": [
         Step("lock a ask\n", ["sure?"]),
         Step(CTRL_Z, ["$? 148"], held=True),
-        Step("fg\nyes\n", ["got yes", OK], held=False),
+        Step("fg\nfine\n", ["got fine", OK], held=False),
     ],
     "Ctrl-C in a loop": [
         Step("for i in 1 2; do lock a ask; done\n", ["sure?"]),
@@ -153,8 +153,8 @@ SITUATIONS = {
 class Terminal:
     """The user's end of a terminal."""
 
-    def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
+    def __init__(self, descriptor: int, shell: int) -> None:
+        self._descriptor, self._shell = descriptor, shell
         self._unread = self._shown = b""
 
     def type(self, keys: str, count: int) -> list[str]:
@@ -169,7 +169,21 @@ class Terminal:
             line, _, self._unread = self._unread.partition(b"\n")
             if b"@ " in line and b"lock " not in line:  # bash also prints the command lines of jobs
                 lines.append(line.partition(b"@ ")[2].decode(errors="backslashreplace").strip())
+        if keys == CTRL_Z:
+            # The prompt proves only that the shell's child has stopped. Its descendants could still read the next keys.
+            wait_until(lambda: all(map(is_stopped, set(processes_in_session(self._shell)) - {self._shell})))
         return sorted(lines)
+
+
+def processes_in_session(session: int) -> Iterator[int]:
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+        with suppress(ProcessLookupError):
+            if os.getsid(pid) == session:
+                yield pid
+
+
+def is_stopped(pid: int) -> bool:
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
 
 
 @contextmanager
@@ -200,14 +214,13 @@ def shell_in(folder: Path, lock: str) -> Iterator[Terminal]:
     ) as shell:
         os.close(theirs)
         try:
-            terminal = Terminal(ours)
+            terminal = Terminal(ours, shell.pid)
             assert terminal.type("", 1) == [OK]
             yield terminal
         finally:
-            for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+            for pid in processes_in_session(shell.pid):
                 with suppress(ProcessLookupError):
-                    if os.getsid(pid) == shell.pid:
-                        os.kill(pid, signal.SIGKILL)
+                    os.kill(pid, signal.SIGKILL)
             os.close(ours)
 
 
