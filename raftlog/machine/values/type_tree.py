@@ -81,6 +81,9 @@ _REPLACEMENTS: Mapping[type, str] = {
     abc.Sequence: "a list",
 }
 _QUALIFIERS = ("Final", "Required", "NotRequired", "ReadOnly")
+_MAX_CACHED_TREES = 256
+_native_trees: dict[int, tuple[Any, shapes.Type]] = {}
+"""Recent annotations and their trees, by identity, because equal unions may differ in the order of their parts."""
 
 
 class UnsupportedType(TypeError):
@@ -120,11 +123,18 @@ def _native_tree(annotation: Any) -> shapes.Type | None:
             return False
         return all(is_safe(child, (*ancestors, id(node))) for child in children(node))
 
+    if (known := _native_trees.get(id(annotation))) is not None:
+        return known[1]
     try:
         root = shapes.type_info(annotation)
     except (TypeError, NameError, ValueError, RecursionError):
         return None
-    return root if is_safe(root, ()) else None
+    if not is_safe(root, ()):
+        return None
+    if len(_native_trees) >= _MAX_CACHED_TREES:
+        _native_trees.clear()
+    _native_trees[id(annotation)] = annotation, root
+    return root
 
 
 class _Scope(NamedTuple):
