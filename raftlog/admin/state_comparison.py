@@ -85,7 +85,7 @@ async def compare(
         Unreachable, Unled, Refused: there is no leader to compare with, or a member's release is too old.
     """
     deadline = asyncio.get_running_loop().time() + timeout
-    view, begin = await members.view(group), True
+    view, begin = await members.wait_for_leader(group), True
     other_releases = await _check_releases(members, view)
     since = view.last + 1
     findings: list[WrongStateRecord] = []

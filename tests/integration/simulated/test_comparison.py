@@ -146,3 +146,12 @@ async def test_difference_without_a_majority_stays_open(world: SimulatedCluster,
     _, differs, missing = (await compared(world)).lines()
     assert differs.startswith(f"{third.name} differed from the leader in 'counts' since")
     assert missing == f"no digest came from: {away.name}"
+
+
+@pytest.mark.parametrize("poll", [0.1])
+@cluster_test()
+async def test_a_comparison_waits_for_an_election(world: SimulatedCluster, poll: float) -> None:
+    leader, follower = leader_of(world), follower_of(world)
+    await leader.crash()
+    result = await compare(Members(world.operator(), [f"{follower.name}:2"]), timeout=5.0)
+    assert (len(result.same), len(result.missing), result.differences) == (2, 1, ())
