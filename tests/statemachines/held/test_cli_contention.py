@@ -22,6 +22,9 @@ FAULTS = ("killed", "stopped", "stopped with its command", "cut off")
 
 def until_four_wait(contest: Contest) -> None:
     def waiting() -> int:
+        # On an overloaded host, a holder may lose its lease without a fault, and exit.
+        if sum(process.poll() is None for process in contest.contenders) < 5:
+            contest.add_contender()
         return json.loads(raftlog("lock", "job", "--show", "--json", *contest.flags).out).get("waiting", 0)
 
     wait_until(lambda: waiting() >= 4)
@@ -70,7 +73,6 @@ def compete(contest: Contest, rounds: int, pause: float) -> list[float]:
     for fault in FAULTS * rounds:
         until_four_wait(contest)
         delays.append(suffer(contest, max(contest.writes()), fault, pause))
-        contest.add_contender()
     workers = {(write.token, write.worker) for write in contest.writes()}
     assert len(workers) == len(dict(workers)), "two commands had one token"
     return delays
