@@ -100,7 +100,7 @@ def test_reads_of_every_level_are_measured(tmp_path: Path) -> None:
     assert all(row["rate"]["median"] > 0 for row in rows)
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_growth_is_measured_with_each_number_of_nodes(tmp_path: Path) -> None:
     (tmp_path / "made").mkdir()
     svg = tmp_path / "growth.svg"
@@ -125,7 +125,7 @@ def test_a_leadership_transfer_is_measured(tmp_path: Path) -> None:
     assert found["acknowledged"] > 0
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_further_groups_are_measured(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(groups, "FIT_TIMEOUTS", 0)
     (cost,) = run_for_json(tmp_path, groups.main, "--groups 2 --seconds 0.5")
@@ -133,7 +133,7 @@ def test_further_groups_are_measured(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert min(cost["idle"], cost["memory"], cost["lone"], cost["beside_load"], cost["led_again"]) > 0
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_a_long_log_is_measured(tmp_path: Path) -> None:
     log = run_for_json(tmp_path, large.main, "--only log --entries 1500 --log-keys 100")["log"]
     assert log["applied"] >= 1000
@@ -141,7 +141,7 @@ def test_a_long_log_is_measured(tmp_path: Path) -> None:
     assert log["restart_seconds"] > 0
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_snapshots_are_measured_and_a_node_that_catches_up_from_one(tmp_path: Path) -> None:
     arguments = "--only replay --only feeding --keys 1000 --rounds 1 --seconds 2"
     found = run_for_json(tmp_path, large.main, arguments)

@@ -1,7 +1,8 @@
 """`make test-pythons`: tests raftlog on every supported Python version except the running one.
 
-Each version gets an environment with the package installed as users install it. The newest version, or the versions
-given as arguments, run `TESTS` with the newest release of every extra. The other versions run `FEW_TESTS`.
+Each version gets an environment with the package installed as users install it. The newest version runs the quick tests
+of `TESTS` with the newest release of every extra, and the other versions run `FEW_TESTS`. Versions that are given as
+arguments run `TESTS` with their medium tests.
 """
 
 import re
@@ -81,22 +82,11 @@ def find_python(version: str) -> str | None:
     return str(prefix / "bin" / "python") if subprocess.run(create, check=False).returncode == 0 else None
 
 
-def passes(interpreter: str, version: str, tests: tuple[str, ...]) -> bool:
+def passes(interpreter: str, version: str, tests: tuple[str, ...], marks: str) -> bool:
     """Install the package in a new environment, and return whether `raftlog docs`, the demo and the tests succeed."""
     folder = PLACE / version
     python, raftlog = folder / "bin" / "python", folder / "bin" / "raftlog"
-    pytest = [
-        python,
-        "-m",
-        "pytest",
-        "-q",
-        "-n",
-        "auto",
-        "--maxprocesses",
-        "8",
-        "-m",
-        "not slow and not accept",
-    ]
+    pytest = [python, "-m", "pytest", "-q", "-n", "auto", "--maxprocesses", "8", "-m", marks]
     tools = project()["optional-dependencies"]["dev"]
     if tests == FEW_TESTS:
         tools = [each for each in tools if each.startswith(FEW_TOOLS)]
@@ -123,7 +113,8 @@ def main(versions: list[str]) -> int:
     for version in versions or [each for each in claimed() if each != own]:
         if interpreter := find_python(version):
             tests = TESTS if versions or version == claimed()[-1] else FEW_TESTS
-            results[version] = "ok" if passes(interpreter, version, tests) else "FAILED"
+            marks = "not slow and not accept" + " and not medium" * (tests == TESTS and not versions)
+            results[version] = "ok" if passes(interpreter, version, tests, marks) else "FAILED"
         else:
             results[version] = f"not tested: install python{version}, or micromamba"
     print("\n".join(f"Python {version}: {result}" for version, result in results.items()))

@@ -61,11 +61,11 @@ def replaced(old: list[ast.stmt], new: list[ast.stmt]) -> list[ast.stmt]:
     return found
 
 
-def run(folder: Path, files: dict[str, str]) -> str:
+def run(folder: Path, files: dict[str, str], seeds: int = 2) -> str:
     """What pytest prints of these files, in a folder of their own."""
     for name, text in files.items():
         (folder / name).write_text(text, encoding="utf-8")
-    return run_pytest(folder, "--simulate-seeds=2", "--tb=short", *sorted(files))
+    return run_pytest(folder, f"--simulate-seeds={seeds}", "--tb=short", *sorted(files))
 
 
 @pytest.mark.slow
@@ -86,10 +86,11 @@ def test_every_bug_of_the_page_is_reported_as_it_says(page: str, tmp_path: Path)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page, more", [("mistakes.md", 0), ("simulate.md", 2)])
-def test_the_corrected_machines_and_the_other_examples_pass(page: str, more: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize("seeds", [1, pytest.param(2, marks=pytest.mark.accept)])
+def test_the_corrected_machines_and_the_other_examples_pass(page, more, seeds, tmp_path) -> None:
     """`more`: the tests of files that have several."""
     files, messages, corrected = blocks(page)
     assert sorted(corrected) == sorted(messages), "each bug of the page is corrected on it"
     whole = {name: text for name, text in files.items() if name not in messages} | corrected
-    output = run(tmp_path, whole)
+    output = run(tmp_path, whole, seeds)
     assert f"{len(whole) + more} passed in" in output, output

@@ -49,7 +49,7 @@ async def test_without_syncs_something_is_lost(case: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", few(range(60), 0, sample=15))
 async def test_many_random_steps_lose_nothing(seed: int) -> None:
     scenario, groups = random_scenario(seed, steps=100)
     await scenario(TrackedStorage(seed, groups=groups))

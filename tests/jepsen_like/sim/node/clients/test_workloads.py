@@ -55,6 +55,7 @@ def test_a_transaction_that_is_undone_and_stays_is_found(monkeypatch: pytest.Mon
     assert (found.outcome, found.oracle) == ("failed", "list-append")
 
 
+@pytest.mark.accept
 def test_a_batch_that_is_appended_twice_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Partition, "_find_duplicate", lambda self, batch: None)
     # In a run with transactions, their oracle may notice the duplicate first.
