@@ -154,6 +154,8 @@ class ObservedNode(Node):
             self._observers[frame.group].check_placed_frame(frame, to)
         elif not self._silent and isinstance(frame, ReportRequest):
             self._context.decisions.polled(self._id, to, self._context.loop.micros)
+        elif not self._silent and isinstance(frame, NodeReport):
+            self._report_lists(self.machines.listed)  # a list can become durable between two rounds
         return super().send(frame, to)
 
     def _receive_report(
