@@ -161,6 +161,11 @@ class Redundancy:
         self._members = {
             member.id: member for view in reversed(self._views) for member in view.newest.members
         }
+        cluster = self._views[0].newest if self._views else GroupStatus()
+        self._max_voters = sum(
+            member.id in cluster.voters or member.promote_when_ready for member in cluster.members
+        )
+        """The number of members that vote, or will vote once they have caught up."""
         self.groups = tuple(map(self._count, self._views))
 
     @property
@@ -290,12 +295,8 @@ class Redundancy:
             if other in self._replies[one].disconnected or one in self._replies[other].disconnected
         }
         next_sets = tuple(ids for ids in _next_voter_sets(view) if ids and ids not in voter_sets)
-        cluster = self._views[0].newest
-        available = sum(
-            member.id in cluster.voters or member.promote_when_ready for member in cluster.members
-        )
         return GroupRedundancy(
-            expects_voters=len(voters) < min(view.listed.replicas or available, available),
+            expects_voters=len(voters) < min(view.listed.replicas or self._max_voters, self._max_voters),
             next_voter_sets=next_sets,
             arriving=frozenset[int]().union(*next_sets).intersection(self._replies).difference(voters),
             name=view.name,
