@@ -109,7 +109,7 @@ if TYPE_CHECKING:
     from raftlog.server.http.routing import HttpRefused
     from raftlog.sqlite.classifier import SqlStatement
     from raftlog.sqlite.database import Database
-    from raftlog.sqlite.errors import NeedsThread, NotReplicable
+    from raftlog.sqlite.errors import NeedsThread, NotReplicable, TooMuchTemporaryData
     from raftlog.sqlite.machine import SqlMachine
     from raftlog.sqlite.scripts import SqlScript
     from raftlog.sqlite.user_functions import SqlFunction
@@ -154,6 +154,7 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "Subscription": "raftlog.client",
             "SubscriptionRefused": "raftlog.client",
             "TooManySubscribers": "raftlog.client",
+            "TooMuchTemporaryData": "raftlog.sqlite.errors",
             "TlsFiles": "raftlog.transport.tls",
             "Worker": "raftlog.util.worker",
             "WorkerEnded": "raftlog.util.worker",
@@ -255,6 +256,7 @@ __all__ = [
     "SubscriptionRefused",
     "TlsFiles",
     "TooManySubscribers",
+    "TooMuchTemporaryData",
     "Worker",
     "WorkerEnded",
     "check_machine",

@@ -405,7 +405,7 @@ class Database:
         connection, watch = self._connection, None
         file = connection.file if limits_files else None
         if file is not None or is_wanted is not None:
-            watch = QueryWatch(connection.raw, file, self.max_query_temp_bytes, is_wanted)
+            watch = QueryWatch(connection.raw, file, lambda: self.max_query_temp_bytes, is_wanted)
         return self._transactions.query(work, watch, may_continue_in_thread=may_continue_in_thread)
 
     def begin_trial(self, context: Context, *, foreign_keys: bool = True) -> Trial:
@@ -421,9 +421,22 @@ class Database:
         """
         return self._trials.begin_next()
 
-    def run_trial(self, trial: Trial, work: Callable[[], T]) -> T:
-        """Run `work` as part of an open dry run, and return its result."""
-        return self._trials.run(trial, work)
+    def run_trial(self, trial: Trial, work: Callable[[], T], *, limits_files: bool = False) -> T:
+        """Run `work` as part of an open dry run, and return its result.
+
+        Raises:
+            TooMuchTemporaryData: with `limits_files`, the temporary files grew too large. The dry run has ended.
+        """
+        connection, watch = self._connection, None
+        if limits_files and connection.file is not None:
+            # A schema change raises the factor while its statement runs.
+            watch = QueryWatch(
+                connection.raw,
+                connection.file,
+                lambda: self.max_query_temp_bytes * connection.limits.step_factor,
+                None,
+            )
+        return self._trials.run(trial, work, watch)
 
     def is_on_trial(self, trial: Trial | None) -> bool:
         """Return whether a dry run is still open, with all of its changes in place."""

@@ -32,7 +32,7 @@ _TEMPORARY_NAME = re.compile(r"etilqs_|#\d+ \(deleted\)")
 
 
 class QueryWatch:
-    """Watches one query, which runs in the thread that creates the watch.
+    """Watches one query or one statement of a dry run, which runs in the thread that creates the watch.
 
     Invariant: the connection is never interrupted after `end`, so a command cannot be affected.
     """
@@ -41,7 +41,7 @@ class QueryWatch:
         self,
         connection: sqlite3.Connection,
         file: Path | None,
-        max_bytes: int,
+        max_bytes: Callable[[], int],
         is_wanted: Callable[[], bool] | None,
     ) -> None:
         """`file` is the database, next to which SQLite creates the temporary files."""
@@ -85,7 +85,7 @@ class QueryWatch:
         elif self._file is not None and not self._excess:
             with suppress(OSError):  # the folder is gone, or the process has no file descriptor to spare
                 self._files = self._files or _TemporaryFiles(self._file.parent, self._thread.native_id)
-                self._excess = self._files.why_too_large(self._max_bytes)
+                self._excess = self._files.why_too_large(self._max_bytes())
         if self._is_cancelled or self._excess:
             with self._lock, suppress(sqlite3.ProgrammingError):  # the connection is closed
                 if not self._has_ended:

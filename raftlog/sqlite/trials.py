@@ -13,6 +13,7 @@ from raftlog.machine.state_machine import Context
 from raftlog.sqlite.activity import Trial
 from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.deferred_keys import DeferredKeyProbe
+from raftlog.sqlite.query_watch import QueryWatch
 from raftlog.sqlite.schema import Schema
 from raftlog.sqlite.statements import Statements
 
@@ -69,19 +70,29 @@ class Trials:
         self._rules.begin(self._rules.context, self._connection.max_steps)
         return self._activity.trial
 
-    def run(self, trial: Trial, work: Callable[[], T]) -> T:
-        """Run `work` as part of an open dry run, and return its result."""
+    def run(self, trial: Trial, work: Callable[[], T], watch: QueryWatch | None = None) -> T:
+        """Run `work` as part of an open dry run, and return its result. A stop by `watch` ends the dry run."""
         assert self.is_open(trial), "the dry run has already ended"
         self._activity.in_command = self._activity.in_own_transaction = self._activity.is_growth_limited = (
             True
         )
         try:
+            if watch is not None:
+                self._activity.watch = watch
+                watch.begin()
             return work()
         finally:
+            self._activity.watch = None
+            if watch is not None:
+                watch.end()
             self._statements.close_cursors()
             self._activity.in_command = self._activity.in_own_transaction = (
                 self._activity.is_growth_limited
             ) = False
+            # The stop depends on this node, so no commit could reproduce what `work` has made of the interrupt.
+            if watch is not None and (stop := watch.error()):
+                self.end()
+                raise stop
             if not self._connection.raw.in_transaction:  # a statement has undone all
                 self.end()
 

@@ -42,10 +42,11 @@ from raftlog import (
     QueuedCommands,
     Result,
     SqlStatement,
+    TooMuchTemporaryData,
 )
 from statemachines.sql.commit_pipeline import CommitPipeline, QueuedCommit
 from statemachines.sql.errors import Outdated, StepsNeeded
-from statemachines.sql.transaction_steps import Step, StepAnswer, StepOptions, StepRunner, Transaction
+from statemachines.sql.transaction_steps import Failure, Step, StepAnswer, StepOptions, StepRunner, Transaction
 from statemachines.sql.values import to_sqlite
 from statemachines.sql.write_admission import Commit, WriteAdmission, decode_call, may_conflict
 from statemachines.sql.write_lock import WriteLock
@@ -177,6 +178,9 @@ class OpenTransactions:
             if answer.ended and not options.keeps_lock:
                 self.end(transaction.id)
             return answer, is_unconfirmed
+        except TooMuchTemporaryData as error:
+            self.end(transaction.id)
+            return StepAnswer(None, [], -1, 0, Failure("OperationalError", str(error)), ended=True), False
         except Outdated:
             if options.had_lock and self.admission.failover_seconds_left():
                 # The transaction may have built on commits whose clients have yet to send them to this leader.
@@ -411,7 +415,7 @@ class OpenTransactions:
             txn.runner = self._new_runner(db, txn, reads=False)
             if txn.steps:
                 db.run_trial(txn.dry_run, partial(self._replay, txn))
-        return db.run_trial(txn.dry_run, work)
+        return db.run_trial(txn.dry_run, work, limits_files=True)
 
     # -- shared by reads and writes
 

@@ -1,6 +1,7 @@
 """A query stops when its caller has left, or when its temporary files grow too large."""
 
 import itertools
+import sqlite3
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -14,6 +15,7 @@ from raftlog.machine.applying.faults import QueryCancelled
 from raftlog.sqlite import query_watch
 from raftlog.sqlite.errors import TooMuchTemporaryData
 from statemachines.sql import Sql, Statement
+from tests.statemachines.sql.in_process_client import LocalClient, connect
 
 pytestmark = pytest.mark.medium
 needs_proc = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -88,6 +90,22 @@ def test_temporary_files_are_limited_on_every_kind_of_connection(db, sql):
 
     with ThreadPoolExecutor() as threads:
         assert list(threads.map(run, [db, db.reader(), db.reader_for_thread(10**9)])) == [(1,)] * 3
+
+
+@needs_proc
+@pytest.mark.parametrize("prefix", ["", "insert into t ", "create table copy as "])
+def test_temporary_files_are_limited_under_the_write_lock(tmp_path, prefix):
+    client = LocalClient(tmp_path, replicas=1)
+    client.machine.db.max_query_temp_bytes = 1 << 20
+    connection, other = connect(client), connect(client)
+    connection.execute("create table t (n, content)")
+    connection.execute("insert into t values (1, null)")
+    with pytest.raises(sqlite3.OperationalError, match=r"temporary files.*whole transaction was undone"):
+        connection.execute(prefix + SORT)
+    connection.rollback()
+    other.execute("insert into t values (2, null)")
+    other.commit()
+    assert connection.execute("select n from t").fetchall() == [(2,)]
 
 
 @needs_proc
