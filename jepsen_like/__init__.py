@@ -3,6 +3,7 @@
 To test your own state machine, use `simulate` or the pytest mark of the same name (`raftlog docs simulate`).
 
 - `user`: the implementation of `simulate`. `pytest_plugin` adds the marks and fixtures.
+- `injection`: the faults that a test injects through a fixture (`raftlog docs faults`).
 - `sim`: the seeded simulator and its invariants. `faults` defines the faults that it injects.
 - `real`: real processes under a nemesis, and the production rehearsal. `workloads` defines what their clients do.
 - `check`: models and checkers for recorded histories.
@@ -16,31 +17,62 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from jepsen_like import faults
+    from jepsen_like.injection.timeline import Timeline
+    from jepsen_like.injection.traffic import FaultMissed
+    from jepsen_like.real.async_cluster import AsyncApplication, AsyncFault, AsyncRaftCluster
+    from jepsen_like.real.handles import ActiveFault, Application, Chaos
+    from jepsen_like.real.raft_cluster import RaftCluster
+    from jepsen_like.real.system import HostFailed
     from jepsen_like.user.client import Operation, SimulatedClient
-    from jepsen_like.user.cluster import SimulatedCluster
+    from jepsen_like.user.cluster import SimulatedApplication, SimulatedCluster
+    from jepsen_like.user.injector import SimulatedFault
     from jepsen_like.user.outcome import Failure, Report, SimulationFailed, SimulationInvalid
     from jepsen_like.user.simulate import simulate
 
 __all__ = [
+    "ActiveFault",
+    "Application",
+    "AsyncApplication",
+    "AsyncFault",
+    "AsyncRaftCluster",
+    "Chaos",
     "Failure",
+    "FaultMissed",
+    "HostFailed",
     "Operation",
+    "RaftCluster",
     "Report",
+    "SimulatedApplication",
     "SimulatedClient",
     "SimulatedCluster",
+    "SimulatedFault",
     "SimulationFailed",
     "SimulationInvalid",
+    "Timeline",
     "faults",
     "simulate",
 ]
 
 _MODULES = {
+    "ActiveFault": "jepsen_like.real.handles",
+    "Application": "jepsen_like.real.handles",
+    "AsyncApplication": "jepsen_like.real.async_cluster",
+    "AsyncFault": "jepsen_like.real.async_cluster",
+    "AsyncRaftCluster": "jepsen_like.real.async_cluster",
+    "Chaos": "jepsen_like.real.handles",
     "Failure": "jepsen_like.user.outcome",
+    "FaultMissed": "jepsen_like.injection.traffic",
+    "HostFailed": "jepsen_like.real.system",
     "Operation": "jepsen_like.user.client",
+    "RaftCluster": "jepsen_like.real.raft_cluster",
     "Report": "jepsen_like.user.outcome",
+    "SimulatedApplication": "jepsen_like.user.cluster",
     "SimulatedClient": "jepsen_like.user.client",
     "SimulatedCluster": "jepsen_like.user.cluster",
+    "SimulatedFault": "jepsen_like.user.injector",
     "SimulationFailed": "jepsen_like.user.outcome",
     "SimulationInvalid": "jepsen_like.user.outcome",
+    "Timeline": "jepsen_like.injection.timeline",
     "simulate": "jepsen_like.user.simulate",
 }
 

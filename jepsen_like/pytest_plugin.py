@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
+    from jepsen_like.real.async_cluster import AsyncRaftCluster
     from jepsen_like.real.raft_cluster import RaftCluster, SharedClusters
     from jepsen_like.user.cluster import SimulatedCluster
 
@@ -49,6 +50,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         metavar="K",
         help="run simulated tests under at most K of their seeds",
     )
+    group.addoption(
+        "--chaos-seed",
+        type=int,
+        metavar="N",
+        help="the seed of `raft_cluster.chaos()`, to repeat its schedule",
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -58,7 +65,11 @@ def pytest_configure(config: pytest.Config) -> None:
     seed, max_seeds = config.getoption("--simulate-seed"), config.getoption("--simulate-seeds")
     if (seed is not None and seed < 0) or (max_seeds is not None and max_seeds < 1):
         raise pytest.UsageError("--simulate-seed takes a seed from 0 on, --simulate-seeds a number from 1 on")
-    for name, value in (("JEPSEN_LIKE_SEED", seed), ("JEPSEN_LIKE_SEEDS", max_seeds)):
+    for name, value in (
+        ("JEPSEN_LIKE_SEED", seed),
+        ("JEPSEN_LIKE_SEEDS", max_seeds),
+        ("JEPSEN_LIKE_CHAOS_SEED", config.getoption("--chaos-seed")),
+    ):
         if value is not None:
             os.environ[name] = str(value)
             config.add_cleanup(partial(_unset_env, name))
@@ -108,6 +119,14 @@ def raft_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> "Iterator[Ra
         )
 
 
+@pytest.fixture
+def async_raft_cluster(raft_cluster: "RaftCluster") -> "AsyncRaftCluster":
+    """Provide the cluster of `raft_cluster` with methods to await, for an `async def` test on asyncio."""
+    from jepsen_like.real.async_cluster import AsyncRaftCluster
+
+    return AsyncRaftCluster(raft_cluster)
+
+
 @pytest.fixture(scope="session")
 def shared_raft_cluster(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[SharedClusters]":
     """Provide a factory of session-wide real clusters, for fixtures with a wider scope than one test.
@@ -152,7 +171,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.hookimpl(hookwrapper=True)  # the newer `wrapper` breaks every pytest that comes with pluggy 1.0
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """Show the end of the nodes' logs if a test on real nodes failed."""
+    """Show the end of the nodes' logs and the timeline of faults if a test on real nodes failed."""
     report: pytest.TestReport = (yield).get_result()
     if report.when == "call" and report.failed:
         fixtures = getattr(item, "funcargs", {})
@@ -162,6 +181,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
             else fixtures.get("shared_raft_cluster", ())
         ):
             report.sections.append(("what the nodes wrote", nodes.last_words()))
+            if timeline := str(nodes.timeline):
+                report.sections.append(("faults and calls", timeline))
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -4,6 +4,9 @@
   options.
 - Real processes: `real`, `rehearse`, `report`, `record`, `against`.
 - Recorded histories: `check`.
+
+`fault` is the command `raftlog fault`. It speaks `fault_protocol` to `fault_server`, which runs
+`raftlog cluster --faults`.
 """
 
 import errno

@@ -14,8 +14,8 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from jepsen_like.cli.sim_options import PlanChoice, json_option, takes_plan
+from jepsen_like.faults.text import fault_text
 from jepsen_like.report import timeline
-from jepsen_like.report.fault_text import fault_text
 from jepsen_like.report.replay_commands import replay_plan_line
 from jepsen_like.report.trace import as_text
 from jepsen_like.sim import notation

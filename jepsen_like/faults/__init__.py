@@ -4,12 +4,13 @@ Nodes are named `n1`, `n2` and so on, and clients `c1`, `c2`. `leader` stands fo
 fault; without a leader, the fault is skipped. Times are microseconds of virtual time since the start of the run.
 The class names are tags in saved plans, so a renamed class must keep its tag.
 
+- `text`: one-line descriptions.
 - `links`: the links that a network fault cuts.
 - `membership_changes`: the changes that a `MemberChange` requests.
 - `disk_fault_budget` and `quorums`: limits that keep faults within what Raft tolerates.
 """
 
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
 import msgspec
 
@@ -19,6 +20,8 @@ from raftlog.testing.network import NetworkConditions
 
 LEADER = "leader"
 """The name that stands for the node that leads when the fault begins."""
+FOREVER: Micros = 10**15
+"""The duration of a fault that lasts until a test ends it: longer than any test may run."""
 
 
 class Skipped(Exception):
@@ -557,6 +560,95 @@ AnyFault: TypeAlias = (
 )
 
 
+# -- faults that a test begins and ends itself, through the methods of a fixture
+
+
+class RollingUpgrade(Fault, frozen=True, kw_only=True):
+    """A restart of `nodes`, one at a time, with another class. The other nodes follow when the fault ends."""
+
+    nodes: tuple[str, ...]
+    to: Any
+    """The class, or a value for `raftlog serve --machine`."""
+
+
+class CompactEvents(Fault, frozen=True, kw_only=True):
+    """The deletion of all retained events on all nodes, as if newer events had displaced them."""
+
+
+class RejectSubscribers(Fault, frozen=True, kw_only=True):
+    """A period in which a node has reached its limit of subscribers."""
+
+    node: str
+
+
+class CutOff(Fault, frozen=True, kw_only=True):
+    """A partition between an application and all nodes. Nothing that either side sends meanwhile ever arrives."""
+
+    application: str
+
+
+class Delay(Fault, frozen=True, kw_only=True):
+    """An extra `delay` for an application's requests, or for its `responses`."""
+
+    application: str
+    delay: Micros
+    responses: bool = False
+
+
+class LoseRequest(Fault, frozen=True, kw_only=True):
+    """The loss of an application's next requests that match `call`, or of its next writes."""
+
+    application: str
+    call: str = ""
+    times: int = 1
+
+
+class LoseResponse(Fault, frozen=True, kw_only=True):
+    """Like `LoseRequest`, but the requests run, and their responses are lost."""
+
+    application: str
+    call: str = ""
+    times: int = 1
+
+
+class ResetConnections(Fault, frozen=True, kw_only=True):
+    """A reset of all connections of an application."""
+
+    application: str
+
+
+class ExpireSessions(Fault, frozen=True, kw_only=True):
+    """The loss of an application's commands and renewals until its sessions have expired.
+
+    With `during`, the fault begins with the lost response to the next command of that name.
+    """
+
+    application: str
+    during: str = ""
+
+
+ApplicationFault: TypeAlias = CutOff | Delay | LoseRequest | LoseResponse | ResetConnections | ExpireSessions
+FixtureOnly: TypeAlias = RollingUpgrade | CompactEvents | RejectSubscribers | ApplicationFault
+"""The faults that no plan can contain."""
+FixtureFault: TypeAlias = (
+    Crash
+    | Kill
+    | Stop
+    | Pause
+    | Wipe
+    | Partition
+    | OneWay
+    | SlowLink
+    | Drift
+    | WallJump
+    | DiskStall
+    | DiskSlow
+    | DiskFull
+    | Damage
+    | FixtureOnly
+)
+"""The faults that the fixtures `cluster` and `raft_cluster` have as methods."""
+
 Maroon = IsolatedLeader
 """An alias of `IsolatedLeader`, kept for compatibility."""
 
@@ -584,7 +676,7 @@ def _with_name(value: object, leader: str) -> object:
     return leader if value == LEADER else value
 
 
-def name(fault: AnyFault) -> str:
+def name(fault: Fault) -> str:
     """Return the kind of a fault as coverage gates and ledgers spell it, such as `crash` or `disk-full`."""
     kind = str(fault.__struct_config__.tag)
     return "".join(f"-{letter.lower()}" if letter.isupper() else letter for letter in kind)[1:]

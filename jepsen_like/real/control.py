@@ -9,12 +9,32 @@ from typing import TypeAlias
 
 import msgspec
 
-from jepsen_like.faults import DiskFails, DiskFull, DiskSlow, DiskStall, Drift, Failpoint, WallJump
+from jepsen_like.faults import (
+    CompactEvents,
+    DiskFails,
+    DiskFull,
+    DiskSlow,
+    DiskStall,
+    Drift,
+    Failpoint,
+    RejectSubscribers,
+    WallJump,
+)
 
 DIRECT_PORT = 7002
-"""The direct port of every node that has a direct port. Such a node has its own network namespace."""
+"""The direct port of a node in its own network namespace. Nodes on loopback take free ports."""
 
-ProcessFault: TypeAlias = DiskStall | DiskSlow | DiskFull | DiskFails | WallJump | Drift | Failpoint
+ProcessFault: TypeAlias = (
+    DiskStall
+    | DiskSlow
+    | DiskFull
+    | DiskFails
+    | WallJump
+    | Drift
+    | Failpoint
+    | CompactEvents
+    | RejectSubscribers
+)
 """A fault that a node process injects into itself."""
 
 
@@ -65,6 +85,10 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     """A map from the address of a peer to the address that this node dials instead, such as a proxy."""
     join: tuple[str, ...] = ()
     """The addresses of an existing cluster, which the node joins if its data directory is new."""
+    cluster: tuple[str, ...] = ()
+    """The addresses of the cluster in which a node with an empty directory replaces the member of its name."""
+    timing: dict[str, int] = {}
+    """The fields of `Settings` that differ from the defaults."""
     outside: tuple[str, ...] = ()
     """The names of the functions whose calls go to the test's process, at the socket `outside_socket`."""
     outside_socket: str = ""

@@ -1,8 +1,7 @@
 """A cluster of real node processes with a blocking API, which implements the pytest fixture `raft_cluster`.
 
 The event loop that manages the processes runs in a background thread. Every method blocks until it is done, and can
-be called from a synchronous test or from any thread. In an `async def` test, use `await
-asyncio.to_thread(raft_cluster.kill, "leader")`.
+be called from a synchronous test or from any thread. `jepsen_like.real.async_cluster` has the form for asyncio.
 
 `raft_cluster` starts a `RaftCluster`. `SharedClusters` lets consecutive tests reuse a cluster.
 """
@@ -12,7 +11,7 @@ import inspect
 import os
 import sys
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -21,21 +20,24 @@ from typing import Any, Literal, TypeAlias, TypeVar
 
 import msgspec
 
-from jepsen_like.faults import LEADER
-from jepsen_like.faults.links import between
+from jepsen_like.faults import FixtureFault
+from jepsen_like.injection.methods import ClusterFaults, Duration
+from jepsen_like.injection.timeline import Timeline
+from jepsen_like.real.faults.controller import HEAL_SECONDS, FaultController
+from jepsen_like.real.faults.node_names import NodeNames
+from jepsen_like.real.handles import ActiveFault, Application, BlockingEndpoints, Chaos, Handles
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.real.nodes.cluster_base import TIMEOUT
 from jepsen_like.real.nodes.coordinator import LabCoordinator
 from jepsen_like.real.nodes.host import Host
 from jepsen_like.real.outside_calls import serve_outside_calls
 from jepsen_like.real.runs.log_check import differences, read_logs
-from raftlog import BlockingClient, StateMachine
-from raftlog.admin.group_view import GroupView, group_views
+from raftlog import StateMachine
+from raftlog.admin.group_view import group_views
 from raftlog.admin.handlers import known_handlers
-from raftlog.client.cluster_file import LOCALHOST, reserve_ports
-from raftlog.core.group_list import MAX_SHARDS, without_shard
+from raftlog.core.group_list import MAX_SHARDS
 from raftlog.machine.naming import MachineFlag, default_name, why_invalid_name, why_not_importable
-from raftlog.machine.shard_key import ShardKey, shard_of_key
+from raftlog.machine.shard_key import ShardKey
 from raftlog.machine.sharding import why_not_shardable
 from raftlog.server import BadMachine, load_machine
 from raftlog.util.clock import SystemClock
@@ -46,15 +48,12 @@ Side: TypeAlias = str | Sequence[str]
 Given: TypeAlias = type[StateMachine] | str
 """A state machine, given as its class or as a value for `raftlog serve --machine`."""
 
-_HEAL_SECONDS = 120.0
-"""The timeout of `heal`. Restarted nodes must replay their logs first, possibly on a busy host."""
-
 
 class NotEqual(AssertionError):
     """Two nodes hold different committed entries. The message names the index and includes each node's log output."""
 
 
-class RaftCluster:
+class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
     """A cluster of nodes `n1`, `n2` and so on, each a process with its own directory. Created by `raft_cluster`.
 
     In place of a node name, `leader` means the current leader of the first state machine, `leader:sql` means the
@@ -76,10 +75,11 @@ class RaftCluster:
 
         `first` names the state machine that `leader` refers to, by default the state machine of group 0.
         """
-        self._cluster = cluster
-        self._first = first
+        super().__init__(cluster)
         self._loop = loop
-        self._is_cut = False
+        self._names = NodeNames(cluster, first)
+        self._faults = FaultController(cluster, self._names)
+        self._handles = Handles(self._faults, loop)
         self.directory = directory
         """The directory that holds each node's data directory (`n1`) and log file (`n1.log`)."""
 
@@ -87,40 +87,6 @@ class RaftCluster:
     def names(self) -> tuple[str, ...]:
         """The names of all nodes, including removed nodes."""
         return self._cluster.names
-
-    @property
-    def addresses(self) -> tuple[str, ...]:
-        """The client addresses of all nodes, including nodes that are down, as `raftlog.Client` takes them."""
-        return self._cluster.addresses
-
-    @property
-    def url(self) -> str:
-        """The SQLAlchemy URL of a cluster that runs `statemachines.sql:Sql`.
-
-        Append `&machine=NAME` to choose a database.
-        """
-        return "raftlog:///?" + "&".join(f"host={address}" for address in self.addresses)
-
-    @property
-    def http_urls(self) -> tuple[str, ...]:
-        """The URL of each node's HTTP port, such as `http://127.0.0.1:8001`. Empty without the option `http=True`."""
-        return self._cluster.http_urls
-
-    @property
-    def front_ends(self) -> tuple[str, ...]:
-        """The address of each node's TCP front end, or an empty tuple if no state machine has a front end."""
-        return tuple(
-            host.setting.front_end for host in self._cluster.hosts.values() if host.setting.front_end
-        )
-
-    def client(self, **options: Any) -> BlockingClient:
-        """Return a `raftlog.BlockingClient` for all nodes, created with these options.
-
-        Example:
-            with raft_cluster.client() as client:
-                client.call(KeyValue.put, "k", b"v")
-        """
-        return BlockingClient(self.addresses, **options)
 
     def leader(self, machine: str = "", *, key: ShardKey | None = None) -> str:
         """Wait until a state machine (by default the first) has a leader, and return the leader's node name.
@@ -132,7 +98,7 @@ class RaftCluster:
             HostFailed: there is no leader within 30 seconds.
             ValueError: no state machine is named `machine`, or the call selects no single shard.
         """
-        return self._wait(self._leader(machine, key))
+        return self._wait(self._names.leader(machine, key))
 
     def nodes_of(self, machine: str = "", *, key: ShardKey | None = None) -> tuple[str, ...]:
         """Return the names of the voters of a state machine or shard, including nodes that are down.
@@ -142,7 +108,7 @@ class RaftCluster:
         Example:
             raft_cluster.kill(*raft_cluster.nodes_of(key="ada"))
         """
-        view = self._wait(self._led_group(machine, key))
+        view = self._wait(self._names.led_group(machine, key))
         voters = set(map(view.name_of, view.newest.voters))
         return tuple(name for name in self.names if name in voters)
 
@@ -157,8 +123,9 @@ class RaftCluster:
         Raises:
             HostFailed: the cluster rejected the removal, or the replicas did not move within two minutes.
         """
-        (name,) = self._wait(self._resolve_names([node]))
+        (name,) = self._wait(self._names.resolve([node]))
         self._wait(self._cluster.remove_member(name))
+        self._wait(self._faults.revive((), Host.start))  # ends an outage of that node
         return name
 
     def add_node(self, node: str) -> None:
@@ -182,55 +149,62 @@ class RaftCluster:
 
     # -- faults
 
-    def kill(self, *nodes: str) -> tuple[str, ...]:
-        """Send SIGKILL to the given nodes (by default all) at the same time, and return their names.
+    def application(self, name: str = "app") -> Application:
+        """Return an application's own addresses for the cluster, and the faults that affect only those addresses.
 
-        The nodes stay down until `start` or `heal`. With `disk="volatile"`, the nodes lose unsynced writes, as in a
-        power failure.
+        The same name returns the same addresses.
+
+        Example:
+            app = raft_cluster.application()
+            with app.client(deadline=2) as client, app.lose_response(), pytest.raises(CallUnknown):
+                client.call(KeyValue.put, "k", b"v")
         """
-        return self._wait(self._for_each_node(nodes, Host.kill))
+        return Application(self._handles, name)
 
-    def stop(self, *nodes: str) -> tuple[str, ...]:
-        """Stop the given nodes (by default all) one at a time with SIGTERM, and return their names."""
-        return self._wait(self._for_each_node(nodes, Host.stop, together=False))
+    def chaos(self, *faults: str, seed: int | None = None, interval: Duration = "2s") -> Chaos:
+        """Inject one fault after another in the background, for the duration of a `with` block.
+
+        Args:
+            faults: the names of the methods to use, such as `"kill"` or `"lose_response"`. By default, all that keep
+                the nodes' files, including those of the applications that exist already.
+            seed: selects the schedule. By default the value of `--chaos-seed`, or else a random number.
+            interval: the mean time from one fault to the next.
+        """
+        return Chaos(self._handles, faults, seed, interval)
 
     def start(self, *nodes: str) -> tuple[str, ...]:
         """Start the given nodes (by default all that are down), without waiting for them to respond."""
-        return self._wait(self._for_each_node(nodes, Host.start))
-
-    def pause(self, *nodes: str) -> tuple[str, ...]:
-        """Suspend the given nodes (by default all) with SIGSTOP, until `resume` or `heal`."""
-        return self._wait(self._for_each_node(nodes, Host.pause))
+        return self._wait(self._faults.revive(self._or_all(nodes), Host.start))
 
     def resume(self, *nodes: str) -> tuple[str, ...]:
         """Resume the given nodes (by default all) with SIGCONT."""
-        return self._wait(self._for_each_node(nodes, Host.resume))
-
-    def partition(self, *sides: Side) -> tuple[tuple[str, ...], ...]:
-        """Cut all links between the sides in both directions until `heal`, and return the node names of each side.
-
-        A single side is cut off from all other nodes. With several sides, a node that is on no side reaches all
-        nodes. Clients always reach every node.
-
-        Example:
-            raft_cluster.partition("leader")
-            raft_cluster.heal()
-            raft_cluster.partition(["n1"], ["n2", "n3"])
-        """
-        return self._wait(self._partition(sides))
+        return self._wait(self._faults.revive(self._or_all(nodes), Host.resume))
 
     def heal(self) -> None:
-        """End partitions and pauses, start all members, and wait until the replicas of each group agree on a leader.
+        """End all faults, start all members, and wait until the replicas of each group agree on a leader.
 
         Raises:
             HostFailed: the nodes do not agree on a leader within two minutes.
         """
-        self._wait(self._heal())
+        self._wait(self._faults.heal())
 
     @property
     def has_faults(self) -> bool:
-        """Whether the cluster is partitioned, or has a node that is paused or down."""
-        return self._is_cut or any(host.paused or not host.runs for host in self._cluster.members)
+        """Whether a fault has not ended, or a node is paused or down."""
+        return bool(self._faults.active) or any(
+            host.paused or not host.runs for host in self._cluster.members
+        )
+
+    @property
+    def timeline(self) -> Timeline:
+        """The faults of this test, and the calls of its applications."""
+        return self._faults.timeline
+
+    def _inject(self, *faults: FixtureFault) -> ActiveFault:
+        return self._handles.inject(faults)
+
+    def _members(self) -> Sequence[str]:
+        return [host.name for host in self._cluster.members]
 
     # -- checks
 
@@ -258,91 +232,6 @@ class RaftCluster:
     def _wait(self, work: Coroutine[Any, Any, T]) -> T:
         return _wait(self._loop, work)
 
-    async def _leader(self, machine: str, key: ShardKey | None = None) -> str:
-        leader = (await self._led_group(machine, key)).leader
-        assert leader is not None, "`_led_group` waits for a leader"
-        return leader.node.name
-
-    async def _led_group(self, machine: str, key: ShardKey | None) -> GroupView:
-        """Wait until a state machine or shard has a leader, and return the view of its group."""
-        led: list[GroupView] = []
-
-        async def is_led() -> bool:
-            statuses = (await self._cluster.statuses()).values()
-            if not (views := group_views(statuses)):
-                return False
-            name = machine or self._first or views[0].name
-            named = [view for view in views if name in (view.name, without_shard(view.name))]
-            if not named and any(status.serving for status in statuses):
-                raise ValueError(
-                    f"there is no state machine {name!r}, only {', '.join(view.name for view in views)}"
-                )
-            if len(named) > 1:
-                if key is None:
-                    raise ValueError(
-                        f"{name} has {len(named)} shards, each with its own leader and nodes: name a shard, as in "
-                        f"'leader:{name}.0' or leader('{name}.0'), or a key, as in leader('{name}', key=...)"
-                    )
-                named = [named[shard_of_key(key, len(named))]]
-            led.extend(view for view in named if view.leader is not None)
-            return bool(led)
-
-        await self._cluster.until("a leader is known", is_led)
-        return led[0]
-
-    async def _resolve_names(self, nodes: Iterable[str]) -> tuple[str, ...]:
-        """Return the distinct names of the given nodes, with `leader` resolved to the current leader.
-
-        Raises:
-            ValueError: a name is not the name of a node.
-        """
-        names = []
-        for node in nodes:
-            word, _, machine = node.partition(":")
-            names.append(await self._leader(machine) if word == LEADER else node)
-        for node in names:
-            if node not in self.names:
-                raise ValueError(f"there is no node {node!r}, only {', '.join(self.names)} and {LEADER!r}")
-            if node in self.removed:
-                raise ValueError(f"{node} was removed from the cluster: add_node({node!r}) brings it back")
-        return tuple(dict.fromkeys(names))
-
-    async def _for_each_node(
-        self,
-        nodes: Sequence[str],
-        do: Callable[[Host], Coroutine[Any, Any, None]],
-        *,
-        together: bool = True,
-    ) -> tuple[str, ...]:
-        """Run `do` on the given nodes (by default all), concurrently if `together` is true, and return their names."""
-        names = await self._resolve_names(nodes) or tuple(host.name for host in self._cluster.members)
-        hosts = [self._cluster.hosts[name] for name in names]
-        if together:
-            await asyncio.gather(*(do(host) for host in hosts))
-        else:
-            for host in hosts:
-                await do(host)
-        return names
-
-    async def _partition(self, sides: Sequence[Side]) -> tuple[tuple[str, ...], ...]:
-        resolved = [await self._resolve_names([side] if isinstance(side, str) else side) for side in sides]
-        if len(resolved) == 1:
-            resolved.append(tuple(name for name in self.names if name not in resolved[0]))
-        on_two_sides = [name for name in self.names if sum(name in side for side in resolved) > 1]
-        if on_two_sides or not all(resolved):
-            raise ValueError(f"each of the sides {resolved} needs a node, and no node may be on two of them")
-        self._is_cut = True
-        self._cluster.network.cut(list(between([list(side) for side in resolved])))
-        return tuple(resolved)
-
-    async def _heal(self) -> None:
-        self._cluster.network.heal()
-        self._is_cut = False
-        await self._for_each_node((), Host.resume)
-        await self._for_each_node((), Host.start)
-        agree_on_leaders = partial(self._cluster.replicas_agree, lambda status: status.leader)
-        await self._cluster.until("all nodes know one leader", agree_on_leaders, _HEAL_SECONDS)
-
     async def _are_handlers_idle(self) -> bool:
         statuses = (await self._cluster.statuses()).values()
         reported = [each for status in statuses for each in status.handlers]
@@ -353,10 +242,10 @@ class RaftCluster:
         )
 
     async def _check(self) -> Sequence[str]:
-        await self._heal()
+        await self._faults.heal()
         await self._cluster.wait_until_balanced()
         await self._cluster.until(
-            "the handlers have handled all events", self._are_handlers_idle, _HEAL_SECONDS
+            "the handlers have handled all events", self._are_handlers_idle, HEAL_SECONDS
         )
         await self._cluster.settled()
         stored = {host.name: await read_logs(host.directory) for host in self._cluster.members}
@@ -381,6 +270,7 @@ def raft_cluster(
     shards: int | Mapping[str, int] = 0,
     replicas: int | Mapping[str, int] = 0,
     outside: Sequence[str] = (),
+    direct: bool = False,
 ) -> Iterator[RaftCluster]:
     """Start a cluster of node processes for the duration of a `with` block.
 
@@ -397,6 +287,7 @@ def raft_cluster(
             default a shard is on up to 3 nodes, and any other state machine is on all nodes.
         outside: the functions through which handlers reach the outside world, such as `"shop.send_mail"`. The nodes
             send their calls to this process, where the test replaces the functions with `monkeypatch.setattr`.
+        direct: whether the nodes offer direct connections to clients.
 
     Raises:
         BadMachine: a state machine cannot be served or sharded. The message says why.
@@ -416,37 +307,29 @@ def raft_cluster(
             raise BadMachine(reason)
     placed = [name for name in specs if name in shards or name in replicas]
     unplaced = {name: spec for name, spec in specs.items() if name not in placed}
-    (name, spec), *further = (unplaced or _specs_by_name([LabCoordinator])).items()
-    has_front_end = any(
-        getattr(load_machine(machine_spec), "tcp_front_end", "") for machine_spec in specs.values()
-    )
+    unplaced = unplaced or _specs_by_name([LabCoordinator])
     seed = SystemClock().entropy() if seed is None else seed
     with serve_outside_calls(outside) as outside_socket, _event_loop() as loop:
         cluster = ProcessCluster(
             directory,
-            spec,
+            next(iter(unplaced.values())),
             random=Random(seed),
             nodes=nodes,
             disk=disk,
-            environment=_environment(),
+            direct=direct,
+            environment=node_environment(),
         )
+        cluster.set_machines(unplaced | specs, placed)
         for host in cluster.hosts.values():
             host.setting = msgspec.structs.replace(
-                host.setting,
-                machine_name=name,
-                further_machines=dict(further),
-                outside=tuple(outside),
-                outside_socket=outside_socket,
+                host.setting, outside=tuple(outside), outside_socket=outside_socket
             )
         if http:
             cluster.enable_http()
-        if has_front_end:
-            for host, port in zip(cluster.hosts.values(), reserve_ports(nodes), strict=True):
-                host.setting = msgspec.structs.replace(host.setting, front_end=f"{LOCALHOST}:{port}")
         _wait(loop, cluster.__aenter__())
         try:
             # `ProcessCluster` waits only for group 0. The other state machines' groups start later.
-            if further:
+            if len(unplaced) > 1:
                 _wait(
                     loop,
                     cluster.until(
@@ -458,7 +341,11 @@ def raft_cluster(
                 _wait(
                     loop, cluster.add_placed(flag, shards=shards.get(name, 0), replicas=replicas.get(name, 0))
                 )
-            yield RaftCluster(cluster, directory, loop, next(iter(specs)))
+            blocking = RaftCluster(cluster, directory, loop, next(iter(specs)))
+            try:
+                yield blocking
+            finally:
+                _wait(loop, blocking._faults.close())
         finally:
             _wait(loop, cluster.__aexit__(None, None, None))
 
@@ -515,7 +402,7 @@ def _wait(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
     return asyncio.run_coroutine_threadsafe(work, loop).result()
 
 
-def _environment() -> dict[str, str]:
+def node_environment() -> dict[str, str]:
     """Return the environment for node processes, with `sys.path` as PYTHONPATH so they can import tests."""
     return {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
 
@@ -571,7 +458,9 @@ class SharedClusters:
             HostFailed: a cluster did not recover.
         """
         for options, cluster in list(self._running):
-            if cluster.has_faults or cluster.removed:
+            if cluster._faults.is_upgraded:  # the next test expects the class that its options name
+                self._running.remove((options, cluster))
+            elif cluster.has_faults or cluster.removed:
                 # Drop the cluster from the cache while it heals. If healing fails, only this test fails, and the
                 # next test gets a new cluster.
                 self._running.remove((options, cluster))
@@ -579,6 +468,8 @@ class SharedClusters:
                 for name in cluster.removed:
                     cluster.add_node(name)
                 self._running.append((options, cluster))
+            cluster.timeline.clear()
+            cluster._handles.seeds.clear()
 
     def close(self) -> None:
         """Stop all clusters."""

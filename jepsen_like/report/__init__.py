@@ -10,8 +10,6 @@ For runs on real processes:
 
 - `pages/`: HTML pages with plots.
 - `record`: one line of JSON per run, and Markdown tables of those lines.
-
-`fault_text` describes faults for both kinds of runs.
 """
 
 import raftlog as raftlog  # makes the former paths of modules work, see `raftlog.util.aliases`

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from jepsen_like.report.fault_text import fault_text
+from jepsen_like.faults.text import fault_text
 from jepsen_like.sim import notation
 from jepsen_like.sim.invariants.catalog import with_meaning
 from jepsen_like.sim.plan import Plan

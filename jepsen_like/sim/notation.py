@@ -7,6 +7,7 @@ the other functions parse text.
 import re
 from collections.abc import Sequence
 
+from jepsen_like.faults.text import span_text as span_text
 from jepsen_like.sim.disk_image import Write
 from raftlog.core.entry import Entry, EntryKind, create_entry
 from raftlog.core.ids import EntryId, GroupId, Micros, NodeId
@@ -86,11 +87,6 @@ def position(text: str) -> EntryId:
 def span(text: str) -> Micros:
     """Parse a duration such as `250ms`, `1.5s` or `10min` into microseconds."""
     return round(parse_duration(str(text), unit=None) * 1_000_000)  # a number is what people try first
-
-
-def span_text(micros: Micros) -> str:
-    """Format a duration as `1.5s` or `250ms`."""
-    return f"{micros / 1_000_000:g}s" if micros >= 1_000_000 else f"{micros / 1_000:g}ms"
 
 
 # -- memberships and entries

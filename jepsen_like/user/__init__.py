@@ -4,6 +4,7 @@ Import the public names from `jepsen_like`.
 
 - `simulate`, `pytest_mark`: the entry points, which run a state machine under many seeds.
 - `client`, `cluster`: the objects that a workload or a marked test calls.
+- `injector`: the faults that a marked test injects. `application_links` has those of its applications.
 - `user_code`: the user's arguments. `outcome`: the report and the exceptions.
 - `seeds` chooses the seeds, and `plans` generates the faults for each seed.
 - `simulation`: the run of one seed, which begins by adding the shards.

@@ -169,7 +169,7 @@ def _replay(
     run: Run,
 ) -> tuple[Audit, Violation | None]:
     """Replay the committed log of a group, and return the audit and the first violation found, or None."""
-    code, log = workload.code, group.committed_log()
+    code, log = workload.code, group.committed_log()[: workload.entries_of_first_class.get(group.id)]
     audit = Audit(
         code.machine,
         invariant=None if workload.has_faulted else code.broken_invariant,

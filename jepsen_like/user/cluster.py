@@ -5,31 +5,34 @@ simulation whose workload is the body of the test.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from typing import Any
 
-from jepsen_like.faults import Crash, Kill, Partition, Pause
+from jepsen_like.faults import LEADER, Crash, FixtureFault, Kill, OneWay, Partition, Pause
+from jepsen_like.injection.chaos import ChaosSchedule
+from jepsen_like.injection.methods import ApplicationFaults, ClusterFaults, Duration
+from jepsen_like.injection.targets import named_nodes, resolved
+from jepsen_like.injection.timeline import Timeline
 from jepsen_like.sim.node.clients.callers import Caller, addresses, run_client_process
-from jepsen_like.sim.node.nemesis.nemesis import Nemesis
 from jepsen_like.sim.node.recovery import recover
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.client import SimulatedClient
+from jepsen_like.user.injector import Injector, SimulatedFault, TestNemesis
 from jepsen_like.user.simulation import UserSimulation
 from jepsen_like.user.user_workload import UserWorkload, machines_of
+from raftlog.client import Client
 from raftlog.core.ids import GroupId, Micros
 from raftlog.core.settings import MAX_VOTE_SPAN
 
-FOREVER: Micros = 10**15
-"""The duration of a fault that lasts until the test ends it: longer than any test may run."""
 
-
-class SimulatedCluster:
+class SimulatedCluster(ClusterFaults[SimulatedFault]):
     """The simulated cluster that a test marked `simulate` receives as the fixture `cluster`.
 
-    Nodes are named `n1`, `n2` and so on, and `leader` names the current leader. Faults begin immediately and last
-    until `heal` or `restart`. Methods that take virtual time are coroutines. `asyncio.sleep` is virtual too.
+    Nodes are named `n1`, `n2` and so on, and `leader` names the current leader. The faults are those of
+    `raft_cluster`. Methods that take virtual time are coroutines. `asyncio.sleep` is virtual too.
 
     The mark takes these arguments of `simulate`: `machine` (or a fixture of that name), `seeds`, `nodes`, `shards`,
     `faults` (none by default), `span`, `deadline`, `model`, `check`, `record`, `invariant`, `machine_faults`, `slow`
@@ -70,6 +73,8 @@ class SimulatedCluster:
     def nodes(self) -> tuple[str, ...]:
         """The names of all nodes, including nodes that are down."""
         return tuple(host.name for host in self._world.hosts)
+
+    names = nodes
 
     @property
     def running(self) -> tuple[str, ...]:
@@ -135,49 +140,73 @@ class SimulatedCluster:
 
     # -- faults
 
-    def crash(self, *nodes: str) -> str:
-        """Cut the power of the given nodes, and return their names. Unsynced writes are kept or lost at random."""
-        return self._take_down(Crash, nodes)
+    def application(self, name: str = "app") -> "SimulatedApplication":
+        """Return an application, whose faults affect only its own clients. The same name shares the same faults."""
+        return SimulatedApplication(self._run.injector, name)
 
-    def kill(self, *nodes: str) -> str:
-        """Kill the processes of the given nodes, as SIGKILL does, and return their names."""
-        return self._take_down(Kill, nodes)
+    @asynccontextmanager
+    async def chaos(
+        self, *faults: str, seed: int | None = None, interval: Duration = "2s"
+    ) -> AsyncIterator[None]:
+        """Inject faults in the background of an `async with` block, like `RaftCluster.chaos`, from the run's seed."""
+        injector = self._run.injector
+        leaders = () if self._run.user_workload.code.shards else (LEADER,)
+        seed = self.random.getrandbits(32) if seed is None else seed
+        schedule = ChaosSchedule(seed, faults, interval, self.nodes, list(injector.applications), leaders)
+        await self.leader(shard=0)
+        task = injector.start_chaos(schedule, self._inject)
+        await asyncio.sleep(0)
+        try:
+            yield
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
 
-    def _take_down(self, fault: type[Crash] | type[Kill], nodes: tuple[str, ...]) -> str:
-        names = self._resolve_names(nodes)
-        self._run.test_nemesis.inject(fault(at=self._now, nodes=tuple(names), down=FOREVER))
-        return " ".join(names)
-
-    def restart(self, *nodes: str) -> None:
-        """Restart the given nodes, by default all nodes that are down."""
+    def start(self, *nodes: str) -> None:
+        """Start the given nodes, by default all nodes that are down."""
         for name in self._resolve_names(nodes) if nodes else self.nodes:
             self._world.host(name).start()
+            self.timeline.note(f"start {name}")
 
-    def pause(self, *nodes: str) -> str:
-        """Suspend the given nodes and their timers, as SIGSTOP does, and return their names."""
-        names = self._resolve_names(nodes)
-        self._run.test_nemesis.inject(Pause(at=self._now, nodes=tuple(names), span=FOREVER))
-        return " ".join(names)
+    restart = start
 
-    def partition(self, *sides: str | Iterable[str]) -> None:
-        """Cut the network between the given sides. A single side is cut off from all other nodes.
+    def resume(self, *nodes: str) -> None:
+        """Resume the given nodes, by default all."""
+        for name in self._resolve_names(nodes) if nodes else self.nodes:
+            self._run.test_nemesis.resume(name)
+            self.timeline.note(f"resume {name}")
 
-        Clients (`c1`, `c2` and so on) that are on no side reach every side.
+    def heal(self) -> SimulatedFault:
+        """End all faults, except that killed, crashed and stopped nodes stay down until `start`.
 
-        Example:
-            cluster.partition("n1", ["n2", "n3"])
+        Await the result to wait for repairs and upgrades.
         """
-        names_by_side = [
-            self._resolve_names((side,) if isinstance(side, str) else tuple(side)) for side in sides
-        ]
-        if len(names_by_side) == 1:
-            names_by_side.append([name for name in self.nodes if name not in names_by_side[0]])
-        cut = tuple(tuple(side) for side in names_by_side)
-        self._run.test_nemesis.inject(Partition(at=self._now, sides=cut, span=FOREVER))
+        return self._run.injector.heal()
 
-    def heal(self) -> None:
-        """End partitions, pauses and other lasting faults. Nodes that are down stay down until `restart`."""
-        self._run.test_nemesis.end_faults()
+    @property
+    def timeline(self) -> Timeline:
+        """The faults of this run, and the calls of its applications."""
+        return self._run.injector.timeline
+
+    def _inject(self, *faults: FixtureFault) -> SimulatedFault:
+        named = named_nodes(*faults)
+        if not isinstance(faults[0], Partition | OneWay | Kill | Crash | Pause):
+            for client in self._run.user_workload.clients:
+                if client.name in named:
+                    raise ValueError(f"{client.name} is a client: use the faults of `cluster.application()`")
+        if named:
+            self._resolve_names(named)
+        # Without a leader, the nemesis ignores `leader` in a list of nodes, but a fault must not lose its meaning.
+        sides = faults[0].sides if isinstance(faults[0], Partition) else ()
+        if LEADER in named and (
+            (LEADER,) in sides or not isinstance(faults[0], Partition | Kill | Crash | Pause)
+        ):
+            self._resolve_names((LEADER,))
+        names = {name: (*self._world.resolve_names([name]), name)[0] for name in named}
+        return self._run.injector.inject(*resolved(faults, names, self.nodes))
+
+    def _members(self) -> Sequence[str]:
+        return self.nodes
 
     def _resolve_names(self, nodes: tuple[str, ...]) -> list[str]:
         known = {*self.nodes, *(client.name for client in self._run.user_workload.clients), "leader"}
@@ -193,10 +222,6 @@ class SimulatedCluster:
             raise RuntimeError("there is no leader at this moment: `await cluster.leader()` waits for one")
         return names
 
-    @property
-    def _now(self) -> Micros:
-        return self._world.loop.micros
-
     # -- checks
 
     async def check(self) -> None:
@@ -207,14 +232,26 @@ class SimulatedCluster:
         await self._run.check()
 
 
-class TestNemesis(Nemesis):
-    """A nemesis that also injects faults when the test asks for them."""
+class SimulatedApplication(ApplicationFaults[SimulatedFault]):
+    """An application in a simulated cluster, with the faults of `jepsen_like.Application`.
 
-    __test__ = False
+    Example:
+        app = cluster.application()
+        async with app.client() as client, app.lose_response():
+            await pay_invoice(client)
+    """
 
-    def end_faults(self) -> None:
-        """End all active faults. Faults that the plan schedules for later are still injected."""
-        self.active_faults.end_all()
+    def __init__(self, injector: Injector, name: str) -> None:
+        self.name = name
+        self._injector = injector
+        self._links = injector.application(name)
+
+    def client(self, **options: Any) -> Client:
+        """Return a `raftlog.Client` with these options, for `async with`. No `model` or `check` sees its calls."""
+        return self._links.client(**options)
+
+    def _inject(self, *faults: FixtureFault) -> SimulatedFault:
+        return self._injector.inject(*faults)
 
 
 Body = Callable[[], Awaitable[object]]
@@ -229,6 +266,7 @@ class TestRun(UserSimulation):
         super().__init__(plan, workload)
         self.test_nemesis = TestNemesis(self.world)
         self.nemesis = self.test_nemesis
+        self.injector = Injector(self.world, self.test_nemesis, workload)
         self.random = self.world.random_for("test")
         self._body = body
         self._limit = limit / 1e6
@@ -267,8 +305,11 @@ class TestRun(UserSimulation):
         self.user_workload.begin(self.world)
         self.nemesis.begin()
         async with asyncio.TaskGroup() as self._clients:
-            await self._run_body()
-            await self.check()
+            try:
+                await self._run_body()
+                await self.check()
+            finally:
+                await self.injector.close()
             self._finished.set()
 
     async def _run_body(self) -> None:
@@ -289,6 +330,7 @@ class TestRun(UserSimulation):
             return
         self._checked = True
         self.nemesis.stop()
+        await self.injector.finish()
         await self.nemesis.wait()
         hosts = self.world.hosts  # a test that forgets an `await` ends before its nodes have started
         await self.world.wait_until(MAX_VOTE_SPAN, lambda: any(host.node is not None for host in hosts))

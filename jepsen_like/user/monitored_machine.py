@@ -1,7 +1,7 @@
 """A wrapper around the user's state machine on each simulated node, which detects bugs while calls execute."""
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.probe import PROBE_BODIES
@@ -12,6 +12,7 @@ from raftlog.checks.replay import PROBE_RESULT, MachineWrapper, encoded_state, s
 from raftlog.core.entry import Command
 from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.faults import stops_applying
+from raftlog.machine.protocols import FollowsVersion
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.testing.determinism_guard import Unsealed
@@ -151,3 +152,30 @@ def monitored_machines(
     """
     wrap = subclass_for(make(), MonitoredMachine)
     return lambda: wrap(make(), report, allow_faults)
+
+
+def monitored_successor(
+    machine: type[StateMachine], report: Report, *, allow_faults: bool
+) -> type[StateMachine]:
+    """Return a monitored class that takes over a running state, with the predecessors and migrations of `machine`."""
+
+    class Successor(MonitoredMachine):
+        def __init__(self) -> None:
+            super().__init__(machine(), report, allow_faults)
+
+        def _succeed(self, old: StateMachine) -> None:
+            assert isinstance(old, MonitoredMachine), "every predecessor is monitored"
+            try:
+                self.inner._succeed(old.inner)
+            except Exception as error:
+                self._report_exception(f"{self.inner.name}.migrate", error)
+                raise
+
+        def reach_version(self, version: int) -> None:
+            if isinstance(self.inner, FollowsVersion):
+                self.inner.reach_version(version)
+
+    successor = cast(type[StateMachine], subclass_for(machine(), Successor))
+    if machine._predecessor is not None:
+        successor._predecessor = monitored_successor(machine._predecessor, report, allow_faults=allow_faults)
+    return successor

@@ -1,16 +1,13 @@
 """The report and the exceptions of `simulate`, and the environment variables that select seeds for a replay."""
 
-import os
-import shlex
-import sys
 from collections import Counter
 from dataclasses import dataclass, field
-from pathlib import Path
 
 import msgspec
 
 from jepsen_like.sim.invariants.catalog import with_meaning
 from jepsen_like.sim.verdict import Run
+from jepsen_like.util.seed_options import number_from_environment, rerun_command
 from raftlog.util.picklable_error import Portable
 
 SEED_VARIABLE = "JEPSEN_LIKE_SEED"
@@ -155,30 +152,19 @@ class SimulationInvalid(Portable, AssertionError):
 
 def replay_line(seed: int) -> str:
     """Return a shell command that reruns the current test or program with only this seed."""
-    test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]
-    if test:
-        return f"python -m pytest {shlex.quote(test)} --simulate-seed={seed}"
-    words = [Path(sys.executable).name, *sys.orig_argv[1:]]
-    return f"{SEED_VARIABLE}={seed} {shlex.join(words)}"
+    return rerun_command("--simulate-seed", SEED_VARIABLE, seed)
 
 
 def only_seed() -> int | None:
     """Return the single seed selected by the environment or by `--simulate-seed`, or None."""
-    return _number(SEED_VARIABLE)
+    return number_from_environment(SEED_VARIABLE)
 
 
 def max_seeds() -> int | None:
     """Return the limit on the number of seeds set by the environment or by `--simulate-seeds`, or None."""
-    return _number(MAX_SEEDS_VARIABLE)
+    return number_from_environment(MAX_SEEDS_VARIABLE)
 
 
 def seeds_are_restricted() -> bool:
     """Return whether the user restricted the seeds, which excuses a requested fault that never happens."""
     return only_seed() is not None or max_seeds() is not None
-
-
-def _number(variable: str) -> int | None:
-    text = os.environ.get(variable)
-    if text is not None and not text.isdigit():
-        raise ValueError(f"{variable}={text!r} in the environment is not a number")
-    return None if text is None else int(text)

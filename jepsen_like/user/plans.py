@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from jepsen_like.faults import AnyFault, Drain, Failpoint, Fault
+from jepsen_like.faults import AnyFault, Drain, Failpoint, Fault, FixtureOnly
 from jepsen_like.sim import notation
 from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Placing, Plan, Snapshotting
 from jepsen_like.sim.plan import Workload as PlannedWorkload
@@ -70,6 +70,10 @@ def _values_and_names(faults: Faults) -> tuple[tuple[AnyFault, ...], tuple[str, 
         return (), None
     if isinstance(faults, str):
         raise ValueError(f"faults={faults!r} is one string: write faults=({faults!r},)")
+    if any(issubclass(type(fault), FixtureOnly) for fault in faults):
+        raise ValueError(
+            "these faults cannot be scheduled: inject them from a test, see `raftlog docs faults`"
+        )
     values = tuple(fault for fault in faults if isinstance(fault, Fault))
     names = tuple(fault for fault in faults if isinstance(fault, str))
     if values and names:

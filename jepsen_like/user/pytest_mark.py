@@ -104,6 +104,8 @@ def run_marked(
             error.add_note(_seed_note(seed))
             raise
         injected_faults.update(checked.run.faults)
+        if checked.run.outcome != "passed":
+            item.add_report_section("call", "faults and calls", str(run.injector.timeline))
         _raise_failure(checked, replay_line(seed))
         warn_stopped_early(checked.reached.stopped_early)
     # A test that never saw a requested fault must not pass.

@@ -11,11 +11,12 @@ from typing import TYPE_CHECKING, Any
 
 from jepsen_like.check import Finding, Model, Verdict, check_linearizable
 from jepsen_like.check.linearizable.checker import Impossible
+from jepsen_like.injection.traffic import ApplicationTraffic
 from jepsen_like.sim.node.clients.callers import Caller, addresses, run_client_process
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.client import NoSingleShard, Recording, SimulatedClient
-from jepsen_like.user.monitored_machine import MonitoredMachine, monitored_machines
+from jepsen_like.user.monitored_machine import MonitoredMachine, monitored_machines, monitored_successor
 from jepsen_like.user.probe import Probe
 from jepsen_like.user.user_code import UserCode
 from raftlog.checks.detectors.tracing import describe
@@ -62,6 +63,9 @@ class UserWorkload:
         self.recording = Recording(code.records)
         self.shared: dict[str, Any] = {}
         self.clients: list[SimulatedClient] = []
+        self.applications: list[ApplicationTraffic] = []
+        self.entries_of_first_class: dict[GroupId, int] = {}
+        """After an upgrade, the number of each group's entries that were committed before it."""
         self.stopped_early: list[str] = []
         """A description of each time limit that cut the run or its checks short."""
         self.is_conclusive = True
@@ -79,7 +83,17 @@ class UserWorkload:
     @property
     def acknowledged(self) -> int:
         """The number of acknowledged calls made by the user's code."""
-        return sum(client.acknowledged for client in self.clients)
+        of_applications = sum(traffic.executed_calls for traffic in self.applications)
+        return sum(client.acknowledged for client in self.clients) + of_applications
+
+    def add_class(self, world: "World", machine: type[StateMachine]) -> int:
+        """Make a new version of the user's class available to the nodes, and return its index."""
+        monitored = monitored_successor(machine, self._report, allow_faults=self.code.machine_faults)
+        for group in self.groups(world):
+            self.entries_of_first_class.setdefault(group.id, len(group.checker.log))
+            group.machines.add(monitored)
+        # A host has one index for all its groups.
+        return world.machines.add(self.machine) if self.code.shards else len(world.machines.classes) - 1
 
     def _report(self, violation: Violation) -> None:
         if violation.oracle == "fault" and self.code.generates_calls:

@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from typing import Any, Literal, NamedTuple
 
 import grpc
+from google.protobuf.message import DecodeError
 
+from raftlog.machine.typed_machine import method_name_in
 from raftlog.pb import client_pb2 as pb
 from raftlog.transport.client.grpc_link import GrpcDialer, UnaryCallFailed
 from raftlog.transport.grpc_errors import DENIED
@@ -75,6 +77,20 @@ async def call_method(
             return unknown or reply
         nodes.append(nodes.pop(nodes.index(address)))
         await asyncio.sleep(_RETRY_SECONDS)
+
+
+def method_in_request(encoded: bytes) -> str:
+    """Return the method that an encoded `CallRequest` calls, or "" if there is none."""
+    try:
+        request = pb.CallRequest.FromString(encoded)
+    except DecodeError:
+        return ""
+    return request.method or request.json.method or method_name_in(request.body)
+
+
+def outcome_in_reply(encoded: bytes) -> str:
+    """Return the outcome of an encoded `CallReply`, spelled as in `Reply`."""
+    return pb.Outcome.Name(pb.CallReply.FromString(encoded).outcome).removeprefix("OUTCOME_").lower()
 
 
 async def _find_node(

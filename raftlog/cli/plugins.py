@@ -12,6 +12,7 @@ ENTRY_POINT_GROUP = "raftlog.commands"
 """The entry-point group in which a package registers its click commands."""
 
 _BUNDLED_PLUGINS = {
+    "fault": "jepsen_like.cli.fault:fault",
     "kv": "statemachines.kv_cli:kv",
     "lock": "statemachines.held.cli:lock",
     "sql": "statemachines.sql.cli:sql",

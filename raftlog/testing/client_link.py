@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import copy_context
 from types import TracebackType
 from typing import Self, TypeAlias
@@ -149,6 +149,11 @@ class SimLink:
             self._frames.append(frame)
             self._unread += len(frame)
 
+    @property
+    def has_frames_in_flight(self) -> bool:
+        """Whether a frame is on its way in either direction."""
+        return bool(self._out.bytes or (self._other_end is not None and self._other_end._out.bytes))
+
     def _pending(self) -> int:
         return self._out.bytes + (self._other_end._unread if self._other_end is not None else 0)
 
@@ -222,6 +227,11 @@ class SimDialer:
         self._links = [link for link in self._links if not link.ended_cleanly]
         self._links.append(link_or_reason)
         return link_or_reason
+
+    @property
+    def links(self) -> Sequence[SimLink]:
+        """The links that this dialer has opened. Some may have ended."""
+        return self._links
 
     async def close(self) -> None:
         for link in self._links:

@@ -59,6 +59,7 @@ FORMER_PATHS = {
     "jepsen_like.faults.links": "jepsen_like.sim.nemesis.links",
     "jepsen_like.faults.membership_changes": "jepsen_like.sim.nemesis.membership_changes",
     "jepsen_like.faults.quorums": "jepsen_like.sim.nemesis.quorums",
+    "jepsen_like.faults.text": "jepsen_like.report.fault_text",
     "jepsen_like.mutants.guarding_tests": "jepsen_like.mutants.own_tests",
     "jepsen_like.mutants.patching": "jepsen_like.mutants.plant",
     "jepsen_like.real.containers.cluster": """
@@ -644,6 +645,7 @@ FORMER_NAMES = {
     "jepsen_like.faults": "LATER=NEXT_RELEASE Weather=raftlog.testing.network:Weather",
     "jepsen_like.faults.disk_fault_budget": "Atlas=DiskFaultBudget",
     "jepsen_like.faults.quorums": "Halves=VoterSets halves=voter_sets",
+    "jepsen_like.faults.text": "weather_text=network_conditions_text",
     "jepsen_like.mutants.campaign": """
         LEAST_LIVENESS_SHARE=MIN_LIVENESS_SHARE MOST_SEEDS_IN_MEDIAN=MAX_MEDIAN_SEEDS
     """,
@@ -668,7 +670,6 @@ FORMER_NAMES = {
         RAFTLOG=jepsen_like.real.nodes.system:RAFTLOG Raftlog=jepsen_like.real.nodes.system:Raftlog
     """,
     "jepsen_like.real.trial": "Struck=InjectedFault",
-    "jepsen_like.report.fault_text": "weather_text=network_conditions_text",
     "jepsen_like.report.pages.fault_spans": "clocks=clock_offsets",
     "jepsen_like.report.pages.plot": "LETTER=CHAR_WIDTH NARROWEST=MIN_FAULT_WIDTH ROW=ROW_HEIGHT",
     "jepsen_like.report.pages.run_page": "SENTENCES=MAX_MESSAGES_SHOWN",

@@ -46,7 +46,14 @@ from raftlog import (
 )
 from statemachines.sql.commit_pipeline import CommitPipeline, QueuedCommit
 from statemachines.sql.errors import Outdated, StepsNeeded
-from statemachines.sql.transaction_steps import Failure, Step, StepAnswer, StepOptions, StepRunner, Transaction
+from statemachines.sql.transaction_steps import (
+    Failure,
+    Step,
+    StepAnswer,
+    StepOptions,
+    StepRunner,
+    Transaction,
+)
 from statemachines.sql.values import to_sqlite
 from statemachines.sql.write_admission import Commit, WriteAdmission, decode_call, may_conflict
 from statemachines.sql.write_lock import WriteLock

@@ -5,8 +5,9 @@ The faults are values from `jepsen_like.faults`, so the same schedule can run in
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Literal, TypeAlias
 
@@ -55,6 +56,19 @@ Observer: TypeAlias = Callable[[Stage, AnyFault, Sequence[str], str], None]
 
 The arguments are the stage, the fault, the target nodes, and the leader before the fault (empty if unknown).
 """
+Undo: TypeAlias = Callable[[], Awaitable[object]]
+OutsideFault: TypeAlias = (
+    faults.Crash
+    | faults.Kill
+    | faults.Stop
+    | faults.Pause
+    | faults.Partition
+    | faults.OneWay
+    | faults.Ring
+    | faults.SlowLink
+    | faults.Damage
+)
+"""The faults that need no help from a node's process."""
 
 
 class UnsupportedFault(ValueError):
@@ -141,38 +155,9 @@ class Nemesis:
         assert not isinstance(fault, SimulatedOnly), f"__init__ should have rejected {name(fault)}"
         hosts = [self._cluster.hosts[node] for node in dict.fromkeys(targets)]
         match fault:
-            case faults.Crash() | faults.Kill():
-                await asyncio.gather(*(host.kill() for host in hosts))
-                on_effect()
-                await _start_after(fault.down, hosts)
-            case faults.Stop():
-                for host in hosts:
-                    await host.stop()
-                on_effect()
-                await _start_after(fault.down, hosts)
-            case faults.Pause():
-                await asyncio.gather(*(host.pause() for host in hosts))
-                on_effect()
-                await _sleep(fault.span)
-                await asyncio.gather(*(host.resume() for host in hosts))
             case faults.Wipe():
                 await hosts[0].wipe()
                 await _start_after(fault.down, hosts)
-            case faults.Damage():
-                await hosts[0].kill()
-                corrupt(hosts[0].directory, fault.how, fault.place)
-                await _start_after(fault.down, hosts)
-            case faults.Partition():
-                await self._cut(between(fault.sides), fault.span, on_effect)
-            case faults.OneWay():
-                await self._cut(one_way(fault.origins, fault.targets), fault.span, on_effect)
-            case faults.Ring():
-                await self._cut(ring(fault.nodes), fault.span, on_effect)
-            case faults.SlowLink():
-                path = self._cluster.network.paths[fault.origin, fault.target]
-                path.delay += fault.delay / 1e6
-                await _sleep(fault.span)
-                path.delay = max(path.delay - fault.delay / 1e6, 0.0)
             case faults.Squall():
                 await self._degrade_links(fault)
             case faults.WallJump():
@@ -193,15 +178,12 @@ class Nemesis:
             case faults.Transfer():
                 await self._cluster.hand_over(None if fault.node == LEADER else fault.node)
                 on_effect()
-
-    async def _cut(self, cut: Iterable[Link], span: Micros, on_effect: Callable[[], None]) -> None:
-        links = list(cut)
-        self._cluster.network.cut(links)
-        await self._cluster.network.settled()
-        on_effect()
-        await _sleep(span)
-        self._cluster.network.restore(links)
-        await self._cluster.network.settled()
+            case _:
+                undo = await begin_fault(self._cluster, fault)
+                if not isinstance(fault, faults.SlowLink | faults.Damage):
+                    on_effect()
+                await _sleep(faults.ends(fault) - fault.at)
+                await undo()
 
     async def _degrade_links(self, fault: faults.Squall) -> None:
         """Apply the fault's delay, loss, duplication and reordering to every link for the duration of the fault."""
@@ -217,6 +199,51 @@ class Nemesis:
         await _sleep(fault.span)
         for path in paths:
             path.clear_faults()
+
+
+async def begin_fault(cluster: Nodes, fault: OutsideFault) -> Undo:
+    """Inject a fault in which the leader is already named, and return the function that ends the fault."""
+    hosts = [cluster.hosts[node] for node in dict.fromkeys(_targets(fault, "", cluster.names) or ())]
+    match fault:
+        case faults.Crash() | faults.Kill():
+            await asyncio.gather(*(host.kill() for host in hosts))
+        case faults.Stop():
+            for host in hosts:
+                await host.stop()
+        case faults.Damage():
+            await hosts[0].kill()
+            corrupt(hosts[0].directory, fault.how, fault.place)
+        case faults.Pause():
+            await asyncio.gather(*(host.pause() for host in hosts))
+            return lambda: asyncio.gather(*(host.resume() for host in hosts))
+        case faults.Partition():
+            return await _cut(cluster, between(fault.sides))
+        case faults.OneWay():
+            return await _cut(cluster, one_way(fault.origins, fault.targets))
+        case faults.Ring():
+            return await _cut(cluster, ring(fault.nodes))
+        case faults.SlowLink():
+            return as_undo(cluster.network.paths[fault.origin, fault.target].add_delay(fault.delay / 1e6))
+    return partial(_start_after, 0, hosts)
+
+
+def as_undo(function: Callable[[], object]) -> Undo:
+    async def undo() -> None:
+        function()
+
+    return undo
+
+
+async def _cut(cluster: Nodes, cut: Iterable[Link]) -> Undo:
+    links = list(cut)
+    cluster.network.cut(links)
+    await cluster.network.settled()
+
+    async def undo() -> None:
+        cluster.network.restore(links)
+        await cluster.network.settled()
+
+    return undo
 
 
 def _targets(fault: AnyFault, leader: str, nodes: Sequence[str]) -> Sequence[str] | None:

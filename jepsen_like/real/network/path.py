@@ -4,6 +4,7 @@ The nemesis sets the state, and the proxies or the switch apply the state to the
 """
 
 import asyncio
+from collections.abc import Callable
 
 
 class LinkPath:
@@ -15,6 +16,9 @@ class LinkPath:
     def __init__(self) -> None:
         self._open = asyncio.Event()
         self._open.set()
+        self._drops = 0
+        self.released = asyncio.Event()
+        """Set, and replaced, when the data in flight need not wait out its delay."""
         self.delay = 0.0
         """The one-way delay in seconds."""
         self.jitter = 0.0
@@ -39,13 +43,28 @@ class LinkPath:
         """Cut the path."""
         self._open.clear()
 
-    def open(self) -> None:
-        """Let traffic through the path again."""
+    def open(self, *, drop: bool = False) -> None:
+        """Let traffic through the path again. With `drop`, the connections that have waited fail instead."""
+        self._drops += drop
         self._open.set()
 
     async def wait_until_open(self) -> None:
-        """Wait until the path is not cut."""
+        """Wait until the path is not cut. Raises ConnectionResetError if the waiting data was dropped."""
+        drops = self._drops
         await self._open.wait()
+        if drops != self._drops:
+            raise ConnectionResetError
+
+    def add_delay(self, seconds: float) -> Callable[[], None]:
+        """Increase the delay. The returned function takes that back, and delivers the data in flight at once."""
+        self.delay += seconds
+
+        def undo() -> None:
+            self.delay = max(self.delay - seconds, 0.0)
+            self.released.set()
+            self.released = asyncio.Event()
+
+        return undo
 
     def clear_faults(self) -> None:
         """End delay, loss, duplication and reordering."""

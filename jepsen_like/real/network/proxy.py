@@ -5,10 +5,14 @@
 """
 
 import asyncio
+import socket
+import struct
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from random import Random
+from typing import Self
 
 from jepsen_like.faults.links import Link
 from jepsen_like.real.network.path import LinkPath
@@ -17,6 +21,8 @@ WINDOW = 1 << 20
 """The max bytes in flight per stream. The sender has to wait beyond this limit, as with TCP's window."""
 RETRANSMIT = 0.2
 """The seconds until a lost packet is retransmitted. The rest of the stream waits behind the lost packet."""
+_BACKLOG = 1024
+_NO_LINGER = struct.pack("ii", 1, 0)
 
 
 class Proxies:
@@ -59,56 +65,85 @@ class Proxies:
         """Return immediately, because a change to a path applies to the next chunk."""
 
 
-class Proxy:
-    """A TCP proxy that forwards connections from an origin node to a target node, as an async context manager.
+class LoopbackServer(ABC):
+    """A TCP server on loopback, as an async context manager. Each connection ends when `_serve` does."""
 
-    `there` is the path from origin to target, and `back` is the path for the responses. The proxy for connections
-    in the opposite direction shares the same two paths.
-    """
-
-    def __init__(self, target: str, request_path: LinkPath, response_path: LinkPath, random: Random) -> None:
-        """Create a proxy for the address `target`, given as `host:port`."""
-        self._host, _, port = target.rpartition(":")
-        self._port = int(port)
-        self._request_path = request_path
-        self._response_path = response_path
-        self._random = random
-        self._connections: set[asyncio.Task[None]] = set()
+    def __init__(self, port: int = 0) -> None:
+        self._listen_port = port
+        self._connections: dict[asyncio.Task[None], asyncio.StreamWriter] = {}
         self._server: asyncio.Server
 
     @property
     def address(self) -> str:
-        """The proxy's listen address, which the origin dials instead of the target's address."""
-        host, port = self._server.sockets[0].getsockname()
-        return f"{host}:{port}"
+        return f"127.0.0.1:{self._listen_port}"
 
-    async def __aenter__(self) -> "Proxy":
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
+    @property
+    def is_listening(self) -> bool:
+        return self._server.is_serving()
+
+    async def __aenter__(self) -> Self:
+        await self.listen()
         return self
 
     async def __aexit__(self, *_: object) -> None:
+        self.refuse()
+        await self.reset()
+
+    async def listen(self) -> None:
+        self._server = await asyncio.start_server(
+            self._accept, "127.0.0.1", self._listen_port, backlog=_BACKLOG
+        )
+        self._listen_port = self._server.sockets[0].getsockname()[1]
+
+    def refuse(self) -> None:
+        """Refuse new connections until `listen`."""
         self._server.close()
-        for task in self._connections:
+
+    async def reset(self) -> None:
+        """End all open connections with a TCP reset."""
+        for task, writer in self._connections.items():
+            with suppress(OSError):  # already closed
+                writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
             task.cancel()
         if self._connections:
-            await asyncio.wait(self._connections)
+            await asyncio.wait(list(self._connections))
+
+    @abstractmethod
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None: ...
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.get_running_loop().create_task(self._serve(reader, writer), name="connection")
-        self._connections.add(task)
-        task.add_done_callback(self._connections.discard)
+        async def serve() -> None:
+            try:
+                await self._serve(reader, writer)
+            except* OSError:
+                pass  # one end has closed the connection, so the other is closed, too
+
+        writer.transport.set_write_buffer_limits(0)  # the abort at the end discards buffered data
+        task = asyncio.get_running_loop().create_task(serve(), name="connection")
+        self._connections[task] = writer
+        task.add_done_callback(lambda _: self._connections.pop(task).transport.abort())
+
+
+class Proxy(LoopbackServer):
+    """A TCP proxy that forwards connections from an origin to a target node.
+
+    The proxy for connections in the opposite direction shares the same two paths.
+    """
+
+    def __init__(
+        self, target: str, request_path: LinkPath, response_path: LinkPath, random: Random, *, port: int = 0
+    ) -> None:
+        """Create a proxy at `port` for the address `target`, given as `host:port`."""
+        super().__init__(port)
+        self._host, _, target_port = target.rpartition(":")
+        self._port = int(target_port)
+        self._request_path = request_path
+        self._response_path = response_path
+        self._random = random
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            # Behind a cut path, an origin must not learn whether the target listens.
-            await _wait_and_count(self._request_path, 0)
-            await self._forward(reader, writer)
-        except* OSError:
-            pass  # one end has closed the connection, so the other is closed, too
-        finally:
-            writer.transport.abort()
-
-    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        # Behind a cut path, an origin must not learn whether the target listens.
+        await _wait_and_count(self._request_path, 0)
         far_reader, far_writer = await asyncio.open_connection(self._host, self._port)
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -128,8 +163,8 @@ class Stream:
         self._reader = reader
         self._writer = writer
         self._random = random
-        self._in_flight: deque[tuple[float, bytes]] = deque()
-        """The chunks in flight, each with its arrival time. An empty chunk marks the end of the stream."""
+        self._in_flight: deque[tuple[float, asyncio.Event, bytes]] = deque()
+        """The chunks in flight, each after its arrival time and `LinkPath.released`. An empty chunk marks the end."""
         self._size = 0
         self._changed = asyncio.Event()
 
@@ -147,9 +182,7 @@ class Stream:
                 chunk = await self._reader.read(1 << 16)
             except ConnectionError:
                 chunk = b""
-            # TCP delivers in order, so jitter must not let a chunk arrive before its predecessor.
-            last = self._in_flight[-1][0] if self._in_flight else 0.0
-            self._in_flight.append((max(clock() + delay(self._path, self._random), last), chunk))
+            self._in_flight.append((clock() + delay(self._path, self._random), self._path.released, chunk))
             self._size += len(chunk)
             self._changed.set()
             while self._size > WINDOW:
@@ -161,9 +194,11 @@ class Stream:
         while chunk:
             while not self._in_flight:
                 await self._wait_for_change()
-            due, chunk = self._in_flight[0]
-            if (remaining := due - clock()) > 0:
-                await asyncio.sleep(remaining)
+            due, released, chunk = self._in_flight[0]
+            if due > clock():
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(due):
+                        await released.wait()
             await _wait_and_count(self._path, len(chunk))
             self._in_flight.popleft()
             self._size -= len(chunk)

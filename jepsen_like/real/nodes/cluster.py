@@ -4,7 +4,7 @@ The nemesis can also change the cluster's membership, through the same admin API
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from random import Random
@@ -37,6 +37,7 @@ from raftlog.core.membership import Member
 from raftlog.core.membership_change import Demote, Describe, Remove
 from raftlog.core.placement import DEFAULT_REPLICAS
 from raftlog.machine.naming import MachineFlag
+from raftlog.server import load_machine
 
 MOVE_TIMEOUT = 120.0
 """The seconds within which the replicas of a test's state machines have moved."""
@@ -60,16 +61,21 @@ class ProcessCluster(RaftlogCluster[Host]):
         old_release: str = "",
         environment: Mapping[str, str] | None = None,
         broken: str = "",
+        existing: Mapping[str, str] | None = None,
     ) -> None:
         """Describe a cluster without starting it.
 
         `machine`, `disk`, `direct` and `broken` go into each node's `Setting`, and `environment` is the environment
         of the node processes. The network is a `Switch` if `packets` is true, and `Proxies` otherwise.
-        `Trial` describes `cut_direct_only` and `old_release`.
+        `Trial` describes `cut_direct_only` and `old_release`. `existing` has the addresses, by name, of the nodes of a
+        cluster that `directory` already holds.
         """
         super().__init__()
         names = [f"n{number}" for number in range(1, nodes + 1)]
-        addresses = free_addresses(names) if packets else _loopback_addresses(names)
+        addresses = existing or (free_addresses(names) if packets else _loopback_addresses(names))
+        self._is_new = not existing
+        self.machines: dict[str, str] = {}
+        """The `module:Class` of each state machine by name, after `set_machines`."""
         switch = DirectPortSwitch if cut_direct_only else Switch
         self.network = Network(addresses, random, switch if packets else Proxies)
         self.hosts = {
@@ -93,6 +99,26 @@ class ProcessCluster(RaftlogCluster[Host]):
                 host.command = ("env", f"PYTHONPATH={old_release}", "PYTHONSAFEPATH=1", *host.command)
         self._stack = AsyncExitStack()
 
+    def set_machines(self, machines: Mapping[str, str], placed: Collection[str] = ()) -> None:
+        """Name the state machines, and open a port for a front end. Call this method before the cluster starts.
+
+        The nodes add all but the `placed` state machines themselves.
+        """
+        self.machines = dict(machines)
+        (first, _), *further = ((name, spec) for name, spec in machines.items() if name not in placed)
+        has_front_end = bool(self.front_end)
+        for host in self.hosts.values():
+            front_end = f"127.0.0.1:{reserve_ports(1)[0]}" if has_front_end else ""
+            host.setting = msgspec.structs.replace(
+                host.setting, machine_name=first, further_machines=dict(further), front_end=front_end
+            )
+
+    @property
+    def front_end(self) -> str:
+        """The first `tcp_front_end` among the state machines, or ""."""
+        front_ends = (getattr(load_machine(spec), "tcp_front_end", "") for spec in self.machines.values())
+        return next(filter(None, front_ends), "")
+
     def enable_http(self) -> None:
         """Give each node an HTTP port. Call this method before the cluster starts."""
         for host, port in zip(self.hosts.values(), reserve_ports(len(self.hosts)), strict=True):
@@ -115,7 +141,8 @@ class ProcessCluster(RaftlogCluster[Host]):
                 host.within = self.network.within(host.name)
             await self.start_all()
             await self.until("all nodes respond", self.all_respond)
-            await initialise(self.operator, self.addresses)
+            if self._is_new:
+                await initialise(self.operator, self.addresses)
             await self.until("a leader is known", self.has_leader)
             # Startup succeeded, so defer the cleanup to `__aexit__`.
             self._stack = stack.pop_all()
@@ -220,7 +247,7 @@ class ProcessCluster(RaftlogCluster[Host]):
     async def _add_member(self, host: Host, members: Members) -> None:
         """Start a wiped node so that it joins the cluster as a new member, and wait until the node is a voter."""
         others = tuple(address for address in self.addresses if address != host.address)
-        host.setting = msgspec.structs.replace(host.setting, join=others)
+        host.setting = msgspec.structs.replace(host.setting, join=others, cluster=())
         host.wiped = False
         await host.start()
 

@@ -14,13 +14,14 @@ from pathlib import Path
 
 import msgspec
 
-from jepsen_like.real.control import ControlMessage, Done, Setting
+from jepsen_like.real.control import Begin, ControlMessage, Done, End, ProcessFault, Setting
 from jepsen_like.real.nodes.child_process import ChildProcess
 from jepsen_like.real.system import HostFailed
 from raftlog.server.internal_errors import STRICT_VARIABLE
 from raftlog.util.worker import refuse_if_importing
 
 COMMAND = (sys.executable, "-m", "jepsen_like.real.nodes.node_process")
+_RESPONSE_SECONDS = 30.0
 
 
 class Host(ChildProcess):
@@ -48,6 +49,8 @@ class Host(ChildProcess):
         self._response_reader: asyncio.Task[None] | None = None
         self._pending: dict[int, asyncio.Future[str]] = {}
         self._last_message_number = 0
+        self._faults: list[ProcessFault] = []
+        self._starting = asyncio.Lock()
         self.wiped = False
 
     @property
@@ -74,8 +77,11 @@ class Host(ChildProcess):
 
     async def start(self) -> None:
         """Start the node's process, unless the node is already running."""
-        if self.runs:
-            return
+        async with self._starting:
+            if not self.runs:
+                await self._start()
+
+    async def _start(self) -> None:
         refuse_if_importing()
         self.directory.parent.mkdir(parents=True, exist_ok=True)
         encoded = msgspec.json.encode(self.setting).decode()
@@ -94,6 +100,8 @@ class Host(ChildProcess):
             self._read_responses(self._process), name=f"answers of {self.name}"
         )
         self.paused = False
+        for fault in self._faults:
+            self._post(Begin(fault=fault))
 
     async def wait(self) -> int | None:
         """Wait for the process to exit and return the exit code, or return None if there is no process."""
@@ -119,6 +127,29 @@ class Host(ChildProcess):
 
     # -- control messages
 
+    async def add_fault(self, fault: ProcessFault) -> None:
+        """Inject a fault into the node's process and into all its later processes, until `remove_fault`."""
+        self._faults.append(fault)
+        await self._tell_if_possible(Begin(fault=fault))
+
+    async def remove_fault(self, fault: ProcessFault) -> None:
+        self._faults.remove(fault)
+        await self._tell_if_possible(End(fault=fault))
+
+    async def _tell_if_possible(self, message: ControlMessage) -> None:
+        if self.paused:
+            self._post(message)
+            return
+        # The node may be paused or killed meanwhile. It then gets the message later, or `_faults` at its start.
+        with suppress(HostFailed, TimeoutError):
+            async with asyncio.timeout(_RESPONSE_SECONDS):
+                await self.tell(message)
+
+    def _post(self, message: ControlMessage) -> None:
+        """Send a control message without waiting for its response."""
+        if self._process is not None and self._process.stdin is not None:
+            self._process.stdin.write(msgspec.json.encode(message) + b"\n")
+
     async def tell(self, message: ControlMessage) -> None:
         """Send a control message, and wait until the node has executed it.
 
@@ -131,9 +162,9 @@ class Host(ChildProcess):
         numbered = msgspec.structs.replace(message, number=self._last_message_number)
         response = self._pending[self._last_message_number] = asyncio.get_running_loop().create_future()
         with suppress(ConnectionError):
-            self._process.stdin.write(msgspec.json.encode(numbered) + b"\n")
+            self._post(numbered)
             await self._process.stdin.drain()
-        if problem := await response:
+        if problem := await asyncio.shield(response):
             raise HostFailed(f"{self.name} did not carry out {message}: {problem}")
 
     async def _read_responses(self, process: Process) -> None:

@@ -5,21 +5,37 @@ and exits when standard input closes. Log events go to standard error, as with `
 """
 
 import asyncio
+import os
 import signal
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 import uvloop
 
-from jepsen_like.faults import DiskFails, DiskFull, DiskSlow, DiskStall, Drift, Failpoint, WallJump
+from jepsen_like.faults import (
+    CompactEvents,
+    DiskFails,
+    DiskFull,
+    DiskSlow,
+    DiskStall,
+    Drift,
+    Failpoint,
+    RejectSubscribers,
+    WallJump,
+)
+from jepsen_like.injection.inside_node import POLL_SECONDS, apply_limits, compact_events
 from jepsen_like.real.control import DIRECT_PORT, Begin, Done, End, ProcessFault, Setting
 from jepsen_like.real.nodes.broken_builds import NODES
 from jepsen_like.real.nodes.faulty_clock import FaultyClock
 from jepsen_like.real.nodes.faulty_disk import FaultyDisk
 from jepsen_like.real.outside_calls import redirect_outside_calls
 from raftlog.admin import Joining
+from raftlog.admin.bootstrap import InitialCluster
+from raftlog.core.settings import Settings
 from raftlog.server import Address, ServeOptions, Server
 from raftlog.server.machine_loader import load_further_machine, load_machine
 from raftlog.server.options import DiskFactory
@@ -29,6 +45,9 @@ from raftlog.testing.volatile_disk import UnsyncedDisk, VolatileDisk
 from raftlog.util.clock import SystemClock
 from raftlog.util.failpoints import BadRule, Failpoints
 
+F = TypeVar("F")
+
+_LIMIT_SECONDS = 5.0
 DISKS: Mapping[str, DiskFactory] = {
     "local": LocalDisk,
     "volatile": VolatileDisk,
@@ -43,7 +62,12 @@ class NodeProcess:
         self._setting = setting
         self._clock = FaultyClock(SystemClock())
         self._failpoints = Failpoints()
+        self._lasting: list[ProcessFault] = []
         self._disk: FaultyDisk
+        self._server: Server
+        # What a state machine prints goes to the log, and not among the responses.
+        self._responses = os.dup(1)
+        os.dup2(2, 1)
 
     async def run(self) -> None:
         """Serve until standard input ends or SIGTERM arrives."""
@@ -53,21 +77,23 @@ class NodeProcess:
         ended = asyncio.Event()
         loop.add_signal_handler(signal.SIGTERM, ended.set)
         async with (
-            Server(self.options(), clock=self._clock, on_event=log_event),
+            Server(self.options(), clock=self._clock, on_event=log_event) as self._server,
             asyncio.TaskGroup() as tasks,
         ):
             reading = tasks.create_task(self._read(messages, ended))
             await ended.wait()
             reading.cancel()
+            self._disk.release("sync")  # the shutdown writes to the log
 
     def options(self) -> ServeOptions:
         """Build the server's options from the `Setting`."""
         setting = self._setting
+        listen = Address.parse(setting.listen)
         return ServeOptions(
             data_dir=Path(setting.directory),
             name=setting.name,
-            listen=Address.parse(setting.listen),
-            direct_port=DIRECT_PORT if setting.direct else None,
+            listen=listen,
+            direct_port=(0 if listen.loopback else DIRECT_PORT) if setting.direct else None,
             http=Address.parse(setting.http) if setting.http else None,
             front_end=Address.parse(setting.front_end) if setting.front_end else None,
             insecure=True,  # loopback, or a network namespace that only this host reaches
@@ -80,6 +106,8 @@ class NodeProcess:
             failpoints=self._failpoints,
             routes=setting.routes,
             join=Joining(via=setting.join) if setting.join else None,
+            cluster=InitialCluster(setting.cluster, len(setting.cluster)) if setting.cluster else None,
+            settings=msgspec.convert(setting.timing, Settings),
         )
 
     def _open_disk(self, directory: Path) -> Disk:
@@ -92,48 +120,64 @@ class NodeProcess:
             problem = ""
             match message:
                 case Begin():
-                    problem = self._begin(message.fault)
+                    problem = await self._begin(message.fault)
                 case End():
                     self._end(message.fault)
-            sys.stdout.write(msgspec.json.encode(Done(message.number, problem)).decode() + "\n")
-            sys.stdout.flush()
+            with suppress(TimeoutError):  # a hanging disk keeps the log busy
+                async with asyncio.timeout(_LIMIT_SECONDS):
+                    await self._reach_limits()
+            os.write(self._responses, msgspec.json.encode(Done(message.number, problem)) + b"\n")
         ended.set()
 
-    def _begin(self, fault: ProcessFault) -> str:
+    async def _begin(self, fault: ProcessFault) -> str:
         """Inject a fault. Return an error message, or an empty string on success."""
         match fault:
-            case DiskStall():
-                self._disk.hold("sync")
-            case DiskSlow():
-                self._disk.latency = fault.latency / 1_000_000
-            case DiskFull():
-                self._disk.full = True
             case DiskFails():
                 self._disk.fail_once(fault.operation)
             case WallJump():
                 self._clock.jump(fault.by)
-            case Drift():
-                self._clock.drift(fault.ppm)
             case Failpoint():
                 try:
                     self._failpoints.arm(fault.arm)
                 except BadRule as bad:
                     return str(bad)
+            case CompactEvents():
+                return await compact_events(self._server)
+            case _:
+                self._lasting.append(fault)
+                self._apply_lasting()
         return ""
 
     def _end(self, fault: ProcessFault | None) -> None:
-        """End a fault, or all faults if `fault` is None. One-off faults, such as a clock jump, are not undone."""
-        if fault is None or isinstance(fault, DiskStall):
-            self._disk.release("sync")
-        if fault is None or isinstance(fault, DiskSlow):
-            self._disk.latency = 0.0
-        if fault is None or isinstance(fault, DiskFull):
-            self._disk.full = False
-        if fault is None or isinstance(fault, Drift):
-            self._clock.drift(0)
+        """End a fault. With None, end all faults except jumps of the clock."""
+        if fault is None:
+            self._lasting.clear()
+        elif fault in self._lasting:
+            self._lasting.remove(fault)
+        elif isinstance(fault, WallJump):
+            self._clock.jump(-fault.by)
+        self._apply_lasting()
         if fault is None or isinstance(fault, Failpoint):
             for rule in self._failpoints.rules:
                 self._failpoints.disarm(rule.name)
+
+    def _apply_lasting(self) -> None:
+        """Set the disk and the clock as the lasting faults require. Of overlapping faults, the newest counts."""
+        slow, drift = self._newest(DiskSlow), self._newest(Drift)
+        (self._disk.hold if self._newest(DiskStall) else self._disk.release)("sync")
+        self._disk.latency = slow.latency / 1e6 if slow else 0.0
+        self._disk.full = self._newest(DiskFull) is not None
+        self._clock.drift(drift.ppm if drift else 0)
+
+    async def _reach_limits(self) -> None:
+        is_full, rejects = self._disk.full, self._newest(RejectSubscribers) is not None
+        while not apply_limits(self._server, is_disk_full=is_full, rejects_subscribers=rejects):
+            if not (is_full or rejects):
+                return
+            await asyncio.sleep(POLL_SECONDS)
+
+    def _newest(self, kind: type[F]) -> F | None:
+        return next((fault for fault in reversed(self._lasting) if isinstance(fault, kind)), None)
 
 
 def log_event(text: str, fields: Mapping[str, object]) -> None:
@@ -148,9 +192,10 @@ def main(node: type[NodeProcess] = NodeProcess) -> None:
     setting = msgspec.json.decode(sys.argv[1], type=Setting)
     if setting.broken:
         NODES[setting.broken]()
+    process = node(setting)
     redirect_outside_calls(setting.outside, setting.outside_socket)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(node(setting).run())
+        runner.run(process.run())
 
 
 if __name__ == "__main__":

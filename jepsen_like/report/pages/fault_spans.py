@@ -6,8 +6,8 @@ import msgspec
 
 from jepsen_like import faults
 from jepsen_like.faults import AnyFault, with_leader_named
+from jepsen_like.faults.text import short_fault_text
 from jepsen_like.real.trial import InjectedFault
-from jepsen_like.report.fault_text import short_fault_text
 
 _JUMP, _RATE, _RESTART = range(3)
 """The kinds of change to a node's wall clock."""

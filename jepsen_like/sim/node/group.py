@@ -105,6 +105,12 @@ class MachineClasses:
         """The indexes of the classes that some node has run."""
         self._checker = checker
 
+    def add(self, make: Callable[[], StateMachine]) -> int:
+        """Append a class, and return its index."""
+        self.classes = (*self.classes, make)
+        self._generations.append(ClassVersions(make))
+        return len(self.classes) - 1
+
     @property
     def first(self) -> ClassVersions:
         """The class that the cluster begins with."""

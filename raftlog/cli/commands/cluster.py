@@ -6,6 +6,7 @@ import signal
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
+from pkgutil import resolve_name
 
 import click
 from rich.text import Text
@@ -72,6 +73,7 @@ _EXAMPLES = {
 @click.option(
     "--direct", is_flag=True, help="Give each node a port for direct connections, which are faster than gRPC."
 )
+@click.option("--faults", is_flag=True, help="Let `raftlog fault` inject faults, which can destroy data.")
 @json_option
 @click.pass_obj
 def command(
@@ -84,6 +86,7 @@ def command(
     front_end_port: int,
     http_port: int,
     direct: bool,
+    faults: bool,
 ) -> None:
     """Run several nodes on this host until Ctrl-C, restarting any node that exits.
 
@@ -111,7 +114,13 @@ def command(
         on_event=print_note,
     )
     try:
-        asyncio.run(_run(cluster, invocation, with_front_end))
+        if faults:
+            # The laboratory has its own node program, so that `raftlog serve` contains no way to inject a fault.
+            run = resolve_name("jepsen_like.cli.fault_server:run_cluster")
+            timing = {"election_timeout": election_timeout, "heartbeat": heartbeat}
+            asyncio.run(run(cluster, invocation, machine, timing, (http_port, front_end_port), direct=direct))
+        else:
+            asyncio.run(_run(cluster, invocation, with_front_end))
     except* ClusterFailed as failed:
         raise CommandFailed(str(failed.exceptions[0])) from failed
 

@@ -376,6 +376,13 @@ class EventStream:
         self._work.set()
         await flushed
 
+    async def drop_retained(self) -> None:
+        """For tests: drop all events so far, as newer events would. Raises DiskError."""
+        async with self._writing:
+            self._batches.clear()
+            self._from, self._open_rows, self._size, self._unwritten = self._end, [], 0, 0
+            await self._ring.clear()
+
     async def discard(self) -> None:
         """Discard all events, because the state that emitted them was wrong.
 

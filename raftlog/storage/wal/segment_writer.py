@@ -269,6 +269,13 @@ class NextSegment:
         await self.wait_for_allocation()
         await self._ensure(current, needed)
 
+    def forget(self, error: DiskError) -> bool:
+        """Behave as if the spare segment's allocation had failed. Return False while an allocation runs."""
+        if self._lock.locked() or len(self._spares) > 1:
+            return False
+        self._spares, self._allocation_error = [], error
+        return True
+
     def pop(self) -> SegmentHeader:
         """Remove and return the spare segment, which becomes the current segment."""
         return self._spares.pop(0)

@@ -449,6 +449,10 @@ class Wal:
         beginnings = frozenset.intersection(*(log.replay_starts for log in self._groups.values()))
         return max(beginnings, default=self._first)
 
+    def forget_spare_segment(self) -> bool:
+        """For tests: be `full` until the next allocation succeeds. Return False if the log is busy."""
+        return not self._writer.busy and self._next_segment.forget(DiskFull("No space left on device"))
+
     async def make_room(self) -> bool:
         """Retry allocating the next segment, and return whether it now exists. May run concurrently with an append."""
         await self._next_segment.wait_for_allocation()

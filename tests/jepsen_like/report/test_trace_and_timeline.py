@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from jepsen_like.faults import AnyFault, Crash, Partition
-from jepsen_like.report.fault_text import fault_text
+from jepsen_like.faults.text import fault_text
 from jepsen_like.report.timeline import as_html
 from jepsen_like.report.trace import (
     as_text,

@@ -50,6 +50,8 @@ class Hardware:
         self.failpoints = HostFailpoints(context, name, self.random)
         self.wiped = False
         """Whether the disk was replaced by an empty disk, so that a node starting here is a non-member."""
+        self.finds_cluster = bool(context.plan.cluster)
+        """Whether the node has the option `--cluster`."""
         self.release = -1 if name in context.plan.last_release else 0
         """The raftlog release that the next process runs: -1 is the previous, 0 the current, 1 the next."""
         self.moves = 0

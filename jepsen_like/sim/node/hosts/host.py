@@ -25,6 +25,7 @@ from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.server.errors import CannotServe
 from raftlog.storage import DiskError, DiskFull, LogDamaged, StorageRefused
 from raftlog.testing.disk import SimDisk
+from raftlog.testing.server import SimServer
 from raftlog.util.failpoints import FailpointCrash, FailpointError, Failpoints, Rule
 
 
@@ -83,10 +84,14 @@ class Host(Hardware):
         return None if self._process is None else self._process.node
 
     @property
+    def server(self) -> SimServer | None:
+        """The host's server, or None until the node is serving."""
+        return None if self._process is None or self.node is None else self._process.server
+
+    @property
     def archives(self) -> ArchiveRegistry | None:
         """The process's view of the cluster's archives, or None unless the node is serving."""
-        server = None if self._process is None else self._process.server
-        return None if server is None or self.node is None else server.archives
+        return None if self.server is None else self.server.archives
 
     @property
     def class_indexes(self) -> Mapping[GroupId, int]:

@@ -81,7 +81,7 @@ def options_of(host: Hardware, failpoints: Failpoints, **more: Any) -> SimOption
     context = host.context
     return SimOptions(
         name=host.node_name,
-        cluster=_cluster_option(context),
+        cluster=_cluster_option(context) if host.finds_cluster else None,
         listen=Address.parse(host.client_address),
         zone=context.plan.zone_of(host.number),
         machine=context.machines.class_at(host.class_index),
@@ -94,9 +94,7 @@ def options_of(host: Hardware, failpoints: Failpoints, **more: Any) -> SimOption
     )
 
 
-def _cluster_option(context: NodeTierContext) -> InitialCluster | None:
-    if not context.plan.cluster:
-        return None
+def _cluster_option(context: NodeTierContext) -> InitialCluster:
     names = (CLUSTER_NAME,) if context.plan.cluster == "dns" else context.plan.names[: context.founders]
     return InitialCluster(tuple(map(client_address, names)), context.founders)
 

@@ -72,7 +72,7 @@ class Process:
         while True:
             await apply_decisions(host)
             async with self._create_server() as server:
-                if not server.waiting or self._context.plan.cluster:
+                if not server.waiting or host.finds_cluster:
                     return await self._serve(server)
                 self._check_non_member(server.node_id)
                 if not await self._wait_until(lambda: self._context.is_member(server.node_id)):

@@ -129,6 +129,12 @@ class HostFaults:
             self._active_faults.add(serial, fault.span, undo)
         return _names(hosts)
 
+    def resume(self, host: Host) -> None:
+        """End the pauses of one host early."""
+        host.hang_faults -= host.pause_faults
+        host.pause_faults.clear()
+        self._apply_pauses_and_hangs(host)
+
     def _apply_pauses_and_hangs(self, host: Host) -> None:
         """Pause, hang or resume a host to match its active faults."""
         world, name = self._world, host.name

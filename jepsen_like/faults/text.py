@@ -3,8 +3,8 @@
 from dataclasses import fields
 
 from jepsen_like import faults
-from jepsen_like.faults import LEADER, AnyFault
-from jepsen_like.sim import notation
+from jepsen_like.faults import LEADER, AnyFault, FixtureOnly
+from raftlog.core.ids import Micros
 from raftlog.testing.network import NetworkConditions
 
 
@@ -12,16 +12,16 @@ def fault_text(fault: AnyFault) -> str:
     """Describe a fault and its duration, but not its start time."""
     text = short_fault_text(fault)
     if isinstance(fault, faults.IsolatedLeader):
-        text += f", each for {notation.span_text(fault.alone)}"
+        text += f", each for {span_text(fault.alone)}"
     if down := getattr(fault, "down", 0):
         condition = " if it ends" if isinstance(fault, faults.DiskFails | faults.Failpoint) else ""
-        text += f", down for {notation.span_text(down)}{condition}"
+        text += f", down for {span_text(down)}{condition}"
     if span := getattr(fault, "span", 0):
-        text += f" for {notation.span_text(span)}"
+        text += f" for {span_text(span)}"
     return text
 
 
-def short_fault_text(fault: AnyFault) -> str:
+def short_fault_text(fault: AnyFault | FixtureOnly) -> str:
     """Describe a fault without its start time and duration."""
     match fault:
         case faults.Crash():
@@ -39,7 +39,7 @@ def short_fault_text(fault: AnyFault) -> str:
         case faults.Squall():
             return f"squall: {network_conditions_text(fault.weather)}"
         case faults.SlowLink():
-            return f"slow link {fault.origin} -> {fault.target}: {notation.span_text(fault.delay)} longer"
+            return f"slow link {fault.origin} -> {fault.target}: {span_text(fault.delay)} longer"
         case faults.Drift():
             return f"clock of {fault.node} runs {fault.ppm / 10_000:+g}%"
         case faults.WallJump():
@@ -47,7 +47,7 @@ def short_fault_text(fault: AnyFault) -> str:
         case faults.DiskStall():
             return f"disk of {fault.node} stalls"
         case faults.DiskSlow():
-            return f"disk of {fault.node}: {notation.span_text(fault.latency)} a sync"
+            return f"disk of {fault.node}: {span_text(fault.latency)} a sync"
         case faults.DiskFails():
             return f"disk of {fault.node} fails the next {fault.operation}"
         case faults.DiskFull():
@@ -86,7 +86,7 @@ def short_fault_text(fault: AnyFault) -> str:
         case faults.FailAlone():
             return f"a command fails on {fault.node} alone: {fault.how}"
         case faults.SlowCommands():
-            return f"commands of {fault.node} take {notation.span_text(fault.latency)}"
+            return f"commands of {fault.node} take {span_text(fault.latency)}"
         case faults.Poison():
             return "a command that no node can apply"
         case faults.CorrectClocks():
@@ -107,6 +107,30 @@ def short_fault_text(fault: AnyFault) -> str:
             return f"change the linked table: {fault.how}"
         case faults.Transfer():
             return f"transfer leadership{'' if fault.node == LEADER else f' to {fault.node}'}"
+        case faults.RollingUpgrade():
+            return f"upgrade {_join_names(fault.nodes)} to {getattr(fault.to, '__name__', fault.to)}"
+        case faults.CompactEvents():
+            return "compact all events"
+        case faults.RejectSubscribers():
+            return f"{fault.node} rejects subscribers"
+        case faults.CutOff():
+            return f"cut off {fault.application}"
+        case faults.Delay():
+            what = "responses" if fault.responses else "requests"
+            return f"delay the {what} of {fault.application} by {span_text(fault.delay)}"
+        case faults.LoseRequest() | faults.LoseResponse():
+            what = "request" if isinstance(fault, faults.LoseRequest) else "response"
+            times = f", {fault.times} times" if fault.times > 1 else ""
+            return f"lose the {what} of {fault.application}'s next {fault.call or 'write'}{times}"
+        case faults.ResetConnections():
+            return f"reset the connections of {fault.application}"
+        case faults.ExpireSessions():
+            return f"expire the sessions of {fault.application}{fault.during and f' during {fault.during}'}"
+
+
+def span_text(micros: Micros) -> str:
+    """Format a duration as `1.5s` or `250ms`."""
+    return f"{micros / 1_000_000:g}s" if micros >= 1_000_000 else f"{micros / 1_000:g}ms"
 
 
 def network_conditions_text(conditions: NetworkConditions) -> str:
@@ -122,11 +146,11 @@ def network_conditions_text(conditions: NetworkConditions) -> str:
 def _format_value(value: tuple[int, int] | int | float) -> str:
     match value:
         case (low, high):
-            return f"{notation.span_text(low)} to {notation.span_text(high)}"
+            return f"{span_text(low)} to {span_text(high)}"
         case float():
             return f"{value:.1%}"
         case _:
-            return notation.span_text(value)
+            return span_text(value)
 
 
 def _join_names(names: tuple[str, ...]) -> str:

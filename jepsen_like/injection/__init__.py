@@ -1,0 +1,10 @@
+"""Fault injection from users' tests: what the simulated and the real fixture share (`raftlog docs faults`).
+
+- `methods`: the fixtures' methods, which create the values of `jepsen_like.faults`.
+- `targets`: resolves names such as `leader`.
+- `chaos`: the seeded schedule of faults in the background.
+- `timeline`: the record of faults and calls that a failed test shows.
+- `traffic`: decides which calls of an application are lost, in any protocol.
+- `call_stream`: applies those decisions to the frames of raftlog's own protocol.
+- `inside_node`: the faults that act on a node's memory.
+"""

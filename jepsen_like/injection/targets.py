@@ -1,0 +1,59 @@
+"""Resolves the nodes that a test's faults name, such as `leader`, once for all faults that begin together."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from jepsen_like.faults import FixtureFault, OneWay, Partition, SlowLink
+from jepsen_like.faults.links import one_way
+
+_FIELDS = ("node", "nodes", "sides", "origin", "origins", "target", "targets")
+
+
+def named_nodes(*faults: FixtureFault) -> tuple[str, ...]:
+    """Return the distinct names of nodes in the faults, in order."""
+    values = tuple(getattr(fault, field, ()) for fault in faults for field in _FIELDS)
+    return tuple(dict.fromkeys(_flattened(values)))
+
+
+def resolved(
+    faults: Sequence[FixtureFault], names: Mapping[str, str], nodes: Sequence[str]
+) -> list[FixtureFault]:
+    """Return the faults with each name replaced, and with the other `nodes` opposite a partition's only side.
+
+    Raises:
+        ValueError: the faults name only links from a node to itself.
+    """
+    found: list[FixtureFault] = []
+    for fault in faults:
+        fields = {field: _renamed(getattr(fault, field), names) for field in _FIELDS if hasattr(fault, field)}
+        match fault := replace(fault, **fields):
+            case Partition(sides=[side]):
+                found.append(replace(fault, sides=(side, tuple(node for node in nodes if node not in side))))
+            case SlowLink() if fault.origin == fault.target:
+                pass
+            case OneWay() if not any(one_way(fault.origins, fault.targets)):
+                pass
+            case _:
+                found.append(fault)
+    if not found:
+        raise ValueError("a node has no link to itself: name two different nodes")
+    return list(dict.fromkeys(found))
+
+
+def _flattened(value: object) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, tuple):
+        for item in value:
+            yield from _flattened(item)
+    else:
+        raise TypeError(f"{value!r} is not the name of a node, such as 'n1' or 'leader'")
+
+
+def _renamed(value: Any, names: Mapping[str, str]) -> Any:
+    if isinstance(value, str):
+        return names[value]
+    items = tuple(_renamed(item, names) for item in value)
+    return tuple(dict.fromkeys(items)) if all(isinstance(item, str) for item in items) else items

@@ -1,0 +1,177 @@
+"""`ApplicationTraffic`: decides which calls of one application are lost, and records all its calls."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from jepsen_like.faults import ExpireSessions, LoseRequest, LoseResponse
+from jepsen_like.faults.text import short_fault_text
+from jepsen_like.injection.timeline import Timeline, TimelineEvent
+from raftlog import Client, decode_result, encode_call
+from raftlog.core.ids import GroupId
+from raftlog.machine.sessions import Sessions
+from raftlog.machine.state_machine import SESSIONS
+
+Session: TypeAlias = tuple[GroupId, int]
+
+MAX_SESSION_SECONDS = 120
+_EXPIRY_LAG_SECONDS = 1.2
+"""Nodes end a session up to a second late."""
+_MAX_LISTED_CALLS = 8
+
+
+class FaultMissed(AssertionError):
+    """A fault that was to lose a call has ended without a matching call, so the test has proved nothing."""
+
+
+@dataclass(slots=True)
+class Request:
+    """One attempt of a call, in any protocol."""
+
+    names: tuple[str, ...]
+    """The names by which a fault can select the call. The first is shown, and may be an HTTP method with its path."""
+    is_write: bool
+    arguments: str = ""
+    session: Session | None = None
+    sequence: int = 0
+    """With `session`, what all attempts of a command have in common."""
+    event: TimelineEvent | None = None
+    losses: "tuple[Loss, ...]" = ()
+    """The losses that were armed when the request was sent."""
+
+
+class Loss:
+    """An armed fault that waits for a matching call."""
+
+    def __init__(self, fault: LoseRequest | LoseResponse | ExpireSessions) -> None:
+        self.fault = fault
+        self.call, self.left = (
+            (fault.during, 1) if isinstance(fault, ExpireSessions) else (fault.call, fault.times)
+        )
+        self.struck = asyncio.Event()
+        self.seen: dict[str, None] = {}
+        """The first few different calls since the fault was armed."""
+
+    def matches(self, request: Request) -> bool:
+        if not self.call:
+            return request.is_write
+        if "/" in self.call:
+            return self.call.lower() in request.names[0].lower()
+        return self.call.lower() in map(str.lower, request.names)
+
+    async def wait(self, timeout: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await self.struck.wait()
+        self.raise_if_missed()
+
+    def raise_if_missed(self) -> None:
+        if self.struck.is_set():
+            return
+        verb = "was sent" if isinstance(self.fault, LoseRequest) else "has run"
+        reason = (
+            f"no such call {verb}; its calls were {', '.join(self.seen)}"
+            if self.seen
+            else "the application made no call. It must connect to its own addresses, not to those of the cluster"
+        )
+        raise FaultMissed(f"could not {short_fault_text(self.fault)}: {reason}")
+
+
+class ApplicationTraffic:
+    """The armed losses and the sessions of one application, across all its connections.
+
+    Invariant: once an attempt of a command in a session is lost, all its retries are lost in the same way. Otherwise
+    the client would hide the fault from the application.
+    """
+
+    def __init__(self, name: str, timeline: Timeline) -> None:
+        self.name = name
+        self._timeline = timeline
+        self._losses: list[Loss] = []
+        self._lost_requests = set[tuple[Session, int]]()
+        self._lost_responses = set[tuple[Session, int]]()
+        self.sessions: dict[Session, float] = {}
+        """The TTL of each open session, in seconds."""
+        self.expiring = set[Session]()
+        self.queries = set[str]()
+        """The names of the cluster's queries, for protocols in which a query looks like a command."""
+        self.executed_calls = 0
+
+    def arm(self, fault: LoseRequest | LoseResponse | ExpireSessions) -> Loss:
+        if isinstance(fault, ExpireSessions) and self.sessions:
+            self.sessions_to_expire()  # rejects long sessions now, and not in the background
+        self._losses.append(loss := Loss(fault))
+        return loss
+
+    def disarm(self, loss: Loss) -> None:
+        loss.left = 0
+        if loss in self._losses:
+            self._losses.remove(loss)
+
+    def passes_request(self, node: str, request: Request) -> bool:
+        """Record a request, and return whether it reaches the node."""
+        event = request.event = self._timeline.add_call(self.name, node, request.names[0] + request.arguments)
+        request.losses = tuple(self._losses)
+        for loss in request.losses:
+            if len(loss.seen) < _MAX_LISTED_CALLS:
+                loss.seen[request.names[0]] = None
+        if request.session in self.expiring or self._is_lost(request, is_response=False):
+            event.outcome = "request lost"
+            return False
+        return True
+
+    def passes_response(self, request: Request, outcome: str, *, has_run: bool) -> bool:
+        """Record a response, and return whether it reaches the application. A rejection or redirect always does."""
+        assert request.event is not None, "a response follows its request"
+        self.executed_calls += has_run
+        is_lost = has_run and self._is_lost(request, is_response=True)
+        self._timeline.end_call(request.event, f"{outcome}, response lost" if is_lost else outcome)
+        return not is_lost
+
+    def _is_lost(self, request: Request, *, is_response: bool) -> bool:
+        lost_commands = self._lost_responses if is_response else self._lost_requests
+        if (request.session, request.sequence) in lost_commands:
+            return True
+        for loss in request.losses:
+            if loss.left and isinstance(loss.fault, LoseRequest) != is_response and loss.matches(request):
+                loss.left -= 1
+                loss.struck.set()
+                if request.session is not None:
+                    lost_commands.add((request.session, request.sequence))
+                return True
+        return False
+
+    def sessions_to_expire(self) -> list[Session]:
+        """Return the sessions whose TTL is short enough to wait for. Raises ValueError if there are none."""
+        if short := [session for session, ttl in self.sessions.items() if ttl <= MAX_SESSION_SECONDS]:
+            return short
+        if not self.sessions:
+            raise ValueError(f"{self.name} has no session: a client opens its session with its first command")
+        raise ValueError(
+            f"the sessions of {self.name} would take {min(self.sessions.values()):g} s to expire: create its client "
+            f"with a session_ttl of at most {MAX_SESSION_SECONDS}, such as session_ttl=3"
+        )
+
+    async def expire_sessions(self, connect: Callable[[GroupId], Client]) -> None:
+        """Lose the sessions' commands and renewals until the nodes have ended the sessions."""
+        ttls = {session: self.sessions[session] for session in self.sessions_to_expire()}
+        waiting = list(ttls)
+        self.expiring.update(ttls)
+        try:
+            # Time without a leader does not count, so ask. Asking renews a session that is still open.
+            while waiting:
+                await asyncio.sleep(max(ttls[session] for session in waiting) + _EXPIRY_LAG_SECONDS)
+                waiting = [session for session in waiting if await _renew(connect, session)]
+            for session in ttls:
+                self.sessions.pop(session, None)
+        finally:
+            self.expiring.difference_update(ttls)
+
+
+async def _renew(connect: Callable[[GroupId], Client], session: Session) -> bool:
+    group, id = session
+    async with connect(group) as client:
+        calls = client.options(machine=SESSIONS, deadline=MAX_SESSION_SECONDS)
+        return decode_result(Sessions.renew, await calls.execute(encode_call(Sessions.renew, id)))

@@ -1,0 +1,125 @@
+"""The form of `RaftCluster` for asyncio, which implements the pytest fixture `async_raft_cluster`."""
+
+import asyncio
+from collections.abc import Generator, Sequence
+from typing import Any, Self
+
+from jepsen_like.faults import FixtureFault
+from jepsen_like.injection.methods import ApplicationFaults, ClusterFaults, Duration
+from jepsen_like.injection.targets import named_nodes
+from jepsen_like.injection.timeline import Timeline
+from jepsen_like.real.handles import ActiveFault, Application, Chaos, Endpoints, Handles
+from jepsen_like.real.raft_cluster import RaftCluster
+from raftlog import Client
+from raftlog.machine.shard_key import ShardKey
+
+
+class AsyncFault:
+    """A fault that is beginning. Await it, or use it in `async with`, to wait until it is in effect.
+
+    Example:
+        async with async_raft_cluster.kill("leader") as fault:
+            assert await async_raft_cluster.leader() not in fault.nodes
+    """
+
+    def __init__(self, handles: Handles, faults: Sequence[FixtureFault]) -> None:
+        self._handles = handles
+        self._begun = handles.submit(handles.controller.begin(faults))
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        """The names of the fault's nodes."""
+        return named_nodes(*self._begun.result().faults)
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Self:
+        await self._active()
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await asyncio.to_thread((await self._active()).__exit__, kind)
+
+    async def end(self) -> None:
+        """End the fault, like `ActiveFault.end`."""
+        await asyncio.to_thread((await self._active()).end)
+
+    async def wait(self, timeout: float = 30.0) -> None:
+        """Wait until a call is lost, like `ActiveFault.wait`."""
+        await asyncio.to_thread((await self._active()).wait, timeout)
+
+    async def _active(self) -> ActiveFault:
+        # A fault that was cancelled halfway could not be healed.
+        return ActiveFault(self._handles, await asyncio.shield(asyncio.wrap_future(self._begun)))
+
+
+class _AsyncEndpoints(Endpoints):
+    def __init__(self, blocking: RaftCluster | Application) -> None:
+        super().__init__(blocking._cluster, blocking._routes)
+        self._handles = blocking._handles
+
+    def client(self, **options: Any) -> Client:
+        """Return a `raftlog.Client` for `addresses`, created with these options, for `async with`."""
+        return Client(self.addresses, **options)
+
+    def _inject(self, *faults: FixtureFault) -> AsyncFault:
+        return AsyncFault(self._handles, faults)
+
+
+class AsyncApplication(_AsyncEndpoints, ApplicationFaults[AsyncFault]):
+    """An `Application` whose faults are awaited."""
+
+    def __init__(self, blocking: Application) -> None:
+        super().__init__(blocking)
+        self.name = blocking.name
+
+
+class AsyncRaftCluster(_AsyncEndpoints, ClusterFaults[AsyncFault]):
+    """A `RaftCluster` whose methods do not block the event loop. `RaftCluster` documents them.
+
+    Example:
+        async def test_failover(async_raft_cluster: AsyncRaftCluster) -> None:
+            async with async_raft_cluster.client() as client, async_raft_cluster.kill("leader"):
+                await client.call(KeyValue.put, "k", b"v")
+    """
+
+    def __init__(self, blocking: RaftCluster) -> None:
+        super().__init__(blocking)
+        self.blocking = blocking
+        """The same cluster with blocking methods."""
+        self.names = blocking.names
+        self.timeline: Timeline = blocking.timeline
+
+    def application(self, name: str = "app") -> AsyncApplication:
+        return AsyncApplication(self.blocking.application(name))
+
+    def chaos(self, *faults: str, seed: int | None = None, interval: Duration = "2s") -> Chaos:
+        return self.blocking.chaos(*faults, seed=seed, interval=interval)
+
+    async def leader(self, machine: str = "", *, key: ShardKey | None = None) -> str:
+        return await asyncio.to_thread(self.blocking.leader, machine, key=key)
+
+    async def nodes_of(self, machine: str = "", *, key: ShardKey | None = None) -> tuple[str, ...]:
+        return await asyncio.to_thread(self.blocking.nodes_of, machine, key=key)
+
+    async def remove_node(self, node: str) -> str:
+        return await asyncio.to_thread(self.blocking.remove_node, node)
+
+    async def add_node(self, node: str) -> None:
+        await asyncio.to_thread(self.blocking.add_node, node)
+
+    async def start(self, *nodes: str) -> tuple[str, ...]:
+        return await asyncio.to_thread(self.blocking.start, *nodes)
+
+    async def resume(self, *nodes: str) -> tuple[str, ...]:
+        return await asyncio.to_thread(self.blocking.resume, *nodes)
+
+    async def heal(self) -> None:
+        await asyncio.to_thread(self.blocking.heal)
+
+    async def check(self) -> None:
+        await asyncio.to_thread(self.blocking.check)
+
+    def _members(self) -> Sequence[str]:
+        return self.blocking._members()

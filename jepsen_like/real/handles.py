@@ -1,0 +1,175 @@
+"""The objects that the fixture `raft_cluster` returns: applications, active faults and background faults."""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from concurrent.futures import Future
+from typing import Any, Self, TypeVar
+
+from jepsen_like.faults import FixtureFault, Partition
+from jepsen_like.injection.chaos import SEED_VARIABLE, new_seed
+from jepsen_like.injection.methods import ApplicationFaults, Duration
+from jepsen_like.injection.targets import named_nodes
+from jepsen_like.real.faults.controller import FaultController, Injection
+from jepsen_like.real.nodes.cluster import ProcessCluster
+from jepsen_like.util.seed_options import number_from_environment, rerun_command
+from raftlog import BlockingClient
+
+T = TypeVar("T")
+
+
+class Handles:
+    """Reaches a `FaultController` from other threads."""
+
+    def __init__(self, controller: FaultController, loop: asyncio.AbstractEventLoop) -> None:
+        self.controller = controller
+        self._loop = loop
+        self.seeds: list[int] = []
+        """The seeds that were chosen for the current test. The first determines the others."""
+
+    def next_seed(self) -> int:
+        seed = self.seeds[-1] + 1 if self.seeds else number_from_environment(SEED_VARIABLE)
+        self.seeds.append(new_seed() if seed is None else seed)
+        return self.seeds[-1]
+
+    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        return asyncio.run_coroutine_threadsafe(work, self._loop)
+
+    def inject(self, faults: Sequence[FixtureFault]) -> "ActiveFault":
+        return ActiveFault(self, self.submit(self.controller.begin(faults)).result())
+
+
+class ActiveFault(tuple[Any, ...]):
+    """A fault that has begun. As a tuple, it has the names of its nodes, or of each side of a partition.
+
+    Example:
+        with raft_cluster.kill("leader") as (old,):
+            assert raft_cluster.leader() != old
+    """
+
+    _handles: Handles
+    _injection: Injection
+
+    def __new__(cls, handles: Handles, injection: Injection) -> Self:
+        first = injection.faults[0]
+        self = super().__new__(
+            cls, first.sides if isinstance(first, Partition) else named_nodes(*injection.faults)
+        )
+        self._handles, self._injection = handles, injection
+        return self
+
+    def __reduce__(self) -> tuple[Callable[..., object], tuple[object, ...]]:
+        return tuple, (tuple(self),)  # a copy has only the names
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """End the fault. Raises `FaultMissed` if the fault was to lose a call, and the block made no such call."""
+        self.end()
+        if kind is None and self._injection.loss is not None:
+            self._injection.loss.raise_if_missed()
+
+    def end(self) -> None:
+        """End the fault, unless it has ended, and wait until its nodes respond again."""
+        self._handles.submit(self._handles.controller.end(self._injection)).result()
+
+    def wait(self, timeout: float = 30.0) -> None:
+        """Wait until a call is lost, if the fault is to lose one. Raises `FaultMissed` after `timeout` seconds."""
+        if self._injection.loss is not None:
+            self._handles.submit(self._injection.loss.wait(timeout)).result()
+
+
+class Chaos:
+    """Faults in the background of a `with` or `async with` block. The first is in effect when the block begins."""
+
+    def __init__(self, handles: Handles, kinds: Sequence[str], seed: int | None, interval: Duration) -> None:
+        self._handles, self._kinds, self._interval = handles, kinds, interval
+        self.seed = handles.next_seed() if seed is None else seed
+        """The seed that repeats this schedule."""
+
+    def __enter__(self) -> Self:
+        controller = self._handles.controller
+        self._task = self._handles.submit(
+            controller.start_chaos(self._kinds, self.seed, self._interval)
+        ).result()
+        again = rerun_command("--chaos-seed", SEED_VARIABLE, (self._handles.seeds or [self.seed])[0])
+        controller.timeline.footer = f"the same schedule again: {again}"
+        if not controller.applications:
+            controller.timeline.footer += (
+                "\nto see the calls too, connect through `raft_cluster.application()`"
+            )
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        controller = self._handles.controller
+        if error is not None:
+            error.add_note(controller.timeline.footer)
+        self._handles.submit(controller.stop_chaos(self._task)).result()
+
+    async def __aenter__(self) -> Self:
+        return await asyncio.to_thread(self.__enter__)
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        await asyncio.to_thread(self.__exit__, kind, error, trace)
+
+
+class Endpoints:
+    """The addresses at which a program reaches the nodes, in the order of the nodes' names."""
+
+    def __init__(self, cluster: ProcessCluster, routes: Mapping[str, str] | None = None) -> None:
+        self._cluster = cluster
+        self._routes = routes or {}
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The client addresses of all nodes, including nodes that are down, as `raftlog.Client` takes them."""
+        return self._routed(self._cluster.addresses)
+
+    @property
+    def url(self) -> str:
+        """The SQLAlchemy URL of a cluster that runs `sql`. Append `&machine=NAME` to choose a database."""
+        return "raftlog:///?" + "&".join(f"host={address}" for address in self.addresses)
+
+    @property
+    def http_urls(self) -> tuple[str, ...]:
+        """The URL of each node's HTTP port, such as `http://127.0.0.1:8001`. Empty without the option `http=True`."""
+        addresses = self._routed([host.setting.http for host in self._cluster.hosts.values()])
+        return tuple(f"http://{address}" for address in addresses)
+
+    @property
+    def front_ends(self) -> tuple[str, ...]:
+        """The address of each node's TCP front end, such as Kafka's. Empty if no state machine has a front end."""
+        return self._routed([host.setting.front_end for host in self._cluster.hosts.values()])
+
+    def _routed(self, addresses: Sequence[str]) -> tuple[str, ...]:
+        return tuple(self._routes.get(address, address) for address in addresses if address)
+
+
+class BlockingEndpoints(Endpoints):
+    def client(self, **options: Any) -> BlockingClient:
+        """Return a `raftlog.BlockingClient` for `addresses`, created with these options.
+
+        Example:
+            with raft_cluster.client() as client:
+                client.call(KeyValue.put, "k", b"v")
+        """
+        return BlockingClient(self.addresses, **options)
+
+
+class Application(ApplicationFaults[ActiveFault], BlockingEndpoints):
+    """An application's own addresses for the cluster. Its faults affect every process that connects to them.
+
+    Example:
+        app = raft_cluster.application()
+        with app.lose_response():
+            subprocess.run(["node", "pay.js", *app.http_urls], check=True)
+    """
+
+    def __init__(self, handles: Handles, name: str) -> None:
+        controller = handles.controller
+        super().__init__(controller.cluster, handles.submit(controller.application(name)).result().routes)
+        self.name = name
+        self._handles = handles
+
+    def _inject(self, *faults: FixtureFault) -> ActiveFault:
+        return self._handles.inject(faults)
