@@ -17,7 +17,7 @@ MAINTENANCE = read_table(ROOT / "tests/mutation/maintenance_mutants.toml")
 MODELS = read_table(ROOT / "tests/mutation/model_mutants.toml")
 GUARDED = [
     mutant
-    for mutant in TABLE.mutants + CHECKERS.mutants + PLACEMENT.mutants + MODELS.mutants
+    for mutant in TABLE.mutants + CHECKERS.mutants + ARCHIVES.mutants + PLACEMENT.mutants + MODELS.mutants
     if mutant.scripts or mutant.tests
 ]
 UNGUARDED = [
