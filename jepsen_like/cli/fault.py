@@ -156,7 +156,7 @@ def _links() -> list[click.Argument]:
 
 def _add_fault_commands() -> None:
     def duration(flag: str, help: str) -> click.Option:
-        return click.Option([flag], metavar="DURATION", help=help)
+        return click.Option([flag], type=_DURATION, help=help)
 
     for method in ("kill", "stop", "pause", "disk_full", "disk_stall", "reject_subscribers"):
         _add_command(method, _nodes())
@@ -169,7 +169,9 @@ def _add_fault_commands() -> None:
     _add_command("one_way", *_links())
     _add_command("slow_link", *_links(), duration("--delay", "The extra time."))
     _add_command("disk_slow", _nodes(), duration("--latency", "The extra time per sync."))
-    _add_command("wall_jump", _nodes(), duration("--by", "The error of the clock."))
+    _add_command(
+        "wall_jump", _nodes(), click.Option(["--by"], metavar="[-]DURATION", help="The error of the clock.")
+    )
     _add_command("drift", _nodes(), click.Option(["--rate"], type=float, help="The speed of the clock."))
     _add_command("rolling_upgrade", click.Argument(["to"], metavar="MODULE:CLASS"), _nodes())
     _add_command("compact_events", is_lasting=False)
@@ -221,6 +223,8 @@ def _connection(
             raise CommandFailed(response.error)
         return response
 
+    if directory.parent.name == "apps" and (directory.parent.parent / protocol.SOCKET_LINK).is_symlink():
+        directory = directory.parent.parent  # the directory of an application
     with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as responses:
         try:
             connection.connect(str((directory / protocol.SOCKET_LINK).readlink()))

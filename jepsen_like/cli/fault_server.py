@@ -64,6 +64,9 @@ async def run_cluster(
                 stack.push_async_callback(controller.close)
                 server = _FaultServer(controller, local.directory)
                 await server.add_application(protocol.APPLICATION, _numbered_ports(cluster, *first_ports))
+                for folder in sorted(local.directory.glob("apps/*/")):
+                    if ClusterFile.read(folder) is not None:
+                        await server.add_application(folder.name, {})
                 await controller.heal()
                 await stack.enter_async_context(server.listening())
             await server.announce(invocation)
@@ -206,7 +209,9 @@ class _FaultServer:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         def respond(response: FaultResponse) -> None:
-            response.active = tuple(map(str, self._controller.active))
+            response.active = tuple(
+                str(each) for each in self._controller.active if not each.loss or each.loss.left
+            )
             writer.write(msgspec.json.encode(response) + b"\n")
 
         try:

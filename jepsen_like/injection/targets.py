@@ -17,6 +17,11 @@ def named_nodes(*faults: FixtureFault) -> tuple[str, ...]:
     return tuple(dict.fromkeys(_flattened(values)))
 
 
+def may_cut_off(faults: Sequence[FixtureFault], node: str) -> bool:
+    """Return whether faults may keep a node from reaching a leader."""
+    return any(isinstance(fault, Partition | OneWay) and node in named_nodes(fault) for fault in faults)
+
+
 def resolved(
     faults: Sequence[FixtureFault], names: Mapping[str, str], nodes: Sequence[str]
 ) -> list[FixtureFault]:
@@ -35,6 +40,8 @@ def resolved(
                 pass
             case OneWay() if not any(one_way(fault.origins, fault.targets)):
                 pass
+            case OneWay(origins=[origin]):
+                found.append(replace(fault, targets=tuple(node for node in fault.targets if node != origin)))
             case _:
                 found.append(fault)
     if not found:

@@ -1,6 +1,7 @@
 """`ApplicationTraffic`: decides which calls of one application are lost, and records all its calls."""
 
 import asyncio
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -9,13 +10,14 @@ from typing import TypeAlias
 from jepsen_like.faults import ExpireSessions, LoseRequest, LoseResponse
 from jepsen_like.faults.text import short_fault_text
 from jepsen_like.injection.timeline import Timeline, TimelineEvent
-from raftlog import Client, decode_result, encode_call
+from raftlog import CallUnknown, Client, decode_result, encode_call
 from raftlog.core.ids import GroupId
 from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 
 Session: TypeAlias = tuple[GroupId, int]
 
+NO_CALL = "the application made no call. It must connect to its own addresses, not to those of the cluster"
 MAX_SESSION_SECONDS = 120
 _EXPIRY_LAG_SECONDS = 1.2
 """Nodes end a session up to a second late."""
@@ -58,7 +60,8 @@ class Loss:
         if not self.call:
             return request.is_write
         if "/" in self.call:
-            return self.call.lower() in request.names[0].lower()
+            end = r"(?![^/?&])" if self.call[-1].isalnum() else ""  # `/kv/a` does not select `/kv/abc`
+            return re.search(re.escape(self.call) + end, request.names[0], re.IGNORECASE) is not None
         return self.call.lower() in map(str.lower, request.names)
 
     async def wait(self, timeout: float) -> None:
@@ -71,11 +74,7 @@ class Loss:
         if self.struck.is_set():
             return
         verb = "was sent" if isinstance(self.fault, LoseRequest) else "has run"
-        reason = (
-            f"no such call {verb}; its calls were {', '.join(self.seen)}"
-            if self.seen
-            else "the application made no call. It must connect to its own addresses, not to those of the cluster"
-        )
+        reason = f"no such call {verb}; its calls were {', '.join(self.seen)}" if self.seen else NO_CALL
         raise FaultMissed(f"could not {short_fault_text(self.fault)}: {reason}")
 
 
@@ -174,4 +173,7 @@ async def _renew(connect: Callable[[GroupId], Client], session: Session) -> bool
     group, id = session
     async with connect(group) as client:
         calls = client.options(machine=SESSIONS, deadline=MAX_SESSION_SECONDS)
-        return decode_result(Sessions.renew, await calls.execute(encode_call(Sessions.renew, id)))
+        try:
+            return decode_result(Sessions.renew, await calls.execute(encode_call(Sessions.renew, id)))
+        except CallUnknown:  # the connection broke, so the session may have been renewed
+            return True

@@ -35,7 +35,11 @@ class AsyncFault:
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Self:
-        await self._active()
+        try:
+            await self._active()
+        except asyncio.CancelledError:  # no `__aexit__` follows
+            await self.end()
+            raise
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:

@@ -87,6 +87,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     """The addresses of an existing cluster, which the node joins if its data directory is new."""
     cluster: tuple[str, ...] = ()
     """The addresses of the cluster in which a node with an empty directory replaces the member of its name."""
+    checks_classes: bool = False
+    """Whether the node compares a changed class with its predecessor, as `raftlog serve` does."""
     timing: dict[str, int] = {}
     """The fields of `Settings` that differ from the defaults."""
     outside: tuple[str, ...] = ()

@@ -1,14 +1,16 @@
 """The objects that the fixture `raft_cluster` returns: applications, active faults and background faults."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+import warnings
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any, Self, TypeVar
 
-from jepsen_like.faults import FixtureFault, Partition
+from jepsen_like.faults import ApplicationFault, FixtureFault, Partition
 from jepsen_like.injection.chaos import SEED_VARIABLE, new_seed
 from jepsen_like.injection.methods import ApplicationFaults, Duration
 from jepsen_like.injection.targets import named_nodes
+from jepsen_like.injection.traffic import NO_CALL, FaultMissed
 from jepsen_like.real.faults.controller import FaultController, Injection
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.util.seed_options import number_from_environment, rerun_command
@@ -33,6 +35,11 @@ class Handles:
 
     def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
         return asyncio.run_coroutine_threadsafe(work, self._loop)
+
+    def require_use(self, names: Collection[str], fault: str) -> None:
+        """Raise `FaultMissed` if there are applications, and nothing has ever connected to any of them."""
+        if names and not any(self.controller.applications[name].was_used for name in names):
+            raise FaultMissed(f"could not {fault}: {NO_CALL}")
 
     def inject(self, faults: Sequence[FixtureFault]) -> "ActiveFault":
         return ActiveFault(self, self.submit(self.controller.begin(faults)).result())
@@ -68,6 +75,8 @@ class ActiveFault(tuple[Any, ...]):
         self.end()
         if kind is None and self._injection.loss is not None:
             self._injection.loss.raise_if_missed()
+        if kind is None and isinstance(fault := self._injection.faults[0], ApplicationFault):
+            self._handles.require_use([fault.application], str(self._injection))
 
     def end(self) -> None:
         """End the fault, unless it has ended, and wait until its nodes respond again."""
@@ -82,12 +91,15 @@ class ActiveFault(tuple[Any, ...]):
 class Chaos:
     """Faults in the background of a `with` or `async with` block. The first is in effect when the block begins."""
 
+    _was_entered = False
+
     def __init__(self, handles: Handles, kinds: Sequence[str], seed: int | None, interval: Duration) -> None:
         self._handles, self._kinds, self._interval = handles, kinds, interval
         self.seed = handles.next_seed() if seed is None else seed
         """The seed that repeats this schedule."""
 
     def __enter__(self) -> Self:
+        self._was_entered = True
         controller = self._handles.controller
         self._task = self._handles.submit(
             controller.start_chaos(self._kinds, self.seed, self._interval)
@@ -105,9 +117,21 @@ class Chaos:
         if error is not None:
             error.add_note(controller.timeline.footer)
         self._handles.submit(controller.stop_chaos(self._task)).result()
+        if error is None:
+            self._handles.require_use(controller.applications, "disturb the application")
+
+    def __del__(self) -> None:
+        if not self._was_entered:
+            warnings.warn("chaos() has injected nothing: write `with raft_cluster.chaos():`", stacklevel=2)
 
     async def __aenter__(self) -> Self:
-        return await asyncio.to_thread(self.__enter__)
+        entering = asyncio.get_running_loop().run_in_executor(None, self.__enter__)
+        try:
+            return await asyncio.shield(entering)
+        except asyncio.CancelledError as error:  # no `__aexit__` follows
+            await entering
+            await self.__aexit__(type(error), error, None)
+            raise
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         await asyncio.to_thread(self.__exit__, kind, error, trace)

@@ -165,8 +165,7 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
     def start(self, *nodes: str) -> None:
         """Start the given nodes, by default all nodes that are down."""
         for name in self._resolve_names(nodes) if nodes else self.nodes:
-            self._world.host(name).start()
-            self.timeline.note(f"start {name}")
+            self._run.injector.start(name)
 
     restart = start
 

@@ -11,7 +11,7 @@ from jepsen_like.faults import LEADER, AnyFault, ApplicationFault, FixtureFault
 from jepsen_like.faults.text import short_fault_text
 from jepsen_like.injection.chaos import ChaosSchedule
 from jepsen_like.injection.inside_node import POLL_SECONDS, apply_limits, compact_events
-from jepsen_like.injection.targets import named_nodes
+from jepsen_like.injection.targets import may_cut_off, named_nodes
 from jepsen_like.injection.timeline import Timeline
 from jepsen_like.injection.traffic import ApplicationTraffic, Loss
 from jepsen_like.sim.node.clients.callers import addresses
@@ -45,6 +45,8 @@ class SimulatedFault(str):
     _undo: list[Callable[[], object]]
     _work: asyncio.Task[None] | None = None
     _loss: Loss | None = None
+    _down: tuple[str, ...] = ()
+    """The nodes that this fault keeps down."""
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -68,7 +70,11 @@ class SimulatedFault(str):
             self._loss.raise_if_missed()
 
     async def __aenter__(self) -> Self:
-        await self._wait_for_steps()
+        try:
+            await self._wait_for_steps()
+        except asyncio.CancelledError:  # no `__aexit__` follows
+            self._injector.end(self)
+            raise
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -198,21 +204,23 @@ class Injector:
         """Inject one fault. Return the function that ends it, or None if the fault ends by itself."""
         if isinstance(fault, ApplicationFault):
             return self._begin_for_application(fault, handle)
+        if isinstance(fault, _OUTAGES | faults.Wipe | faults.Damage):
+            handle._down = handle.nodes
         hosts, then = self._world.targets(named_nodes(fault)), partial(self._then, handle)
         match fault:
             case faults.Kill() | faults.Crash():
                 self._nemesis.inject(fault)
-                return partial(_start, hosts)
+                return partial(self._start, hosts)
             case faults.Stop():
                 self._nemesis.inject(fault)
                 then(self._nemesis.wait_for_stops)
-                return partial(then, partial(_start_later, hosts))
+                return partial(then, partial(self._start_later, hosts))
             case faults.WallJump():
                 self._nemesis.inject(fault)
                 return partial(hosts[0].clock.skew_wall, -fault.by)
             case faults.Wipe() | faults.Damage():
                 then(partial(self._destroy, hosts[0], fault))
-                return partial(then, partial(self._repair, hosts[0]))
+                return partial(self._begin_repair, hosts[0], handle)
             case faults.RollingUpgrade():
                 self._add_class(fault)
                 then(partial(self._upgrade, hosts))
@@ -252,6 +260,24 @@ class Injector:
                 if isinstance(fault, faults.ExpireSessions):
                     _ = self._start_task(partial(_expire_after, loss, links), self._watchers)
                 return partial(links.traffic.disarm, loss)
+
+    def start(self, name: str) -> None:
+        """Start a node, whatever outages it has."""
+        for handle in self._active.values():
+            handle._down = tuple(node for node in handle._down if node != name)
+        self._world.host(name).start()
+        self.timeline.note(f"start {name}")
+
+    def _start(self, hosts: Sequence[Host]) -> None:
+        for host in hosts:
+            if not any(host.name in handle._down for handle in self._active.values()):
+                host.start()
+
+    async def _start_later(self, hosts: Sequence[Host]) -> None:
+        self._start(hosts)
+
+    def _is_cut_off(self, host: Host) -> bool:
+        return any(may_cut_off(handle._faults, host.name) for handle in self._active.values())
 
     def _apply_limits(self, host: Host) -> bool:
         rejecting = faults.RejectSubscribers(at=0, node=host.name)
@@ -306,6 +332,12 @@ class Injector:
         host.lost_reason = ""
         self._world.disk_budget.mark_repaired(host.name)
         self._world.disk_budget.claim(host.name)  # so that the plan's faults destroy no further disk
+
+    def _begin_repair(self, host: Host, handle: SimulatedFault) -> None:
+        earlier = handle._work
+        self._then(handle, partial(self._repair, host))
+        if self._is_cut_off(host):  # only `heal` waits for this repair
+            handle._work = earlier
 
     async def _repair(self, host: Host) -> None:
         await self._start_until_ready(host)
@@ -384,15 +416,6 @@ class Injector:
     async def _until(self, description: str, holds: Callable[[], bool]) -> None:
         if not await self._world.wait_until(_TIMEOUT, holds):
             raise Violation("test", f"timed out waiting until {description}: another fault may prevent that")
-
-
-def _start(hosts: Sequence[Host]) -> None:
-    for host in hosts:
-        host.start()
-
-
-async def _start_later(hosts: Sequence[Host]) -> None:
-    _start(hosts)
 
 
 async def _expire_after(loss: Loss, links: ApplicationLinks) -> None:

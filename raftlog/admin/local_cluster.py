@@ -19,7 +19,7 @@ from typing import Self
 import msgspec
 
 from raftlog.admin import Operator, StatusReply, Unreachable
-from raftlog.admin.bootstrap import plan_bootstrap, require_statuses, write_record
+from raftlog.admin.bootstrap import CannotInitialise, plan_bootstrap, require_statuses, write_record
 from raftlog.admin.codec import read_start
 from raftlog.admin.group_view import group_views, select_groups
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled, commands
@@ -227,6 +227,7 @@ class LocalCluster:
         self._supervised = supervised
         self._on_event = on_event
         self._processes: list[NodeProcess] = []
+        self._wiped: Sequence[str] = ()
         self._restarts = False
         """Whether nodes that exit unexpectedly are restarted."""
         self._operator = Operator()
@@ -520,13 +521,28 @@ class LocalCluster:
         statuses = await require_statuses(self._operator, founders)
         if all(status.cluster_id for status in statuses.values()):
             return  # from now on, its members are changed by `add` and `remove` only
-        plan = plan_bootstrap(statuses, ClusterId(SystemClock().entropy()))
+        try:
+            plan = plan_bootstrap(statuses, ClusterId(SystemClock().entropy()))
+        except CannotInitialise:
+            wiped = [address for address, status in statuses.items() if not status.cluster_id]
+            if 2 * len(wiped) >= len(self._processes):
+                raise
+            await self._replace_wiped(wiped)
+            return
         await write_record(plan, self._operator, concurrently=True)
         if plan.waiting:
             self._on_event(f"initialised cluster {plan.cluster:016x} of {len(plan.membership.voters)} nodes")
         if len(founders) == 1:  # it needs no election, so programs use it without `until_serving`
             with suppress(ClusterFailed):
                 await self.until_serving(seconds=_READY_SECONDS)
+
+    async def _replace_wiped(self, addresses: Sequence[str]) -> None:
+        """Restart nodes that have lost their data, so that each replaces its former self."""
+        self._wiped = addresses
+        for node in map(self.addresses.index, addresses):
+            self._on_event(f"{self.names[node]} has lost its data, and rejoins the cluster")
+            self.kill(node, signal.SIGTERM)
+            await self.restart(node)
 
     async def _until_answering(self, nodes: Iterable[int]) -> None:
         """Wait until the nodes have read their logs and respond, for as long as they make progress."""
@@ -572,6 +588,8 @@ class LocalCluster:
         if node.entry.joins:  # means nothing to a node that has joined
             others = (other.entry.address for other in self._processes if other is not node)
             flags += [part for address in others for part in ("--join", address)]
+        elif node.entry.address in self._wiped:
+            flags += ["--cluster", ",".join(self.addresses)]
         if self._machine is not None:
             flags += [f"--machine={machine}" for machine in (self._machine, *self._further_machines)]
         if front_end := self._front_end(node.entry):

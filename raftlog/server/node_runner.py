@@ -41,7 +41,7 @@ class NodeRunner:
         self._running: asyncio.Task[None] | None = None
         self.node: Node | None = None
         self._handlers: HandlerRunner | None = None
-        folder = context.directory.folder
+        folder = context.ports.sources_folder(context.directory.folder)
         self._upgrade_checks = (
             None
             if folder is None

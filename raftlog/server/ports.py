@@ -82,6 +82,10 @@ class Ports:
         scratch.mkdir(mode=0o700, exist_ok=True)
         return scratch
 
+    def sources_folder(self, folder: Path | None) -> Path | None:
+        """Return the directory against which a changed class is checked. `folder` is the data directory's path."""
+        return folder
+
     def access(self) -> Access:
         """Load the access policy, or raise `BadAccessList`."""
         return self._options.read_access()

@@ -56,6 +56,8 @@ class StoredClass(msgspec.Struct, frozen=True):
     path: str
     """The qualified name of the class within its module."""
     modules: tuple[StoredModule, ...]
+    have_run: tuple[str, ...] = ()
+    """Each class of these sources that has run, as `module:name`. Empty if an earlier release has stored them."""
 
 
 class CodeUnusable(Exception):
@@ -72,6 +74,7 @@ class SourceStore:
         """Collect the sources of `machine`. `directory` is the node's data directory."""
         self._folder = _folder_of(directory, group)
         self._machine = machine
+        self._spec = f"{machine.__module__}:{machine.__qualname__}"
         self._sources = _users_sources(machine)
         texts = [(module.__name__, source) for module, source in self._sources]
         self.name = digest_of(texts).hexdigest() if texts else ""
@@ -96,7 +99,18 @@ class SourceStore:
         Returns None if no class is stored, or if the current class has already run on this node or has no sources.
         """
         folders = _by_age(self._folder)
-        return folders[-1] if folders and self.name and not (self._folder / self.name).exists() else None
+        return folders[-1] if folders and self.name and not self._has_run() else None
+
+    def _has_run(self) -> bool:
+        index = self._read_index()
+        if index is not None and index.have_run:
+            return self._spec in index.have_run
+        return (self._folder / self.name).exists()
+
+    def _read_index(self) -> StoredClass | None:
+        with suppress(OSError, ValueError):
+            return msgspec.json.decode((self._folder / self.name / _INDEX).read_bytes(), type=StoredClass)
+        return None
 
     def changes_since(self, stored_folder: Path) -> list[str]:
         """Return where each change since the stored class begins, such as `shop.py:12`. New modules are skipped."""
@@ -122,13 +136,29 @@ class SourceStore:
         target = self._folder / self.name
         if not target.exists():
             self._write(target)
+        elif (index := self._read_index()) is not None and index.have_run[-1:] != (self._spec,):
+            earlier = index.have_run or (f"{index.module}:{index.path}",)
+            (self._write_index(earlier) / _INDEX).replace(target / _INDEX)
+            (self._folder / _UNFINISHED).rmdir()
         os.utime(target)
         for old in _by_age(self._folder)[:-_MAX_CLASSES]:
             shutil.rmtree(old, ignore_errors=True)
 
     def _write(self, target: Path) -> None:
-        mode = self._folder.parent.stat().st_mode & 0o777
-        unfinished = self._folder / _UNFINISHED
+        unfinished = self._write_index(())
+        for module, source in self._sources:
+            _write_file(
+                unfinished / f"{module.__name__}.py", source.encode(errors="surrogatepass"), self._mode
+            )
+        unfinished.rename(target)
+
+    @property
+    def _mode(self) -> int:
+        return self._folder.parent.stat().st_mode & 0o777
+
+    def _write_index(self, earlier: Sequence[str]) -> Path:
+        """Return a new temporary folder with the index. `earlier` are the classes of these sources that have run."""
+        mode, unfinished = self._mode, self._folder / _UNFINISHED
         shutil.rmtree(unfinished, ignore_errors=True)
         self._folder.mkdir(mode=mode, exist_ok=True)
         unfinished.mkdir(mode=mode)
@@ -136,11 +166,10 @@ class SourceStore:
             StoredModule(module.__name__, module.__file__ or "", hasattr(module, "__path__"))
             for module, _ in self._sources
         )
-        index = StoredClass(self._machine.__module__, self._machine.__qualname__, modules)
+        have_run = *(spec for spec in earlier if spec != self._spec), self._spec
+        index = StoredClass(self._machine.__module__, self._machine.__qualname__, modules, have_run)
         _write_file(unfinished / _INDEX, msgspec.json.format(msgspec.json.encode(index)), mode)
-        for module, source in self._sources:
-            _write_file(unfinished / f"{module.__name__}.py", source.encode(errors="surrogatepass"), mode)
-        unfinished.rename(target)
+        return unfinished
 
 
 def _folder_of(directory: Path, group: GroupId) -> Path:

@@ -739,7 +739,7 @@ FORMER_NAMES = {
     """,
     "jepsen_like.sim.swarm.failpoints": "crashes_at_birth=crashes_during_init",
     "jepsen_like.sim.swarm.optional_features": "MOST_GROUPS=MAX_GROUPS operator_acts=operator_actions",
-    "jepsen_like.user.cluster": "FOR_EVER=FOREVER",
+    "jepsen_like.user.cluster": "FOR_EVER=jepsen_like.faults:FOREVER",
     "jepsen_like.user.generated_workload": "DrawnCalls=GeneratedWorkload LOGS=LOGS_PER_SEED",
     "jepsen_like.user.monitored_machine": "LONGEST_WATCHED=MAX_CALL_SECONDS",
     "jepsen_like.user.outcome": """

@@ -56,7 +56,8 @@ class KafkaConversation:
             return
         message = api.read_request(version, frame, _HEAD.size + max(name_bytes, 0))
         topics = ", ".join(part["name"] for part in _structs(message.get("topics")) if part.get("name"))
-        request = Request((api.name,), is_write=api.name in _WRITES, arguments=f"({topics})")
+        names = (f"{api.name} without a response", api.name) if message.get("acks") == 0 else (api.name,)
+        request = Request(names, is_write=api.name in _WRITES, arguments=f"({topics})")
         if not self._traffic.passes_request(self._node, request):
             raise MessageLost
         if message.get("acks") != 0:

@@ -64,6 +64,11 @@ class ApplicationProxies:
             with suppress(asyncio.CancelledError):
                 await self._poller
 
+    @property
+    def was_used(self) -> bool:
+        """Whether anything has connected to the application's addresses."""
+        return any(proxy.was_used for proxy in self._proxies)
+
     def cut_off(self) -> Callable[[], None]:
         """Cut both directions, and return the function that ends this cut."""
         self._cuts += 1
@@ -111,7 +116,7 @@ class ApplicationProxies:
         }
         if setting.http:
             relays[setting.http] = (
-                await enter(Relay(setting.http, partial(HttpConversation, traffic, host.name)))
+                await enter(Relay(setting.http, partial(HttpConversation, traffic, host.name, self.routes)))
             ).address
         if setting.front_end and self._cluster.front_end == Topics.tcp_front_end:
             kafka = partial(KafkaConversation, traffic, host.name, self.routes)

@@ -17,7 +17,7 @@ from jepsen_like.faults import ApplicationFault, FixtureFault
 from jepsen_like.faults.text import short_fault_text
 from jepsen_like.injection.chaos import ChaosSchedule, ChaosStep
 from jepsen_like.injection.methods import Duration
-from jepsen_like.injection.targets import named_nodes, resolved
+from jepsen_like.injection.targets import may_cut_off, named_nodes, resolved
 from jepsen_like.injection.timeline import Timeline
 from jepsen_like.injection.traffic import ApplicationTraffic, Loss
 from jepsen_like.real.control import Begin
@@ -107,8 +107,12 @@ class FaultController:
         injection = Injection(resolved(given, names, self.cluster.names))
         self.timeline.note(str(injection))
         for fault in injection.faults:
-            if (undo := await self._begin(fault, injection)) is not None:
-                injection.undo.append(undo)
+            try:
+                if (undo := await self._begin(fault, injection)) is not None:
+                    injection.undo.append(undo)
+            except Exception:
+                self.timeline.note(f"failed: {short_fault_text(fault)}")
+                raise
         if injection.undo:
             self.active.append(injection)
         await self._follow_nodes()
@@ -346,6 +350,8 @@ class FaultController:
 
         async def has_settled() -> bool:
             status = (await self.cluster.statuses()).get(host.name)
+            if status is not None and any(may_cut_off(each.faults, host.name) for each in self.active):
+                return True
             return not host.runs or (status is not None and status.serving and not status.why_not_ready)
 
         await self.cluster.until(f"{host.name} is ready", has_settled, HEAL_SECONDS)

@@ -140,8 +140,10 @@ class Proxy(LoopbackServer):
         self._request_path = request_path
         self._response_path = response_path
         self._random = random
+        self.was_used = False
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.was_used = True
         # Behind a cut path, an origin must not learn whether the target listens.
         await _wait_and_count(self._request_path, 0)
         far_reader, far_writer = await asyncio.open_connection(self._host, self._port)

@@ -79,7 +79,8 @@ class ChildProcess(ABC):
 
     def last_words(self, characters: int = 2_000) -> str:
         """Return the end of the log file."""
-        return self.log.read_text(errors="replace")[-characters:] if self.log.exists() else "nothing"
+        text = self.log.read_text(errors="replace") if self.log.exists() else "nothing"
+        return text[text.rfind("\n", 0, -characters) + 1 :]
 
     def send_signal(self, number: signal.Signals) -> None:
         """Send a signal to the process, if there is a live process."""

@@ -110,7 +110,11 @@ class ProcessCluster(RaftlogCluster[Host]):
         for host in self.hosts.values():
             front_end = f"127.0.0.1:{reserve_ports(1)[0]}" if has_front_end else ""
             host.setting = msgspec.structs.replace(
-                host.setting, machine_name=first, further_machines=dict(further), front_end=front_end
+                host.setting,
+                machine_name=first,
+                further_machines=dict(further),
+                front_end=front_end,
+                checks_classes=True,
             )
 
     @property

@@ -37,8 +37,10 @@ from raftlog.admin import Joining
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.core.settings import Settings
 from raftlog.server import Address, ServeOptions, Server
+from raftlog.server.errors import CannotServe
 from raftlog.server.machine_loader import load_further_machine, load_machine
 from raftlog.server.options import DiskFactory
+from raftlog.server.ports import Ports
 from raftlog.storage import Disk
 from raftlog.storage.local_disk import LocalDisk
 from raftlog.testing.volatile_disk import UnsyncedDisk, VolatileDisk
@@ -53,6 +55,13 @@ DISKS: Mapping[str, DiskFactory] = {
     "volatile": VolatileDisk,
     "unsynced": UnsyncedDisk,
 }
+
+
+class _CheckingPorts(Ports):
+    """Checks changed classes, although the server takes a disk with faults for a simulated one."""
+
+    def sources_folder(self, folder: Path | None) -> Path:
+        return self._options.data_dir
 
 
 class NodeProcess:
@@ -76,10 +85,10 @@ class NodeProcess:
         await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(messages), sys.stdin)
         ended = asyncio.Event()
         loop.add_signal_handler(signal.SIGTERM, ended.set)
-        async with (
-            Server(self.options(), clock=self._clock, on_event=log_event) as self._server,
-            asyncio.TaskGroup() as tasks,
-        ):
+        self._server = Server(self.options(), clock=self._clock, on_event=log_event)
+        if self._setting.checks_classes:
+            self._server._ports = _CheckingPorts(self._server.options)
+        async with self._server, asyncio.TaskGroup() as tasks:
             reading = tasks.create_task(self._read(messages, ended))
             await ended.wait()
             reading.cancel()
@@ -195,7 +204,11 @@ def main(node: type[NodeProcess] = NodeProcess) -> None:
     process = node(setting)
     redirect_outside_calls(setting.outside, setting.outside_socket)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(process.run())
+        try:
+            runner.run(process.run())
+        except* CannotServe as errors:
+            log_event(str(errors.exceptions[0]), {})
+            sys.exit(1)
 
 
 if __name__ == "__main__":

@@ -1,13 +1,16 @@
 """A cluster of real processes grows, shrinks to one node and grows again under load, while nodes are killed."""
 
 import asyncio
+import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
+from raftlog import Client
 from raftlog.admin.local_cluster import LocalCluster
+from statemachines.kv import KeyValue
 from tests.integration.processes.load import Load, missing
 from tests.integration.processes.store import open_store
 
@@ -79,3 +82,12 @@ async def _founder(cluster: LocalCluster, *, leads: bool) -> int:
 async def test_a_cluster_grows_and_shrinks_under_load(kills: bool, tmp_path: Path) -> None:
     gap = await change_members(tmp_path / "c", kills=kills)
     assert not kills or gap < 3 * ELECTION, f"{gap:.2f} s without an acknowledged write"
+
+
+async def test_a_local_cluster_replaces_a_node_that_was_wiped_between_two_runs(tmp_path):
+    async with LocalCluster(tmp_path) as cluster, Client(cluster.addresses, deadline=60) as client:
+        await client.call(KeyValue.put, "k", b"v")
+    shutil.rmtree(tmp_path / "n3")
+    async with LocalCluster(tmp_path) as cluster, Client(cluster.addresses[2], deadline=60) as client:
+        await cluster.until_serving()
+        assert (await client.call(KeyValue.get, "k")).value == b"v"

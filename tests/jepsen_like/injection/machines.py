@@ -44,3 +44,11 @@ class NewTally(Tally, predecessor=Tally):
     @command
     def total_at_migration(self) -> int:
         return self.migrated
+
+
+class DoubledTally(Tally):
+    name = "Tally"
+
+    @command
+    def add(self, context: Context, amount: int) -> int:
+        return super().add(context, 2 * amount)

@@ -7,12 +7,13 @@ from itertools import islice
 
 import pytest
 
-from jepsen_like import FaultMissed
+from jepsen_like import FaultMissed, HostFailed
 from jepsen_like.faults import name
 from jepsen_like.injection.chaos import ChaosSchedule
 from jepsen_like.injection.methods import micros
 from raftlog import CallFailed, CallUnknown, Compacted, SessionExpired, SessionLost, TooManySubscribers
-from tests.jepsen_like.injection.machines import Added, NewTally, Tally
+from statemachines.kv import KeyValue
+from tests.jepsen_like.injection.machines import Added, DoubledTally, NewTally, Tally
 from tests.support.polling import until
 
 
@@ -83,6 +84,21 @@ async def failovers(cluster, app, client, total):
             assert await cluster.leader() != fault.nodes[0]
     async with cluster.kill(await cluster.leader()):
         assert await client.call(Tally.read) == total + 4
+
+
+async def overlaps(cluster, app, client, total):
+    async with cluster.kill("n1", "n2"):
+        async with cluster.kill("n1"):
+            pass
+        with pytest.raises(CallFailed):
+            await client.options(deadline=4).call(Tally.read)
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0), cluster.stop("n1", "n2"):
+            pass
+    assert await client.call(Tally.read) == total
+    async with asyncio.timeout(100), cluster.partition("n1"), cluster.wipe("n1"):
+        pass
+    await cluster.heal()
 
 
 async def sessions(cluster, app, client, total):
@@ -156,6 +172,7 @@ SCENARIOS = pytest.mark.parametrize(
         delays,
         disks,
         failovers,
+        overlaps,
         sessions,
         events,
         chaos,
@@ -186,6 +203,25 @@ async def test_in_a_simulation(cluster, scenario):
 async def test_on_real_nodes(async_raft_cluster, scenario):
     await run(scenario, async_raft_cluster)
     assert not async_raft_cluster.blocking.has_faults
+
+
+@pytest.mark.real
+@pytest.mark.slow
+@pytest.mark.raft_cluster(machine=Tally, nodes=1)
+def test_an_upgrade_that_changes_results_is_rejected(raft_cluster):
+    with raft_cluster.client(deadline=60) as client:
+        client.call(Tally.add, 1)
+        with pytest.raises(HostFailed, match="has rejected"):
+            raft_cluster.rolling_upgrade(DoubledTally)
+        assert client.call(Tally.add, 1) == 2
+
+
+@pytest.mark.medium
+@pytest.mark.simulate(machine=KeyValue, shards=2, seeds=1, another_process=False, slow=None)
+async def test_a_simulated_node_with_shards_is_wiped(cluster):
+    async with cluster.wipe("n2"):
+        assert await cluster.client().call(KeyValue.increment, "a") == 1
+    assert "n2" in cluster.running
 
 
 def test_a_seed_repeats_a_schedule_with_every_kind():

@@ -44,7 +44,7 @@ def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert " ".join(listed) == (
         "init serve cluster kill restart demo status member machine placement call transfer compare accept "
         "timers handlers snapshot backup archive restore at history readdress skip salvage cert token log docs version "
-        "kv lock sql topics"
+        "fault kv lock sql topics"
     )
 
 

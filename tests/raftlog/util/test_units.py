@@ -127,7 +127,12 @@ def test_no_flag_bypasses_the_parsers() -> None:
         or re.search(names, name)
         or re.search(helps, getattr(each, "help", None) or "")
     }
-    assert bypassing == {"serve --initial-size", "real --rate", "against --rate"}  # counts and rates
+    assert bypassing == {
+        "serve --initial-size",
+        "real --rate",
+        "against --rate",
+        "drift --rate",
+    }  # counts and rates
 
 
 def test_no_http_parameter_or_variable_bypasses_the_parsers() -> None:

@@ -166,7 +166,10 @@ class Process:
     def _load_machine(self, listed: ListedGroup) -> Callable[[], StateMachine]:
         """Return the host's class for a group, or a newer class if the host's class has proved too old."""
         if self.server is not None and self.server.waiting:  # a joining node checks that it has the class
-            return self._context.classes[listed.spec][0]
+            make = self._context.classes[listed.spec][0]
+            # A user's class is wrapped in a function, and has a new version after an upgrade.
+            machines = None if isinstance(make, type) else self._context.groups[listed.id].machines
+            return make if machines is None else machines.class_at(-1)
         machines, code = self._context.groups[listed.id].machines, self._host.class_index
         if listed.id in self.class_indexes:
             self._context.effects.count("machine-loaded-again")

@@ -46,7 +46,7 @@ def test_only_the_response_of_the_applied_write_is_lost(seed):
     traffic = ApplicationTraffic("app", timeline := Timeline(lambda: 0))
     traffic.queries = {"get"}
     traffic.arm(LoseResponse(at=0, application="app"))
-    conversation = HttpConversation(traffic, "n1")
+    conversation = HttpConversation(traffic, "n1", {})
     asyncio.run(conversation.requests(client, node))
     with pytest.raises(MessageLost):
         asyncio.run(conversation.responses(client, node))

@@ -1,12 +1,15 @@
 """No client finds a way around its application's proxies, and the proxies change nothing but addresses."""
 
 import asyncio
+import json
 import socket
+from contextlib import closing
+from http.client import HTTPConnection
 
 import pytest
 from confluent_kafka import Producer
 
-from jepsen_like import HostFailed
+from jepsen_like import FaultMissed, HostFailed
 from raftlog import CallFailed, CallUnknown
 from raftlog.admin import Operator
 from raftlog.transport.address import Address
@@ -18,7 +21,12 @@ pytestmark = [
     pytest.mark.real,
     pytest.mark.slow,
     pytest.mark.raft_cluster(
-        machine=["topics", "kv"], shards={"kv": 3}, replicas={"kv": 1}, http=True, direct=True, scope="module"
+        machine=["topics", "kv", "sql"],
+        shards={"kv": 3},
+        replicas={"kv": 1},
+        http=True,
+        direct=True,
+        scope="module",
     ),
 ]
 
@@ -65,6 +73,22 @@ def test_kafka_clients_learn_only_the_proxies(raft_cluster):
     brokers = Producer({"bootstrap.servers": app.front_ends[0]}).list_topics(timeout=60).brokers.values()
     assert brokers
     assert {f"{broker.host}:{broker.port}" for broker in brokers} <= set(app.front_ends)
+
+
+def test_rqlite_clients_learn_only_the_proxies(raft_cluster):
+    app, leader = raft_cluster.application("rqlite"), raft_cluster.names.index(raft_cluster.leader("sql"))
+    with closing(HTTPConnection(app.http_urls[leader - 1].removeprefix("http://"))) as http:
+        http.request("GET", "/nodes")
+        assert {node["api_addr"] for node in json.load(http.getresponse()).values()} <= {"", *app.http_urls}
+        loss = app.lose_response()
+        http.request("POST", "/db/execute?redirect", '["create table t(a)"]')
+        assert http.getresponse().headers["Location"].startswith(app.http_urls)
+        loss.end()
+
+
+def test_a_fault_of_an_unused_application_is_reported(raft_cluster):
+    with pytest.raises(FaultMissed, match="its own addresses"), raft_cluster.application("unused").cut_off():
+        pass
 
 
 def test_a_dead_node_refuses_connections(raft_cluster):
