@@ -17,7 +17,7 @@ FROM ${BASE}
 COPY --from=build /opt/raftlog /opt/raftlog
 # Base images omit Python's bytecode files, and our user cannot write them. Without this step every start, including every
 # health check, would compile the standard library again and take twice as long.
-RUN ["/opt/raftlog/bin/python", "-c", "import raftlog.cli.commands.serve, raftlog.cli.commands.status, raftlog.cli.commands.init, statemachines.kv_cli"]
+RUN ["/opt/raftlog/bin/python", "-c", "import raftlog.cli.commands.serve, raftlog.cli.commands.status, raftlog.cli.commands.init, statemachines.kv.cli"]
 # A fixed, non-root user id, because volumes store numeric owners. This user owns /data, and any new volume mounted there.
 RUN groupadd --gid 10001 raftlog \
  && useradd --uid 10001 --gid raftlog --no-create-home --home-dir /data raftlog \

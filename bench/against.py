@@ -14,6 +14,8 @@ from bench.figures import Range, range_of
 from bench.interleaving import run_interleaved, speed_ratio
 from bench.raftlog_target import RaftlogTarget
 from bench.workload import READS, STANDARD, Span, Workload
+from raftlog import BlockingClient
+from statemachines.kv import HistoryLimits, KeyValue
 
 _HERE = pathlib.Path(__file__).parent.parent
 _WARM = 0.15
@@ -71,6 +73,7 @@ async def compare(
     type=click.Choice([workload.name for workload in (*STANDARD, *READS)]),
     help="Run this workload instead of the default write workloads; may be repeated.",
 )
+@click.option("--history", is_flag=True, help="Let this checkout's store keep 100,000 past versions.")
 @directory_option
 @json_option
 def main(
@@ -79,6 +82,7 @@ def main(
     rounds: int,
     seconds: float,
     load: tuple[str, ...],
+    history: bool,
     place: pathlib.Path | None,
     wants_json: bool,
 ) -> None:
@@ -95,6 +99,9 @@ def main(
             stack.enter_context(RaftlogNodes(stack.enter_context(scratch_directory(place)), source=source))
             for source in (_HERE, checkout)
         ]
+        if history:
+            with BlockingClient(clusters[0].addresses) as client:
+                client.call(KeyValue.keep_history, HistoryLimits(versions=100_000))
         rows = uvloop.run(compare(clusters, loads, rounds, Span(warm=_WARM, seconds=seconds)))
     shown = table("", ["load"], ["calls/s", "there", "speed", "processor time"])
     for row in rows:

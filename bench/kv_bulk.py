@@ -29,7 +29,7 @@ from bench.processes import ChildFailed, cpu_used, peak_memory, python
 from bench.writers import Writers
 from raftlog import Client
 from statemachines.kv import KeyValue
-from statemachines.kv_cli.export_file import Record, own_lines
+from statemachines.kv.cli.export_file import Record, own_lines
 
 PREFIX = "bulk/"
 

@@ -8,7 +8,7 @@ The public API, by task:
   state-machines`).
 - Give a state machine its own files, times or versions: `KeepsFiles`, `SharesFiles`, `ComparedInParts`,
   `KeepsTimes`, `FollowsVersion`, `ReadsLogClock`, `LogClock`, `BindsToSessions`, `LeaderView`, `QueuedCommands`,
-  `QueryCaller`.
+  `QueryCaller`. Limit its size: `HasQuota`, `QuotaUsage`. Hide erased data: `WithholdsEvents`.
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
 - Start a cluster on this host: `LocalCluster`.
 - Read a cluster's history: `Archive`, `Past`, `ArchiveError` (`raftlog docs point-in-time-recovery`).
@@ -19,7 +19,7 @@ The public API, by task:
 - Classify SQL: `SqlStatement`.
 - Make a written file durable: `sync_file`.
 - Parse and print durations and sizes like the command line does: `parse_duration`, `parse_size`, `format_duration`,
-  `format_size`, the flag type `Seconds`.
+  `format_size`, the flag type `Seconds`. Parse times: `parse_datetime`.
 - Define exceptions that can be pickled: `Portable`.
 - Run a state machine's background work in another process: `Worker`, `ParentProcess`.
 - Write a protocol front end: `OwnNode` (`raftlog docs topics`), or for HTTP `FrontEndNode`, `FrontEndRoute` and
@@ -58,11 +58,14 @@ from raftlog.machine.protocols import (
     ComparedInParts,
     ExplainsCommands,
     FollowsVersion,
+    HasQuota,
     KeepsFiles,
     KeepsTimes,
     LogClock,
+    QuotaUsage,
     ReadsLogClock,
     SharesFiles,
+    WithholdsEvents,
 )
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.shared_file import SharedFile
@@ -114,6 +117,7 @@ if TYPE_CHECKING:
     from raftlog.sqlite.scripts import SqlScript
     from raftlog.sqlite.user_functions import SqlFunction
     from raftlog.transport.tls import TlsFiles
+    from raftlog.util.timestamps import parse_datetime
     from raftlog.util.units import format_duration, format_size, parse_duration, parse_size
     from raftlog.util.worker import ParentProcess, Worker, WorkerEnded
 else:  # Only what a state machine class needs is imported eagerly; the rest takes several times as long.
@@ -164,6 +168,7 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "format_duration": "raftlog.util.units",
             "format_size": "raftlog.util.units",
             "parse_duration": "raftlog.util.units",
+            "parse_datetime": "raftlog.util.timestamps",
             "parse_size": "raftlog.util.units",
         },
     )
@@ -204,6 +209,7 @@ __all__ = [
     "FollowsVersion",
     "FrontEndNode",
     "FrontEndRoute",
+    "HasQuota",
     "HistoryChanged",
     "HttpRefused",
     "IdempotencyKeyReused",
@@ -239,6 +245,7 @@ __all__ = [
     "Position",
     "QueryCaller",
     "QueuedCommands",
+    "QuotaUsage",
     "ReadsLogClock",
     "Result",
     "Seconds",
@@ -257,6 +264,7 @@ __all__ = [
     "TlsFiles",
     "TooManySubscribers",
     "TooMuchTemporaryData",
+    "WithholdsEvents",
     "Worker",
     "WorkerEnded",
     "check_machine",
@@ -270,6 +278,7 @@ __all__ = [
     "format_size",
     "handler",
     "has_shard_tag",
+    "parse_datetime",
     "parse_duration",
     "parse_size",
     "parse_start",

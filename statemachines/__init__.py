@@ -2,9 +2,8 @@
 
 - `kv`, `lock`, `queue`, `sql`, `topics`: a key-value store, locks, a job queue, SQLite and Kafka-compatible topics.
 - `counter`, `register`, `bank`, `lists`, `sets`: small state machines for learning and for consistency tests.
-- `held`, `kv_watch`, `kv_copy`: client-side helpers for holding a lock, watching keys and keeping a live copy of keys.
-- `kv_http`, `kv_roles`, `kv_index`: the REST routes of `kv`, its roles for a key prefix, and its bulk deletion.
-- `kv_cli`, `cli_arguments`, `console`: command-line plugins and web console pages.
+- `held`: the client-side helpers for holding a lock.
+- `cli_arguments`, `console`: what the command-line plugins share, and the console's pages for queues and locks.
 """
 
 import raftlog as raftlog  # makes the former paths of modules work, see `raftlog.util.aliases`

@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from raftlog import BlockingClient, CallError
 from statemachines.kv import KeyValue, Put
-from statemachines.kv_copy import BlockingLiveCopy
+from statemachines.kv.live_copy import BlockingLiveCopy
 
 NODES = os.environ.get("RAFTLOG_NODES", "demo")  # addresses with commas, or a cluster's directory
 TTL_SECONDS = int(os.environ.get("TTL_SECONDS", "10"))

@@ -5,6 +5,7 @@
 - `register`, `grow_set`, `list_append`, `bank`, `lock`, `queue`, `counter`, `watch`, `http_txn`: one workload each.
 - `rest_register`, `sql_append`, `topic_log`: the workloads of the production rehearsal.
 - `http_client`: an HTTP client that retries at other nodes. `kafka_client` is a minimal client of the Kafka port.
-- `kv_transactions`: transactions, leases and live copies of the key-value store, for `simulate`.
+- `kv_transactions`, `kv_history`: transactions, leases, live copies and past versions of the key-value store,
+  for `simulate`.
 - `subscriptions`: the check of subscriptions, which `watch` shares with the simulator.
 """

@@ -13,7 +13,7 @@ from jepsen_like.check import SequentialModel
 from jepsen_like.user.client import SimulatedClient
 from raftlog import Compacted, SessionLost
 from statemachines.kv import DeletePrefix, Get, IfValue, Increment, KeyValue, Put
-from statemachines.kv_copy import LiveCopy
+from statemachines.kv.live_copy import LiveCopy
 
 GROUP_SIZE = 5
 """The number of keys in a group. A group's keys are written together with one value, and end together."""

@@ -13,7 +13,7 @@ ENTRY_POINT_GROUP = "raftlog.commands"
 
 _BUNDLED_PLUGINS = {
     "fault": "jepsen_like.cli.fault:fault",
-    "kv": "statemachines.kv_cli:kv",
+    "kv": "statemachines.kv.cli:kv",
     "lock": "statemachines.held.cli:lock",
     "sql": "statemachines.sql.cli:sql",
     "topics": "statemachines.topics.cli:topics",

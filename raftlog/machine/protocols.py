@@ -7,10 +7,10 @@ type checker report missing members.
 process, with `raftlog.Worker` and `raftlog.ParentProcess`.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal, Protocol, TypeAlias, runtime_checkable
+from typing import Any, ClassVar, Literal, Protocol, TypeAlias, runtime_checkable
 
 from raftlog.core.ids import Micros
 from raftlog.machine.saving.shared_file import SharedFile
@@ -139,4 +139,37 @@ class BindsToSessions(Protocol):
 
     def release_session_bindings(self, session: int, context: Any) -> bool:
         """Release what was bound to a session, and return whether there was anything. Runs before `session_ended`."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class QuotaUsage:
+    """The bytes that a state machine uses, and may use."""
+
+    used: int
+    limit: int
+    is_default: bool
+    """Whether no operator has chosen the limit, so that a node with little memory may lower it."""
+    remedy: str
+    """What an operator can do, for the node's warning."""
+
+
+@runtime_checkable
+class HasQuota(Protocol):
+    """A state machine that rejects commands beyond a size. Its nodes warn from 80 % of that size on."""
+
+    lower_default_quota: ClassVar[Any]
+    """A command that takes a size in bytes, and lowers a default limit to that size."""
+
+    def report_quota_usage(self) -> QuotaUsage | None:
+        """Return the usage at once, or None without a quota. A command may be running in another thread."""
+        ...
+
+
+@runtime_checkable
+class WithholdsEvents(Protocol):
+    """A state machine that keeps some of its earlier events from subscribers, such as those with erased data."""
+
+    def find_withheld_events(self) -> Callable[[str, str, bytes], bool] | None:
+        """Return a test of an event's class name, key and MessagePack encoding, or None to withhold nothing."""
         ...

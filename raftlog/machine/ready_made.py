@@ -28,9 +28,17 @@ MEMBERS: Final[dict[str, dict[Release, str]]] = {
             BulkDeleted delete_prefix get_entry get_many grant_lease increment kv_expire_lease kv_reclaim
             lease_info list_keys put_many renew_lease revoke_lease store_version txn
         """,
+        (0, 4): """
+            changes_since diff_keys erase_history get_as_of keep_history key_history kv_trim_history list_as_of
+            lower_default_quota roll_back_keys set_store_quota store_usage
+        """,
     },
-    "statemachines.kv_http": {
-        (0, 3): "DELETE:/kv DELETE:/kv/{key} GET:/kv GET:/kv-watch GET:/kv/{key} PUT:/kv/{key}"
+    "statemachines.kv.http": {
+        (0, 3): "DELETE:/kv DELETE:/kv/{key} GET:/kv GET:/kv-watch GET:/kv/{key} PUT:/kv/{key}",
+        (
+            0,
+            4,
+        ): "DELETE:/kv-history/{key} GET:/kv-changes GET:/kv-diff GET:/kv-history/{key} POST:/kv-rollback",
     },
     "statemachines.lists": {ORIGINAL: "length read txn"},
     "statemachines.lock": {

@@ -17,6 +17,7 @@ A replica withholds its state machine's state from clients in five distinct cond
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Final
@@ -45,6 +46,7 @@ from raftlog.core.versions import Versions
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.outbox import HandlerStatus
+from raftlog.machine.protocols import QuotaUsage
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.apply_queue import APPLY_SLICE, Applied, ApplyQueue
@@ -75,9 +77,11 @@ from raftlog.node.state_comparison import StateDigests
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.util.event_loop import future_of_callback
+from raftlog.util.units import format_size
 
 MAX_DEFERRED_ENTRIES: Final = 16
 """The max number of committed entries that a follower leaves unapplied in order to apply them as a batch."""
+_QUOTA_WARNING_SHARE = 0.8
 
 
 class Replica:
@@ -775,7 +779,26 @@ class Replica:
             "migration_failed": self.applier.failed_migration is not None,
             "sessions_unreleased": bool(self.apply_queue.reports.session_cleanup_warning),
             "timers_held": self._timers.are_held,
+            "quota_nearly_full": bool(self._quota_warning),
         }
+
+    @property
+    def quota(self) -> QuotaUsage | None:
+        """The state machine's use of its quota, if it has one."""
+        report = getattr(
+            self.applier.machine, "report_quota_usage", None
+        )  # `isinstance` with a protocol is slow
+        with suppress(Exception):  # a bug in a user's class must not stop the node
+            if report is not None and isinstance(usage := report(), QuotaUsage):
+                return usage
+        return None
+
+    @property
+    def _quota_warning(self) -> str:
+        if (usage := self.quota) is None or usage.used < _QUOTA_WARNING_SHARE * usage.limit:
+            return ""
+        sizes = f"{format_size(usage.used)} of its quota of {format_size(usage.limit)}"
+        return f"the state uses {sizes}, beyond which writes are rejected: {usage.remedy}"
 
     @property
     def warnings(self) -> tuple[str, ...]:
@@ -811,6 +834,8 @@ class Replica:
             yield stuck
         if self.proposals.handlers.warning:
             yield self.proposals.handlers.warning
+        if warning := self._quota_warning:
+            yield warning
         if self._timers.are_held:
             yield (
                 "no timer runs, since those in the backup may have run in the old cluster: list them with `raftlog "

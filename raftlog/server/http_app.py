@@ -35,6 +35,7 @@ from raftlog.server.http.metrics import ServerMetrics, metrics_route
 from raftlog.server.http.openapi import openapi_routes
 from raftlog.server.http.port import CannotListen, HttpPort
 from raftlog.server.http.routing import HttpMachines, HttpRefused, Route, json_response
+from raftlog.server.memory_watch import memory_warning
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import OwnNodeDialer
 from raftlog.server.status import NodeStatus, status_reply
@@ -167,6 +168,7 @@ class HttpApp:
             internal_errors=context.internal_errors.counts,
             client_connections=context.connections.count,
             max_client_connections=context.connections.max_served,
+            is_memory_low=bool(memory_warning(context)),
             disk_free=None if space is None else space.free,
             disk_size=None if space is None else space.size,
             certificate_end=None if context.tls is None else context.tls.expires_at,

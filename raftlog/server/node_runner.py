@@ -12,6 +12,7 @@ from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.handlers.runner import HandlerRunner
 from raftlog.server.listener import Listener
+from raftlog.server.memory_watch import fit_default_quotas
 from raftlog.server.readdress import agree_on_new_addresses
 from raftlog.server.services import EventService, Service
 from raftlog.server.services.gateway import SILENCE_SECONDS, Gateway
@@ -182,6 +183,8 @@ class NodeRunner:
         self._handlers.start()
         context.start.checked_groups = 0, sum(len(check.pending) for check in self._pending_checks)
         background = [context.tasks.create_task(context.start.report_replay(node), name="start")]
+        if context.ports.memory_use() is not None:
+            background.append(context.tasks.create_task(fit_default_quotas(context, node), name="quotas"))
         if node.new_addresses.moves:
             background.append(context.tasks.create_task(self._readdress(node), name="new addresses"))
         background += [

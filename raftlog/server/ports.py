@@ -31,6 +31,7 @@ from raftlog.transport.address import resolve_name
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.client.link import Dialer
 from raftlog.util.clock import Clock
+from raftlog.util.process_limits import MemoryUse, memory_use
 
 T = TypeVar("T")
 _MEASURE_TIMEOUT = 0.5
@@ -116,6 +117,10 @@ class Ports:
     async def run_blocking(self, work: Callable[[], T]) -> T:
         """Run a function that blocks, without blocking the event loop."""
         return await asyncio.to_thread(work)
+
+    def memory_use(self) -> MemoryUse | None:
+        """Return the memory of this process, or None if it has no limit."""
+        return memory_use()
 
     def offload(self) -> Offload:
         """Return the threads for the node's state machines and slow work."""

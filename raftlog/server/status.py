@@ -23,6 +23,7 @@ from raftlog.node.snapshots.retention import Retention
 from raftlog.pb import admin_pb2 as pb
 from raftlog.server.build_info import runtime_versions
 from raftlog.server.context import ServerContext
+from raftlog.server.memory_watch import memory_warning
 from raftlog.storage.directory.restored import Restored
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.handshake import NO_CLUSTER
@@ -205,7 +206,9 @@ def impairments(
     if armed := context.options.failpoints.rules:
         yield f"failpoints are armed, so it fails on purpose: {'; '.join(map(str, armed))}"
     yield from context.files.problems
-    yield from filter(None, (context.connections.warning, context.internal_errors.warning))
+    yield from filter(
+        None, (context.connections.warning, context.internal_errors.warning, memory_warning(context))
+    )
     if (
         context.tls is not None
         and context.tls.expires_at - context.clock.wall() / 1e6 < _LATE_RENEWAL_SECONDS

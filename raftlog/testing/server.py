@@ -41,6 +41,7 @@ from raftlog.transport.client.link import Dialer, Link, LinkBroken, Purpose
 from raftlog.transport.peer.connection_log import OnEvent, ignore
 from raftlog.transport.peer.handshake import NO_CLUSTER, Admission, WireIdentity
 from raftlog.util.clock import Clock
+from raftlog.util.process_limits import MemoryUse
 
 T = TypeVar("T")
 _CLOSE_SECONDS = 1.0
@@ -85,6 +86,9 @@ class SimPorts(Ports):
 
     def disk_space(self) -> DiskSpace:
         return _SimDiskSpace(self.free_bytes)
+
+    def memory_use(self) -> MemoryUse | None:
+        return None
 
     def scratch(self, folder: Path | None) -> Path | None:
         return self.scratch_folder

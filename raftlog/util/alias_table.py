@@ -580,6 +580,11 @@ FORMER_PATHS = {
     "statemachines.held.blocking_bridge": "statemachines.held.threads",
     "statemachines.held.command_runner": "statemachines.held.command",
     "statemachines.held.lease_keeper": "statemachines.held.tenure",
+    "statemachines.kv.cli": "statemachines.kv_cli",
+    "statemachines.kv.http": "statemachines.kv_http",
+    "statemachines.kv.live_copy": "statemachines.kv_copy",
+    "statemachines.kv.roles": "statemachines.kv_roles",
+    "statemachines.kv.watch": "statemachines.kv_watch",
     "statemachines.sql.cdc": "statemachines.sql.following",
     "statemachines.sql.change_recorder": "statemachines.sql.recording",
     "statemachines.sql.cli": "statemachines.sql_cli",
@@ -1072,7 +1077,8 @@ FORMER_NAMES = {
     "statemachines.held.cli": "LOST=EXIT_LOCK_LOST",
     "statemachines.held.command_runner": "CommandEnd=CommandOutcome handling=signal_handlers",
     "statemachines.held.lease_keeper": "Tenure=LeaseKeeper",
-    "statemachines.kv_watch": "MOST=PAGE_KEYS Present=InitialScan",
+    "statemachines.console": "keys=statemachines.kv.console:keys",
+    "statemachines.kv.watch": "MOST=PAGE_KEYS Present=InitialScan store_wide=statemachines.kv.follower:store_wide",
     "statemachines.sql.csv_import.cells": """
         Kind=CellKind LONGEST_NUMBER=MAX_NUMBER_LENGTH Style=NumberFormat TRUTH_ANSWERS=BOOLEAN_ANSWERS
         TRUTH_PAIRS=BOOLEAN_PAIRS

@@ -10,6 +10,7 @@ import sys
 import threading
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 _MIN_STACK_BYTES = 256 << 20
 """Twice what SQLite 3.40 needs for the deepest value that fits into a command. Only touched pages use memory."""
@@ -18,6 +19,20 @@ _MAX_STACK_BYTES = 3 << 30
 _OVERCOMMIT_MODE = Path("/proc/sys/vm/overcommit_memory")
 _NEVER_OVERCOMMIT = "2"
 _CGROUPS = Path("/sys/fs/cgroup")
+
+
+class MemoryUse(NamedTuple):
+    used: int
+    limit: int
+
+
+def memory_use() -> MemoryUse:
+    """Return the resident bytes of this process, and the lowest of its limits. Without `/proc`, the peak counts."""
+    try:
+        used = int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    except OSError:
+        used = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+    return MemoryUse(used, min([memory_limit(), *_address_limits()]))
 
 
 def memory_limit() -> int:
@@ -53,9 +68,13 @@ def _stack_bytes() -> int:
     return max(_MIN_STACK_BYTES, min(_MAX_STACK_BYTES, memory_limit() // 2)) >> 20 << 20
 
 
-def _is_address_space_limited() -> bool:
+def _address_limits() -> list[int]:
     limits = (resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA))
-    if sys.maxsize < 1 << 32 or any(limit != resource.RLIM_INFINITY for limit in limits):
+    return [limit for limit in limits if limit != resource.RLIM_INFINITY]
+
+
+def _is_address_space_limited() -> bool:
+    if sys.maxsize < 1 << 32 or _address_limits():
         return True
     try:
         return _OVERCOMMIT_MODE.read_text().strip() == _NEVER_OVERCOMMIT

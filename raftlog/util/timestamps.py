@@ -85,6 +85,20 @@ def parse_time(text: str, now: datetime | None = None) -> Micros | Day:
     return parsed
 
 
+def parse_datetime(text: str) -> datetime:
+    """Parse a time like the command line does. Without a time zone, the host's zone applies.
+
+    Example:
+        parse_datetime("10min ago")
+
+    Raises:
+        ValueError: the text is not a time, is ambiguous, or is only a date.
+    """
+    if isinstance(parsed := parse_time(text), Day):
+        raise ValueError(f"{text!r} is a whole day: add a time of day, such as 00:00")
+    return as_datetime(parsed)
+
+
 def micros(time: datetime) -> Micros:
     """Return the microseconds since 1970. A naive `datetime` is in the host's time zone."""
     return (time.astimezone(UTC) - _EPOCH) // _MICROSECOND

@@ -1,4 +1,4 @@
-"""Follows docs/kv.md on a real cluster."""
+"""Follows the guides of the key-value store on a real cluster."""
 
 import pytest
 
@@ -7,5 +7,6 @@ from tests.docs.reader import follow
 
 @pytest.mark.real
 @pytest.mark.slow
-def test_the_guide_prints_the_documented_output(tmp_path):
-    assert follow("docs/kv.md", tmp_path) == 10
+@pytest.mark.parametrize("page, outputs", [("kv", 11), ("kv-history", 9)])
+def test_the_guide_prints_the_documented_output(tmp_path, page, outputs):
+    assert follow(f"docs/{page}.md", tmp_path) == outputs

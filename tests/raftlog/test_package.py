@@ -29,7 +29,7 @@ def modules_after(statement: str) -> set[str]:
         ),
         ("import raftlog; raftlog.client.Client, raftlog.BlockingClient", "grpc raftlog.storage"),
         (
-            "import raftlog.cli.app, statemachines.kv_cli",
+            "import raftlog.cli.app, statemachines.kv.cli",
             "rich raftlog.storage raftlog.node raftlog.admin raftlog.admin importlib.metadata",
         ),
         ("import raftlog.cli.commands.serve, raftlog.server.http_listener", "rich aiohttp cryptography"),

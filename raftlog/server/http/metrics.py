@@ -64,6 +64,7 @@ class ServerMetrics:
     """The number of unexpected exceptions in request handlers, by entrance."""
     client_connections: int = 0
     max_client_connections: int = 0
+    is_memory_low: bool = False
     disk_free: int | None = None
     """Free bytes on the data directory's file system."""
     disk_size: int | None = None
@@ -279,7 +280,10 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
         "problem",
         "1 while the node has this problem; `raftlog status` says more.",
         ("problem",),
-        {(name,): holds for name, holds in server.node.problems.items()} if server.node else {},
+        {(name,): holds for name, holds in server.node.problems.items()}
+        | {("memory_low",): server.is_memory_low}
+        if server.node
+        else {},
     )
 
 

@@ -350,7 +350,8 @@ class _EventSource:
         events = node.events(group)
         assert events is not None, "a machine that emits nothing has no subscribers"
         self.events = events
-        emits = node.replica(group).applier.class_versions.emits
+        self._applier = node.replica(group).applier
+        emits = self._applier.class_versions.emits
         prefix_kinds = tuple(kind.__name__ for kind in emits if getattr(kind, "key_is_prefix", None) is True)
         self.filter = EventFilter(stream.request.prefix, stream.kinds, prefix_kinds)
         self.machine_name = "" if stream.permit is None else without_shard(name_of(node, group))
@@ -372,7 +373,11 @@ class _EventSource:
             reason = f"events before {batch.first} are gone here"
             return ShardEvents(self.group, batch.first, refusal=reason, gone=True)
         self.position = batch.end
-        return ShardEvents(self.group, batch.end, self.filter.select(batch.rows))
+        rows = self.filter.select(batch.rows)
+        find_withheld = getattr(self._applier.machine, "find_withheld_events", None)  # `WithholdsEvents`
+        if rows and find_withheld and (is_withheld := find_withheld()):
+            rows = [row for row in rows if not is_withheld(row.kind, row.key, row.body)]
+        return ShardEvents(self.group, batch.end, rows)
 
     def may_keep_alive(self) -> bool:
         """Return False for a placed group without a leader: silence is how a forwarding node notices the outage."""

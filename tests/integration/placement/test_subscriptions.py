@@ -18,8 +18,8 @@ from raftlog.transport.client.frames import (
 )
 from raftlog.transport.client.link import LinkBroken, Purpose
 from statemachines.kv import Changed, KeyValue
-from statemachines.kv_copy import LiveCopy
-from statemachines.kv_watch import Watch
+from statemachines.kv.live_copy import LiveCopy
+from statemachines.kv.watch import Watch
 from tests.integration.placement.test_client import IN_SHARD
 from tests.support.cluster import client_of, cluster_test, run_cluster
 from tests.support.placement import add_placed, change_placement, group_leader

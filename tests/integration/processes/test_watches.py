@@ -15,7 +15,7 @@ from raftlog import Client, Ok
 from raftlog.admin.local_cluster import LocalCluster
 from raftlog.server.connection_limit import raise_file_limit
 from statemachines.kv import KeyValue
-from statemachines.kv_watch import Watch
+from statemachines.kv.watch import Watch
 from tests.support.polling import until
 from tests.support.processes import process
 

@@ -35,7 +35,7 @@ groups:
         expr: >-
           min by (job) (raftlog_missing_replicas) > 0
           unless on (job) up == 0
-          unless on (job) raftlog_problem == 1
+          unless on (job) raftlog_problem{problem!~"quota_nearly_full|memory_low"} == 1
           unless on (job) raftlog_quorum_connected == 0
           unless on (job) raftlog_follower_lag_entries > 1000
           unless on (job) raftlog_placement_short_groups > 0
@@ -193,9 +193,27 @@ groups:
           summary: "Two nodes of {{ $labels.job }} had different states, in {{ $labels.part }} of group {{ $labels.group }}."
           description: "The nodes repair this automatically. If it happens again, see `raftlog docs divergence` for causes."
 
+      - alert: RaftlogQuotaNearlyFull
+        expr: max by (job) (raftlog_problem{problem="quota_nearly_full"}) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A store of {{ $labels.job }} uses over 80 % of its quota, beyond which it rejects writes."
+          description: "`raftlog status` names the store. Delete keys, or raise the quota with `raftlog kv quota`."
+
+      - alert: RaftlogMemoryLow
+        expr: raftlog_problem{problem="memory_low"} == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} uses over 70 % of its memory."
+          description: "All replicas grow alike, and would fail together. Delete data, or give the nodes more memory."
+
       - alert: RaftlogNodeImpaired
         expr: >-
-          raftlog_problem{problem!~"disk_full|fenced|states_differ|not_applying|replay_differs|replay_unconfirmed|migration_failed|machine_missing"} == 1
+          raftlog_problem{problem!~"disk_full|fenced|states_differ|not_applying|replay_differs|replay_unconfirmed|migration_failed|machine_missing|quota_nearly_full|memory_low"} == 1
           unless on (job, instance) raftlog_problem{problem="disk_full"} == 1
         for: 5m
         labels:

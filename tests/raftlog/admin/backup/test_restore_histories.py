@@ -19,8 +19,8 @@ from raftlog.machine.applying.faults import FaultReport
 from raftlog.machine.calls import decode_result
 from raftlog.machine.groups import may_be_removed_name
 from raftlog.testing.network import NetworkConditions
-from statemachines.kv import Changed, KeyValue, Mismatch
-from statemachines.kv_watch import Watch
+from statemachines.kv import Changed, HistoryLimits, KeyValue, Mismatch, NotKept
+from statemachines.kv.watch import Watch
 from statemachines.lock import Locks
 from statemachines.queue import NotClaimed, Queue
 from statemachines.sql import Sql
@@ -116,6 +116,31 @@ async def test_fencing_tokens_keep_rising_in_a_machine_that_the_backup_lacks(
     new = await restore_cluster(old, tmp_path / "backup")
     await add_machine(new, "locks", Locks)
     assert await take_token(new, "job", machine="locks") > lost
+    await new.stop()
+
+
+@cluster_test(machine=KeyValue)
+async def test_past_versions_survive_a_restore(old: SimulatedCluster, tmp_path: Path) -> None:
+    listings = []
+
+    async def change(world):
+        async with client_of(world, "c") as client:
+            await client.call(KeyValue.keep_history, HistoryLimits())
+            for method, key in (KeyValue.increment, "a"), (KeyValue.increment, "b"), (KeyValue.delete, "a"):
+                await client.call(method, key)
+                listings.append(await client.call(KeyValue.list_keys))
+
+    await until(lambda: node_of(leader_of(old)).status().membership.versions.level == LEVEL)
+    await change(old)
+    await back_up_to(SimNodes(old), tmp_path / "backup")
+    await change(old)
+    await change(new := await restore_cluster(old, tmp_path / "backup"))
+    async with client_of(new, "c") as client:
+        for listing in listings[:3] + listings[6:]:
+            assert await client.call(KeyValue.list_as_of, "", listing.version) == listing
+        for lost in listings[3:6]:
+            with pytest.raises(NotKept):
+                await client.call(KeyValue.list_as_of, "", lost.version)
     await new.stop()
 
 

@@ -16,7 +16,7 @@ from pydantic import BaseModel, Field
 from raftlog import Client, Machine, MachineError, command, query
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.server import Address
-from statemachines.kv import KeyValue, Put
+from statemachines.kv import HistoryLimits, KeyValue, Put
 from statemachines.lock import Locks
 from statemachines.queue import Queue
 from statemachines.sql import Sql, Statement
@@ -273,6 +273,23 @@ async def test_edit_keeps_the_key_and_its_expiry(console):
         assert (await client.call(KeyValue.get, "motd")).value == b"\n a\tb \n"
         moved = abs(await client.call(KeyValue.expires_at, "motd") - expires) / 1e6
         assert moved <= time.monotonic() - began + 1
+
+
+async def test_a_change_is_rolled_back_and_erased(console):
+    await console[1].call(KeyValue.keep_history, HistoryLimits())
+    await console[1].call(KeyValue.put_many, [Put("past", b"good"), Put("past", MARKUP.encode())])
+    async with opened(console, "kv?key=past") as (page, client, _):
+        await page.shows("Previous value")
+        await page.click("Changes since", "#view")
+        await page.shows("A rollback")
+        await act(page, "Roll back", "begin with 'past'")
+        await page.shows("None.")
+        assert (await client.call(KeyValue.get, "past")).value == b"good"
+    async with opened(console, "kv?key=past") as (page, client, _):
+        await act(page, "Erase the history", "cannot be undone")
+        assert len((await client.call(KeyValue.key_history, "past")).changes) == 1
+        await client.call(KeyValue.keep_history, None)
+        await client.call(KeyValue.delete, "past")
 
 
 async def test_folders_are_browsed_and_deleted_and_edit_keeps_a_lease(console):

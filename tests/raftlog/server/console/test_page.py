@@ -39,7 +39,7 @@ def test_a_declared_error_is_a_sentence(error, expected):
 
 
 class OwnTopics(Topics):
-    console_view = "statemachines.console:keys"
+    console_view = "statemachines.kv.console:keys"
 
 
 @pytest.mark.parametrize(

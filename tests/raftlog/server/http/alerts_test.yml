@@ -158,6 +158,19 @@ tests:
           - {labels: '{alertname="RaftlogFollowerLags"}', value: 1}
           - {labels: '{alertname="RaftlogCommitsSlow"}', value: 1}
 
+  - name: a store and a node's memory fill up
+    interval: 15s
+    input_series:
+      - {series: 'raftlog_problem{job="raftlog", instance="n1", problem="quota_nearly_full"}', values: '1x40'}
+      - {series: 'raftlog_problem{job="raftlog", instance="n2", problem="quota_nearly_full"}', values: '1x40'}
+      - {series: 'raftlog_problem{job="raftlog", instance="n2", problem="memory_low"}', values: '1x40'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="RaftlogQuotaNearlyFull"}', value: 1}
+          - {labels: '{alertname="RaftlogMemoryLow"}', value: 1}
+
   - name: no machine has a leader
     interval: 15s
     input_series:

@@ -12,7 +12,7 @@ from raftlog import NOW, Context, Machine, MachineFault, command
 from raftlog.client import BlockingClient, Client
 from raftlog.machine.event import Position
 from statemachines.kv import Changed, KeyValue
-from statemachines.kv_watch import Watch
+from statemachines.kv.watch import Watch
 from tests.support.polling import until
 from tests.support.servers import member
 

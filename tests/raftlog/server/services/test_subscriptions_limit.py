@@ -10,7 +10,7 @@ from raftlog import BlockingClient, TooManySubscribers
 from raftlog.client import subscription_errors
 from raftlog.server import Address, Server
 from statemachines.kv import Changed, KeyValue
-from statemachines.kv_copy import LiveCopy
+from statemachines.kv.live_copy import LiveCopy
 from tests.support.polling import until
 from tests.support.processes import raftlog
 from tests.support.servers import options

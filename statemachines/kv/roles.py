@@ -19,10 +19,13 @@ _ARGUMENTS: Mapping[object, tuple[str, str]] = {
             KeyValue.compare_and_set,
             KeyValue.set_if_version,
             KeyValue.increment,
+            KeyValue.erase_history,
         ),
         ("write", "key"),
     ),
-    KeyValue.delete_prefix: ("write", "prefix"),
+    **dict.fromkeys((KeyValue.delete_prefix, KeyValue.roll_back_keys), ("write", "prefix")),
+    **dict.fromkeys((KeyValue.key_history, KeyValue.get_as_of), ("read", "key")),
+    **dict.fromkeys((KeyValue.list_as_of, KeyValue.changes_since, KeyValue.diff_keys), ("read", "prefix")),
 }
 """For each method on one key or prefix: the required role, and the name of the argument that holds the key."""
 

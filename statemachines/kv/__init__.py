@@ -1,295 +1,174 @@
-"""A key-value store: ordered text keys, versioned byte values, transactions, counters, TTLs and leases."""
+"""A key-value store: ordered text keys, versioned byte values, transactions, TTLs, leases, past versions and a quota.
 
-import heapq
-import operator
-import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, islice, takewhile
+The class and its events are defined here, because clusters store their module's name.
+
+- Parts of the class: `values`, `index`, `paging`, `operations`, `history`, `past`, `snapshot`, `sharding`, `roles`.
+- For clients: `watch` and `live_copy`, which build on `follower`.
+- Front ends: `http`, `console`, `cli`.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from hashlib import blake2b
+from itertools import chain, islice
 from os.path import commonprefix
-from typing import Annotated, Any, ClassVar, Literal, NoReturn, TypeAlias
+from typing import Any, ClassVar
 
 import msgspec
 from sortedcontainers import SortedList
 
-from raftlog import (
-    ANY_SHARD,
-    Context,
-    Event,
-    LogClock,
-    Machine,
-    MachineError,
-    NotShardable,
-    command,
-    has_shard_tag,
-    query,
+from raftlog import ANY_SHARD, Context, Event, LogClock, Machine, QuotaUsage, command, query
+from statemachines.kv.history import Bounds, BulkDeletion, History, Write, snapshot_records
+from statemachines.kv.index import LiveItems, cut_keys, cut_prefix
+from statemachines.kv.operations import ITEM_OVERHEAD, KEY_OVERHEAD, DryRun, add_to_number, holds, stored_size
+from statemachines.kv.paging import count_keys, first_page, walk_folder
+from statemachines.kv.past import PastReader
+from statemachines.kv.sharding import merge_listings, merge_pages, reject_lease, shard_keys, tagged_prefix
+from statemachines.kv.snapshot import (
+    CHUNK_BYTES,
+    TIMES_IN_CHUNK,
+    BacklogRecord,
+    ErasureRecord,
+    LeaseRecord,
+    Quota,
+    QuotaRecord,
+    Record,
+    decode_chunk,
+    decode_records,
+    encode_records,
+    lease_and_backlog_records,
 )
-from statemachines.kv_index import LiveItems, cut_keys, cut_prefix, end_of_prefix
-
-MAX_KEY = 1024
-"""The max size of a key in UTF-8 bytes. Values are bounded only by the cluster's max command size."""
-PAGE_BYTES = 1 << 20
-"""The size of keys and values after which `scan` ends a page, regardless of its `limit`."""
-MAX_TTL = 10 * 366 * 24 * 3600 * 1000
-"""The max time to live of a key, in milliseconds."""
-MAX_OPERATIONS = 1024
-"""The max number of conditions in a transaction, and of operations in each of its branches."""
-MAX_KEYS = 10_000
-"""The max number of keys in `get_many` and `put_many`."""
-MAX_READ_BYTES = 8 << 20
-"""The max size of the keys and values that a transaction or `get_many` returns. Each key counts 64 bytes extra."""
-
-Ttl = Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL)]
-Limit = Annotated[int, msgspec.Meta(ge=1, le=10_000)]
-Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
-Comparison: TypeAlias = Literal["==", "!=", "<", ">"]
-
-
-class KeyTooLong(MachineError):
-    """The key is longer than `limit` bytes in UTF-8; nothing was changed."""
-
-    size: int
-    limit: int
-
-
-class Mismatch(MachineError):
-    """The key does not have the expected value or version; nothing was changed."""
-
-    version: int
-    """The version of the key's value, 0 if the key is absent."""
-
-
-class NotANumber(MachineError):
-    """The value of `key` is not a decimal integer of 64 bits, so it cannot be incremented; nothing was changed."""
-
-    key: str
-
-
-class Overflow(MachineError):
-    """The sum would not fit into a signed integer of 64 bits; nothing was changed."""
-
-    key: str
-    value: int
-    """The number before the increment."""
-
-
-class NoSuchLease(MachineError):
-    """The lease has expired, was revoked or never existed; nothing was changed. Grant a new lease."""
-
-    lease: int
-
-
-class NoSession(MachineError):
-    """The command has no session, as over HTTP, so `key` cannot end with one; nothing was changed. Use a lease."""
-
-    key: str
-
-
-class ConflictingExpiry(MachineError):
-    """The `Put` of `key` has more than one of `ttl`, `lease` and `session`; nothing was changed."""
-
-    key: str
-
-
-class TooLarge(MachineError):
-    """The call would return or emit over `limit` bytes; nothing was changed. Split the call into smaller calls."""
-
-    what: Literal["result", "events"]
-    limit: int
-
-
-class Unsupported(MachineError):
-    """The cluster or its subclass of `KeyValue` cannot run this command; nothing was changed."""
-
-    reason: str
-
-
-class Versioned(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A value with its version."""
-
-    value: bytes
-    version: int
-    """The store's version when the value was written. Versions start at 1 and increase with every write."""
-
-
-class Item(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A key with its value and version."""
-
-    key: str
-    value: bytes
-    version: int
-
-
-class Page(msgspec.Struct, frozen=True, array_like=True):
-    """One page of a scan, sorted by key in code point order, which equals UTF-8 byte order."""
-
-    items: tuple[Item, ...]
-    after: str | None
-    """The `after` argument that fetches the next page, or None on the last page."""
-
-
-class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A key with all that the store knows about it."""
-
-    key: str
-    value: bytes | None
-    """The value, or None in a listing with `keys_only`."""
-    version: int
-    size: int
-    """The length of the value in bytes."""
-    ttl: int | None = None
-    """The milliseconds that the key or its lease had left at the log's last entry, at least 1; None without a TTL."""
-    expires_at: int | None = None
-    """The earliest time at which the key expires, in microseconds since the Unix epoch; None without a TTL."""
-    lease: int | None = None
-    session: bool = False
-    """Whether the key ends with the session of the client that wrote it."""
-
-
-class Listing(msgspec.Struct, frozen=True, array_like=True):
-    """One page of `list_keys`."""
-
-    entries: tuple[Entry, ...]
-    folders: tuple[str, ...]
-    """The whole prefix of each folder, which ends with the separator."""
-    after: str | None
-    """The `after` argument that fetches the next page, or None on the last page."""
-    version: int
-    """The store's version when the page was read, as from `store_version`."""
-
-
-class LeaseInfo(msgspec.Struct, frozen=True, array_like=True):
-    """A lease with one page of its keys."""
-
-    lease: int
-    granted_ttl: int
-    """The milliseconds for which each renewal extends the lease."""
-    ttl: int
-    """The milliseconds that the lease had left at the log's last entry, at least 1."""
-    expires_at: int
-    """The earliest time at which the lease expires, in microseconds since the Unix epoch."""
-    keys: tuple[str, ...]
-    after: str | None
-    """The `after` argument that fetches the next page, or None on the last page."""
-
-
-class _Tagged(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A part of a transaction. Decoding skips nothing, so nodes need not check commands for deep nesting."""
-
-
-class IfValue(_Tagged, frozen=True, tag="value"):
-    """A condition that compares a key's value, byte by byte. None means absent, which is neither less nor greater."""
-
-    key: str
-    op: Comparison
-    value: bytes | None
-
-
-class IfVersion(_Tagged, frozen=True, tag="version"):
-    """A condition that compares a key's version. An absent key has version 0."""
-
-    key: str
-    op: Comparison
-    version: int
-
-
-class Put(_Tagged, frozen=True, tag="put"):
-    """An operation that writes a value. The key is permanent, unless one of the last three fields is set."""
-
-    key: str
-    value: bytes
-    ttl: Ttl | None = None
-    """The milliseconds after which the key expires."""
-    lease: int | None = None
-    """The lease with which the key ends."""
-    session: bool = False
-    """Whether the key ends with the calling client's session."""
-
-
-class Delete(_Tagged, frozen=True, tag="delete"):
-    """An operation that removes a key, if it exists."""
-
-    key: str
-
-
-class DeletePrefix(_Tagged, frozen=True, tag="delete_prefix"):
-    """An operation that removes all keys that start with `prefix`, like `KeyValue.delete_prefix`."""
-
-    prefix: str
-
-
-class Increment(_Tagged, frozen=True, tag="increment"):
-    """An operation that adds to a number, like `KeyValue.increment`."""
-
-    key: str
-    by: Int64 = 1
-
-
-class Get(_Tagged, frozen=True, tag="get"):
-    """An operation that reads a key."""
-
-    key: str
-
-
-class Scan(_Tagged, frozen=True, tag="scan"):
-    """An operation that reads one page of keys, like `KeyValue.scan`."""
-
-    prefix: str = ""
-    after: str | None = None
-    limit: Limit = 1000
-
-
-class Written(_Tagged, frozen=True, tag="put"):
-    """The result of `Put`."""
-
-    version: int
-
-
-class Deleted(_Tagged, frozen=True, tag="delete"):
-    """The result of `Delete` and `DeletePrefix`."""
-
-    count: int
-
-
-class Incremented(_Tagged, frozen=True, tag="increment"):
-    """The result of `Increment`."""
-
-    value: int
-    version: int
-
-
-class Got(_Tagged, frozen=True, tag="get"):
-    """The result of `Get`. An absent key has the value None and version 0."""
-
-    key: str
-    value: bytes | None
-    version: int
-
-
-class Scanned(_Tagged, frozen=True, tag="scan"):
-    """The result of `Scan`, with the fields of a `Page`."""
-
-    items: tuple[Item, ...]
-    after: str | None
-
-
-Condition: TypeAlias = IfValue | IfVersion
-Operation: TypeAlias = Put | Delete | DeletePrefix | Increment | Get | Scan
-OperationResult: TypeAlias = Written | Deleted | Incremented | Got | Scanned
-Conditions = Annotated[Sequence[Condition], msgspec.Meta(max_length=MAX_OPERATIONS)]
-Operations = Annotated[Sequence[Operation], msgspec.Meta(max_length=MAX_OPERATIONS)]
-Keys = Annotated[Sequence[str], msgspec.Meta(max_length=MAX_KEYS)]
-Puts = Annotated[Sequence[Put], msgspec.Meta(max_length=MAX_KEYS)]
-
-
-class TxnResult(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The result of a transaction."""
-
-    succeeded: bool
-    """Whether all conditions held, so that `then` ran and not `otherwise`."""
-    results: tuple[OperationResult, ...]
-    """One result for each operation that ran."""
-    version: int
-    """The store's version after the transaction."""
+from statemachines.kv.values import (
+    DEFAULT_QUOTA,
+    MAX_KEY,
+    MAX_KEYS,
+    MAX_OPERATIONS,
+    MAX_READ_BYTES,
+    MAX_TTL,
+    PAGE_BYTES,
+    Change,
+    ChangePage,
+    Comparison,
+    Condition,
+    Conditions,
+    ConflictingExpiry,
+    Delete,
+    Deleted,
+    DeletePrefix,
+    Diff,
+    Difference,
+    Entry,
+    Get,
+    Got,
+    HistoryLimits,
+    HistoryUsage,
+    IfValue,
+    IfVersion,
+    Increment,
+    Incremented,
+    Int64,
+    Item,
+    KeyHistory,
+    Keys,
+    KeyTooLong,
+    LeaseInfo,
+    Limit,
+    Listing,
+    Mismatch,
+    Moment,
+    NoHistory,
+    NoSession,
+    NoSuchLease,
+    NotANumber,
+    NotKept,
+    Operation,
+    OperationResult,
+    Operations,
+    Overflow,
+    Page,
+    Put,
+    Puts,
+    QuotaExceeded,
+    RolledBack,
+    Scan,
+    Scanned,
+    Size,
+    TooLarge,
+    TooManyChanges,
+    Ttl,
+    TxnResult,
+    Unsupported,
+    Usage,
+    Versioned,
+    Written,
+)
+
+__all__ = [
+    "DEFAULT_QUOTA",
+    "MAX_KEY",
+    "MAX_KEYS",
+    "MAX_OPERATIONS",
+    "MAX_READ_BYTES",
+    "MAX_TTL",
+    "PAGE_BYTES",
+    "BulkDeleted",
+    "Change",
+    "ChangePage",
+    "Changed",
+    "Comparison",
+    "Condition",
+    "Conditions",
+    "ConflictingExpiry",
+    "Delete",
+    "DeletePrefix",
+    "Deleted",
+    "Diff",
+    "Difference",
+    "Entry",
+    "Get",
+    "Got",
+    "HistoryLimits",
+    "HistoryUsage",
+    "IfValue",
+    "IfVersion",
+    "Increment",
+    "Incremented",
+    "Int64",
+    "Item",
+    "KeyHistory",
+    "KeyTooLong",
+    "KeyValue",
+    "Keys",
+    "LeaseInfo",
+    "Limit",
+    "Listing",
+    "Mismatch",
+    "Moment",
+    "NoHistory",
+    "NoSession",
+    "NoSuchLease",
+    "NotANumber",
+    "NotKept",
+    "Operation",
+    "OperationResult",
+    "Operations",
+    "Overflow",
+    "Page",
+    "Put",
+    "Puts",
+    "QuotaExceeded",
+    "RolledBack",
+    "Scan",
+    "Scanned",
+    "Size",
+    "TooLarge",
+    "TooManyChanges",
+    "Ttl",
+    "TxnResult",
+    "Unsupported",
+    "Usage",
+    "Versioned",
+    "Written",
+]
 
 
 class Changed(Event, gc=False):
@@ -330,73 +209,8 @@ class _Lease(msgspec.Struct):
     keys: "SortedList[str]"
 
 
-# The rules of a sharded store. Each `call` has a method's arguments as attributes.
-
-
-def _tagged_prefix(call: Any) -> list[str]:
-    return [call.prefix] if has_shard_tag(call.prefix) else []
-
-
-def _shard_keys(*parts: Condition | Operation) -> Iterator[str]:
-    for part in parts:
-        if isinstance(part, Put) and part.lease is not None:
-            _reject_lease(part)
-        if not isinstance(part, DeletePrefix | Scan):
-            yield part.key
-        elif has_shard_tag(part.prefix):
-            yield part.prefix
-        else:
-            raise NotShardable(
-                f"the keys with the prefix {part.prefix!r:.100} are in different shards, and a transaction runs in "
-                "one shard: use a prefix with a whole {tag}"
-            )
-
-
-def _reject_lease(call: object) -> NoReturn:
-    raise NotShardable(
-        "a sharded store has no leases, because keys in several shards cannot end at once: "
-        "give each key a TTL, or bind it to the session"
-    )
-
-
-def _merge_pages(call: Any, pages: Sequence[Page]) -> Page:
-    items = {item.key: item for page in pages for item in page.items}
-    sizes = {key: len(item.value) for key, item in items.items()}
-    keys, after = _first_names(sizes, pages, call.limit, reverse=False)
-    return Page(tuple(items[key] for key in keys), after)
-
-
-def _merge_listings(call: Any, pages: Sequence[Listing]) -> Listing:
-    entries = {entry.key: entry for page in pages for entry in page.entries}
-    sizes = {folder: 0 for page in pages for folder in page.folders}
-    sizes |= {key: len(entry.value or b"") for key, entry in entries.items()}
-    names, after = _first_names(sizes, pages, call.limit, reverse=call.reverse)
-    folders = tuple(name for name in names if name not in entries)
-    return Listing(
-        tuple(entries[name] for name in names if name in entries),
-        folders,
-        after,
-        sum(page.version for page in pages),
-    )
-
-
-def _first_names(
-    sizes: Mapping[str, int], pages: Sequence[Page | Listing], limit: int, *, reverse: bool
-) -> tuple[list[str], str | None]:
-    """Return the names on a merged page and its `after`, given the value size of each name on the shards' pages."""
-    ends = {page.after for page in pages}
-    names, size = list[str](), 0
-    for name in sorted(sizes, reverse=reverse):
-        if len(names) == limit or size > PAGE_BYTES:
-            return names, names[-1]
-        names.append(name)
-        size += len(name) + sizes[name]
-        if name in ends:  # a shard has further keys, which may sort before the next name
-            return names, name
-    return names, None
-
-
-_PUT_ERRORS = KeyTooLong, NoSuchLease, NoSession, ConflictingExpiry, TooLarge, Unsupported
+_PUT_ERRORS = KeyTooLong, NoSuchLease, NoSession, ConflictingExpiry, TooLarge, Unsupported, QuotaExceeded
+_PAST_ERRORS = NoHistory, NotKept
 
 
 class KeyValue(Machine, emits=[Changed, BulkDeleted]):
@@ -414,6 +228,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     - Every key in `_expiring` has a timer. No key has both a TTL and a lease.
     - After a bulk deletion, `_items` is the view `__backlog` until a timer has reclaimed the deleted keys. Only
       those keys may be in `_expiring` or in a lease without being in `_items`.
+    - `__bytes` is the `stored_size` of all keys, including those of the backlog.
 
     Example:
         version = await client.call(KeyValue.put, "greeting", b"hello")
@@ -422,9 +237,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     """
 
     version = 1
-    console_view = "statemachines.console:keys"
-    http_front_end = "statemachines.kv_http:ROUTES"
-    part_roles = "statemachines.kv_roles:part_roles"
+    console_view = "statemachines.kv.console:keys"
+    http_front_end = "statemachines.kv.http:ROUTES"
+    part_roles = "statemachines.kv.roles:part_roles"
     allow_bypass: ClassVar[bool] = False
     """Set this in a subclass to allow transactions and the like, although they bypass its `put` or `delete`."""
     _reclaimed_per_command: ClassVar[int] = 1000
@@ -454,26 +269,46 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__lease_of: dict[str, int] = {}
         self.__backlog: LiveItems[Versioned] | None = None
         self.__clock = LogClock()
+        self.__bytes = 0
+        self.__quota: Quota | None = None
+        """None in a store of an earlier release, and in a new store until its first write."""
+        self.__history: History | None = None
+        self.__erased: dict[bytes, int] = {}
+        """For the digest of each erased key, the version before which subscribers get no value of the key."""
+        self.__reclaiming: str | None = None
+        """During `__reclaim`, the key whose deletion the history has already."""
+        self.__was_temporary: bool | None = None
+        """During `__replace`, whether the key was temporary before its expiry changed."""
 
-    @command(errors=(KeyTooLong,), shard_by="key")
+    @command(errors=(KeyTooLong, QuotaExceeded), shard_by="key")
     def put(self, context: Context, key: str, value: bytes) -> int:
         """Write a value and return its version."""
         if len(key) > _SHORT_KEY:
             _check_key(key)
         # Inlined from `_write`: the call would cost every node time on every put.
         items = self._items
-        if key not in items:
+        old, was_temporary = items.get(key), False
+        growth = len(value) + (KEY_OVERHEAD + len(key) if old is None else -len(old.value))
+        if growth > 0:
+            self.__require_room(context, growth)
+        if old is None:
             if self.__backlog is not None:
                 self.__reclaim(context, key)
             self._keys.add(key)
         elif self._expiring or self.__lease_of:
+            was_temporary = self.__is_temporary(key)
             self._cancel_expiry(context, key)
         self._version = version = self._version + 1
         items[key] = Versioned(value, version)
+        self.__bytes += growth
+        if self.__history is not None:
+            self.__record(
+                context, Write(version, context.log_time, context.left_out, key, value, old, was_temporary)
+            )
         context.emit(Changed(key, value, version), key)
         return version
 
-    @command(errors=(KeyTooLong, Mismatch), shard_by="key")
+    @command(errors=(KeyTooLong, Mismatch, QuotaExceeded), shard_by="key")
     def put_with_ttl(
         self, context: Context, key: str, value: bytes, ttl: Ttl, if_version: int | None = None
     ) -> int:
@@ -484,8 +319,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         _check_key(key)
         if if_version is not None:
             self._require_version(key, if_version)
-        self._expire_after(context, key, ttl)  # first: it raises while the cluster has no timers
-        return self._write(context, key, value)
+        self.__require_room_for(context, key, value)
+        return self.__replace(context, key, value, ttl)
 
     @command(shard_by="key")
     def set_ttl(self, context: Context, key: str, ttl: Ttl | None) -> bool:
@@ -518,7 +353,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self._remove(context, key)
         return True
 
-    @command(errors=(KeyTooLong, Mismatch), shard_by="key")
+    @command(errors=(KeyTooLong, Mismatch, QuotaExceeded), shard_by="key")
     def compare_and_set(self, context: Context, key: str, expected: bytes | None, value: bytes | None) -> int:
         """Write `value` if the key's current value is `expected`, and return the new version.
 
@@ -530,7 +365,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             raise Mismatch(current.version if current is not None else 0)
         return self._set(context, key, value)
 
-    @command(errors=(KeyTooLong, Mismatch), shard_by="key")
+    @command(errors=(KeyTooLong, Mismatch, QuotaExceeded), shard_by="key")
     def set_if_version(self, context: Context, key: str, version: int, value: bytes | None) -> int:
         """Write `value` if the key is at `version`, and return the new version.
 
@@ -542,7 +377,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     @command(
         errors=(*_PUT_ERRORS, NotANumber, Overflow),
-        shard_by=lambda call: [*_shard_keys(*call.conditions, *call.then, *call.otherwise)] or ANY_SHARD,
+        shard_by=lambda call: [*shard_keys(*call.conditions, *call.then, *call.otherwise)] or ANY_SHARD,
     )
     def txn(
         self, context: Context, conditions: Conditions = (), then: Operations = (), otherwise: Operations = ()
@@ -559,13 +394,13 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """
         succeeded = True
         for condition in conditions:
-            if not _holds(condition, self._items.get(condition.key)):
+            if not holds(condition, self._items.get(condition.key)):
                 succeeded = False
                 break
         results = self.__run(context, then if succeeded else otherwise)
         return TxnResult(succeeded, tuple(results), self._version)
 
-    @command(errors=_PUT_ERRORS, shard_by=lambda call: [*_shard_keys(*call.puts)] or ANY_SHARD)
+    @command(errors=_PUT_ERRORS, shard_by=lambda call: [*shard_keys(*call.puts)] or ANY_SHARD)
     def put_many(self, context: Context, puts: Puts) -> int:
         """Write up to 10,000 keys, all or nothing, and return the store's version.
 
@@ -575,7 +410,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__run(context, puts)
         return self._version
 
-    @command(errors=(KeyTooLong, TooLarge, Unsupported), shard_by=_tagged_prefix)
+    @command(errors=(KeyTooLong, TooLarge, Unsupported), shard_by=tagged_prefix)
     def delete_prefix(self, context: Context, prefix: str) -> int:
         """Remove all keys that start with `prefix`, and return their number. An empty prefix removes every key.
 
@@ -586,7 +421,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         assert isinstance(result, Deleted)
         return result.count
 
-    @command(errors=(KeyTooLong, NotANumber, Overflow, TooLarge, Unsupported), shard_by="key")
+    @command(errors=(KeyTooLong, NotANumber, Overflow, TooLarge, Unsupported, QuotaExceeded), shard_by="key")
     def increment(self, context: Context, key: str, by: Int64 = 1) -> int:
         """Add `by`, which may be negative, to a number that is stored as decimal text, and return the sum.
 
@@ -596,7 +431,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         assert isinstance(result, Incremented)
         return result.value
 
-    @command(errors=(Unsupported,), shard_by=_reject_lease)
+    @command(errors=(Unsupported, QuotaExceeded), shard_by=reject_lease)
     def grant_lease(self, context: Context, ttl: Ttl) -> int:
         """Create a lease that ends with all its keys unless it is renewed every `ttl` milliseconds. Return its id.
 
@@ -606,19 +441,20 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             await client.call(KeyValue.renew_lease, lease)
         """
         _require_level(context)
+        self.__require_room(context, _TIMER_OVERHEAD)
         self._version += 1  # versions make good ids: none is used twice, even after a restore
         self.__leases[self._version] = _Lease(ttl, 0, SortedList())
         self.__extend_lease(context, self._version)
         return self._version
 
-    @command(errors=(NoSuchLease,), shard_by=_reject_lease)
+    @command(errors=(NoSuchLease,), shard_by=reject_lease)
     def renew_lease(self, context: Context, lease: int) -> int:
         """Give a lease its whole TTL again, and return that TTL in milliseconds."""
         ttl = self.__require_lease(lease).ttl
         self.__extend_lease(context, lease)
         return ttl
 
-    @command(errors=(NoSuchLease,), shard_by=_reject_lease)
+    @command(errors=(NoSuchLease,), shard_by=reject_lease)
     def revoke_lease(self, context: Context, lease: int) -> int:
         """End a lease, remove all its keys at once, and return their number."""
         self.__require_lease(lease)
@@ -653,7 +489,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     def get_many(self, keys: Keys) -> tuple[Versioned | None, ...]:
         """Return what `get` would return for each of up to 10,000 keys, all at one instant."""
         found = tuple(map(self._items.get, keys))
-        if sum(len(stored.value) + _OVERHEAD for stored in found if stored is not None) > MAX_READ_BYTES:
+        if sum(len(stored.value) + ITEM_OVERHEAD for stored in found if stored is not None) > MAX_READ_BYTES:
             raise TooLarge("result", MAX_READ_BYTES)
         return found
 
@@ -667,16 +503,16 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """Return the earliest log time at which a key expires, or None if the key is absent or has no TTL."""
         return self._expiring[key][1] if key in self._expiring and key in self._items else None
 
-    @query(shard_by=_tagged_prefix, merge=_merge_pages)
+    @query(shard_by=tagged_prefix, merge=merge_pages)
     def scan(self, prefix: str = "", *, after: str | None = None, limit: Limit = 1000) -> Page:
         """Return one consistent page of up to `limit` keys that start with `prefix` and sort after `after`.
 
         A page also ends at about 1 MiB, so a short page need not be the last: only the last page has `after` set to
         None. Each page is a separate read, so later pages include writes made in between.
         """
-        return _page(self._keys_from(prefix, after), self._items.__getitem__, prefix, limit)
+        return first_page(self._keys_from(prefix, after), self._items.__getitem__, prefix, limit)
 
-    @query(shard_by=_tagged_prefix, merge=_merge_listings)
+    @query(shard_by=tagged_prefix, merge=merge_listings)
     def list_keys(
         self,
         prefix: str = "",
@@ -704,7 +540,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         entries: list[Entry] = []
         folders: list[str] = []
         size, last = 0, None
-        for name, is_folder in _walk(self._keys, prefix, separator, after, reverse=reverse):
+        for name, is_folder in walk_folder(self._keys, prefix, separator, after, reverse=reverse):
             if len(entries) + len(folders) == limit or size > PAGE_BYTES:
                 return Listing(tuple(entries), tuple(folders), last, self._version)
             size, last = size + len(name), name
@@ -715,12 +551,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                 size += 0 if keys_only else entry.size
         return Listing(tuple(entries), tuple(folders), None, self._version)
 
-    @query(shard_by=_tagged_prefix, merge=lambda call, counts: sum(counts))
+    @query(shard_by=tagged_prefix, merge=lambda call, counts: sum(counts))
     def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with `prefix`."""
-        return _count(self._keys, prefix)
+        return count_keys(self._keys, prefix)
 
-    @query(shard_by=_tagged_prefix, merge=lambda call, versions: sum(versions))
+    @query(shard_by=tagged_prefix, merge=lambda call, versions: sum(versions))
     def store_version(self, prefix: str = "") -> int:
         """Return the version of the whole store. `prefix` matters only to access control and sharding.
 
@@ -728,7 +564,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """
         return self._version
 
-    @query(shard_by=_reject_lease)
+    @query(shard_by=reject_lease)
     def lease_info(self, lease: int, *, after: str | None = None, limit: Limit = 1000) -> LeaseInfo | None:
         """Return a lease's remaining time and one page of its keys, or None if the lease has ended."""
         if lease <= 0 or (found := self.__leases.get(lease)) is None:
@@ -744,9 +580,168 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             last = None
         return LeaseInfo(lease, found.ttl, *self.__time_left(found.deadline), tuple(page), last)
 
+    # Past versions. In a sharded store, a call needs a key, a prefix with a {tag}, or a client of one shard.
+
+    @command(errors=(Unsupported,))
+    def keep_history(self, context: Context, limits: HistoryLimits | None) -> None:
+        """Keep past versions from now on, or change their limits. None drops all past versions and keeps no more.
+
+        Example:
+            await client.call(KeyValue.keep_history, HistoryLimits(versions=100_000))
+        """
+        _require_level(context, _HISTORY_LEVEL)
+        if limits is None:
+            self.__history = None
+        elif self.__history is None:
+            self.__history = History(Bounds(limits, self._version, context.log_time))
+        else:
+            self.__history.bounds.limits = limits
+        self.__trim_history(context)
+
+    @query(errors=(NoHistory,), shard_by="key")
+    def key_history(self, key: str, *, before: int | None = None, limit: Limit = 1000) -> KeyHistory:
+        """Return one page of a key's kept changes before the version `before`, newest first."""
+        return self.__past().key_history(key, before, limit)
+
+    @query(errors=_PAST_ERRORS, shard_by="key")
+    def get_as_of(self, key: str, at: Moment) -> Versioned | None:
+        """Return what `get` returned at a version of the store, or at a time."""
+        past = self.__past()
+        return past.get(key, past.resolve(at))
+
+    @query(errors=_PAST_ERRORS, shard_by=tagged_prefix)
+    def list_as_of(
+        self,
+        prefix: str = "",
+        at: Moment | None = None,
+        *,
+        separator: str = "",
+        after: str | None = None,
+        limit: Limit = 1000,
+        reverse: bool = False,
+        keys_only: bool = False,
+    ) -> Listing:
+        """Return a page like `list_keys` at a version or a time, by default now, without TTLs and leases.
+
+        To see one instant on all pages, pass the first page's `version` as `at`. Any page may be empty.
+        """
+        past = self.__past()
+        return past.listing(
+            prefix, past.resolve(at), separator, after, limit, reverse=reverse, keys_only=keys_only
+        )
+
+    @query(errors=_PAST_ERRORS, shard_by=tagged_prefix)
+    def changes_since(
+        self, prefix: str, since: Moment, *, after: str | None = None, limit: Limit = 1000
+    ) -> ChangePage:
+        """Return one page of the changes after a version or a time, with their previous values.
+
+        With `after`, the page begins within the version `since`, after that key.
+        """
+        past = self.__past()
+        return past.changes(prefix, past.resolve(since), after, limit)
+
+    @query(errors=_PAST_ERRORS, shard_by=tagged_prefix)
+    def diff_keys(
+        self,
+        prefix: str,
+        since: Moment,
+        until: Moment | None = None,
+        *,
+        after: str | None = None,
+        limit: Limit = 1000,
+    ) -> Diff:
+        """Return one page of the keys whose values differ between two versions or times. `until` is now by default.
+
+        For the next page, pass the result's `since`, `until` and `after`. Any page may be empty.
+        """
+        past = self.__past()
+        return past.diff(prefix, past.resolve(since), past.resolve(until), after, limit)
+
+    @command(errors=(*_PAST_ERRORS, TooManyChanges, QuotaExceeded, Unsupported), shard_by=tagged_prefix)
+    def roll_back_keys(self, context: Context, prefix: str, to: Moment) -> RolledBack:
+        """Give the keys with a prefix the values that they had at a version or a time, all or nothing.
+
+        The rollback consists of new writes and deletions. It skips temporary keys, which would outlive their owners.
+        """
+        past = self.__past()
+        differences = past.all_differences(prefix, past.resolve(to))
+        lasting = [each for each in differences if not each.is_temporary]
+        try:
+            self.__run(
+                context, [Put(each.key, each.old.value) if each.old else Delete(each.key) for each in lasting]
+            )
+        except TooLarge:
+            raise TooManyChanges from None
+        deleted = sum(each.old is None for each in lasting)
+        return RolledBack(len(lasting) - deleted, deleted, len(differences) - len(lasting), past.version)
+
+    @command(errors=(NoHistory, QuotaExceeded), shard_by="key")
+    def erase_history(self, context: Context, key: str) -> int:
+        """Erase a key's earlier values, and return their number. To erase the current value too, delete it first."""
+        past, current = self.__past(), self._items.get(key)
+        if current is None and not past.key_history(key, None, 1).changes:
+            self.__require_room(context, _ERASURE_OVERHEAD)
+        count = past.history.erase(key, current)
+        self.__erased[_digest(key)] = self._version + 1 if current is None else current.version
+        self.__trim_history(context)
+        return count
+
+    @command
+    def kv_trim_history(self, context: Context) -> None:
+        """Drop some versions that exceed the limits. A timer calls this; clients do not need to."""
+        self.__trim_history(context)
+
+    # The quota
+
+    @command(errors=(Unsupported,))
+    def set_store_quota(self, context: Context, size: Size | None) -> None:
+        """Limit the store or shard to `size` bytes as `store_usage` counts them. None removes the limit."""
+        _require_level(context, _HISTORY_LEVEL)
+        if type(self) is not KeyValue:  # a subclass may have changed `_items` directly
+            self.__count_bytes()
+        self.__quota = Quota(size, is_default=False)
+
+    @command
+    def lower_default_quota(self, size: Size) -> None:
+        """Lower a quota that no operator has set. A node with little memory calls this; clients do not need to."""
+        if (quota := self.__quota) is not None and quota.is_default and quota.size is not None:
+            self.__quota = Quota(min(quota.size, size), is_default=True)
+
+    @query
+    def store_usage(self) -> Usage:
+        """Return the size and the limits of the store or shard."""
+        kept = None
+        if (history := self.__history) is not None:
+            bounds = history.bounds
+            kept = HistoryUsage(
+                bounds.limits, history.versions, history.bytes, bounds.oldest, bounds.oldest_time
+            )
+        return Usage(len(self._keys), self.__used_bytes(), self.__limit(), kept)
+
+    def report_quota_usage(self) -> QuotaUsage | None:
+        """Return the use of the quota for the node's warnings."""
+        if self.__quota is None or (limit := self.__limit()) is None:
+            return None
+        remedy = "delete keys, or raise the quota with `raftlog kv quota SIZE`"
+        return QuotaUsage(self.__used_bytes(), limit, self.__quota.is_default, remedy)
+
+    # Hooks and snapshots
+
     def release_session_bindings(self, session: int, context: Context) -> bool:
         """Remove the keys of a session that has ended, and return whether there were any."""
         return -session in self.__leases and self.__end_lease(context, -session) > 0
+
+    def find_withheld_events(self) -> Callable[[str, str, bytes], bool] | None:
+        """Return the test for events with erased values, which nodes retain like all others."""
+
+        def is_erased(kind: str, key: str, body: bytes) -> bool:
+            if kind != "Changed" or (bound := self.__erased.get(_digest(key))) is None:
+                return False
+            change = msgspec.msgpack.decode(body, type=Changed)
+            return change.value is not None and change.version < bound
+
+        return is_erased if self.__erased else None
 
     def attach_log_clock(self, clock: LogClock) -> None:
         """Keep the clock from which queries compute remaining TTLs."""
@@ -754,6 +749,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     def begin_history(self, context: Context) -> None:
         """Advance the version after a restore, so that `set_if_version` cannot match a version of the lost history."""
+        self.__adopt_default_quota(context)
+        if self.__history is not None:
+            self.__history.bounds.gaps += ((self._version, context.log_time),)
         self._version = max(self._version, context.log_time)
 
     def capture(self) -> object:
@@ -761,15 +759,24 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         version = self._version
         stored = self._items if self.__backlog is None else self.__backlog.stored
         view = version, list(self._keys), stored.copy(), self._expiring.copy()
-        if self.__backlog is None and not self.__leases:
+        if self.__backlog is None and not (self.__leases or self.__quota or self.__history or self.__erased):
             return view
         leases = [(id, lease.ttl, lease.deadline, list(lease.keys)) for id, lease in self.__leases.items()]
-        return *view, leases, [] if self.__backlog is None else list(self.__backlog.backlog)
+        backlog = [] if self.__backlog is None else list(self.__backlog.backlog)
+        quota = [] if self.__quota is None else [QuotaRecord(self.__quota, self.__bytes)]
+        return (
+            *view,
+            leases,
+            backlog,
+            quota,
+            self.__erased.copy(),
+            None if self.__history is None else self.__history.capture(),
+        )
 
     def write(self, view: Any) -> Iterator[bytes]:
         """Yield the snapshot: the version, the items in key order in chunks of about 256 KiB, then any expiry times.
 
-        Leases and the backlog come last, if there are any.
+        Leases, the backlog, the quota and the history come last, if there are any.
         """
         version, keys, items, expiring, *rest = view
         yield msgspec.msgpack.encode(version)
@@ -779,21 +786,26 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             stored = items[key]
             chunk.append((key, stored.value, stored.version))
             size += len(key) + len(stored.value) + 16
-            if size >= _CHUNK:
+            if size >= CHUNK_BYTES:
                 yield msgspec.msgpack.encode(chunk)
                 chunk, size = [], 0
         yield msgspec.msgpack.encode(chunk)
         times = ((key, expiring[key]) for key in keys if key in expiring)
-        while expiring and (expiries := dict(islice(times, _TIMES_IN_CHUNK))):
+        while expiring and (expiries := dict(islice(times, TIMES_IN_CHUNK))):
             yield msgspec.msgpack.encode(expiries)
         if rest:
-            yield from _encode_records(_records(items, expiring, *rest))
+            leases, backlog, quota, erased, history = rest
+            erasures = map(ErasureRecord, erased, erased.values())
+            past = () if history is None else snapshot_records(history)
+            yield from encode_records(
+                chain(lease_and_backlog_records(items, expiring, leases, backlog), quota, erasures, past)
+            )
 
     def restore(self, chunks: Iterable[bytes], version: int) -> None:
         parts = iter(chunks)
         self._version = msgspec.msgpack.decode(next(parts), type=int)
         records: list[bytes] = []
-        for chunk in map(_decode_chunk, parts):
+        for chunk in map(decode_chunk, parts):
             # A map holds expiry times, a binary holds records, and a list holds items.
             if isinstance(chunk, dict):
                 self._expiring.update(chunk)
@@ -803,23 +815,34 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                 for key, value, item_version in chunk:
                     self._items[key] = Versioned(value, item_version)
         self._keys = SortedList(self._items)
-        for encoded in records:
-            self.__restore_records(_decode_records(encoded))
+        while records:
+            self.__restore_records(decode_records(records.pop(0)))
+        if self.__quota is None:
+            self.__count_bytes()
 
-    def __restore_records(self, records: "Iterable[_LeaseRecord | _BacklogRecord]") -> None:
+    def __restore_records(self, records: "Iterable[Record]") -> None:
         run = []
         for record in records:
-            if isinstance(record, _LeaseRecord):
+            if isinstance(record, LeaseRecord):
                 lease = self.__leases.setdefault(record.id, _Lease(record.ttl, record.deadline, SortedList()))
                 for key in record.keys:
                     lease.keys.add(key)
                     self.__lease_of[key] = record.id
-                continue
-            run.append(record.key)
-            if record.stored is not None:
-                self._items[record.key] = record.stored
-            if record.expiry is not None:
-                self._expiring[record.key] = record.expiry
+            elif isinstance(record, BacklogRecord):
+                run.append(record.key)
+                if record.stored is not None:
+                    self._items[record.key] = record.stored
+                if record.expiry is not None:
+                    self._expiring[record.key] = record.expiry
+            elif isinstance(record, QuotaRecord):
+                self.__quota, self.__bytes = record.quota, record.bytes
+            elif isinstance(record, ErasureRecord):
+                self.__erased[record.digest] = record.version
+            elif isinstance(record, Bounds):
+                self.__history = History(record)
+            else:
+                assert self.__history is not None, "a history's bounds precede its changes"
+                self.__history.restore(record, self._items)
         if run:
             self.__add_to_backlog([run])
 
@@ -832,9 +855,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         for operation in operations:
             if isinstance(operation, Put):
                 key = operation.key
-                if self._expiring or self.__lease_of:
-                    self._cancel_expiry(context, key)
-                results.append(Written(self._write(context, key, operation.value)))
+                write = self.__replace if self._expiring or self.__lease_of else self._write
+                results.append(Written(write(context, key, operation.value)))
                 if operation.ttl is not None:
                     self._expire_after(context, key, operation.ttl)
                 elif operation.lease is not None:
@@ -849,7 +871,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                         Got(key, None, 0) if stored is None else Got(key, stored.value, stored.version)
                     )
                 case Increment(key, by):
-                    total = _add(key, self._items.get(key), by)
+                    total = add_to_number(key, self._items.get(key), by)
                     results.append(Incremented(total, self._write(context, key, b"%d" % total)))
                 case Delete(key):
                     if exists := key in self._items:
@@ -858,7 +880,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                 case DeletePrefix(prefix):
                     results.append(Deleted(self.__delete_prefix(context, prefix, event_bytes)))
                 case Scan(prefix, after, limit):
-                    page = _page(self._keys_from(prefix, after), self._items.__getitem__, prefix, limit)
+                    page = first_page(self._keys_from(prefix, after), self._items.__getitem__, prefix, limit)
                     results.append(Scanned(page.items, page.after))
         return results
 
@@ -890,14 +912,20 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                 )
             if (key_bytes := len(key) if key.isascii() else len(key.encode())) > MAX_KEY:
                 raise KeyTooLong(key_bytes, MAX_KEY)
-            event_bytes += 2 * key_bytes + value_bytes + _OVERHEAD
+            event_bytes += 2 * key_bytes + value_bytes + ITEM_OVERHEAD
             # Writing a key that waits in the backlog first emits the event of its deletion.
             if has_bulk or (self.__backlog is not None and self.__backlog.is_deleted(key)):
-                event_bytes += 2 * key_bytes + _OVERHEAD
+                event_bytes += 2 * key_bytes + ITEM_OVERHEAD
         if event_bytes > context.event_room:
             raise TooLarge("events", context.event_room)
-        if needs_dry_run:
-            _DryRun(self._items, self._keys).run(operations)
+        limit = self.__limit()
+        may_exceed = (
+            limit is not None and self.__used_bytes() + event_bytes + KEY_OVERHEAD * len(operations) > limit
+        )
+        if needs_dry_run or may_exceed:
+            (dry_run := DryRun(self._items, self._keys)).run(operations)
+            if may_exceed and (growth := dry_run.growth()) > 0:
+                self.__require_room(context, growth)
         return event_bytes
 
     def __validate_expiry(self, context: Context, put: Put) -> None:
@@ -907,6 +935,96 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             self.__require_lease(put.lease)
         elif put.session and not context.has_own_session:
             raise NoSession(put.key)
+
+    # Accounting
+
+    def __used_bytes(self) -> int:
+        timers = len(self._expiring) + len(self.__leases)
+        return self.__bytes + _TIMER_OVERHEAD * timers + _ERASURE_OVERHEAD * len(self.__erased)
+
+    def __count_bytes(self) -> None:
+        stored = self._items if self.__backlog is None else self.__backlog.stored
+        self.__bytes = sum(map(stored_size, stored, stored.values()))
+
+    def __limit(self) -> int | None:
+        """Return the quota in force. The default spares subclasses, whose commands may not expect `QuotaExceeded`."""
+        quota = self.__quota or (None if self._version else _DEFAULT_QUOTA)
+        return None if quota is None or (quota.is_default and type(self) is not KeyValue) else quota.size
+
+    def __adopt_default_quota(self, context: Context) -> None:
+        if not self._version and self.__quota is None and context.level >= _HISTORY_LEVEL:
+            self.__quota = _DEFAULT_QUOTA
+
+    def __require_room(self, context: Context, growth: int) -> None:
+        if (quota := self.__quota) is None:
+            self.__adopt_default_quota(context)
+        elif (
+            quota.size is not None
+            and self.__used_bytes() + growth > quota.size
+            and self.__limit() is not None
+        ):
+            raise QuotaExceeded(self.__used_bytes(), quota.size)
+
+    def __require_room_for(self, context: Context, key: str, value: bytes) -> None:
+        if (growth := stored_size(key, Versioned(value, 0)) - stored_size(key, self._items.get(key))) > 0:
+            self.__require_room(context, growth)
+
+    # Recording the past
+
+    def __past(self) -> PastReader:
+        if self.__history is None:
+            raise NoHistory
+        return PastReader(self.__history, self._items, self._keys, self._version, self.__is_temporary)
+
+    def __is_temporary(self, key: str) -> bool:
+        return key in self._expiring or key in self.__lease_of
+
+    def __record_change(self, context: Context, key: str, value: bytes | None, old: Versioned | None) -> None:
+        was_temporary = self.__is_temporary(key) if self.__was_temporary is None else self.__was_temporary
+        self.__record(
+            context,
+            Write(
+                self._version,
+                context.log_time,
+                context.left_out,
+                key,
+                value,
+                old,
+                old is not None and was_temporary,
+            ),
+        )
+
+    def __record(self, context: Context, write: Write) -> None:
+        history = self.__history
+        assert history is not None, "only a store with a history records changes"
+        history.add(write)
+        if history.versions == 1 or not history.trim(self._reclaimed_per_command):
+            self.__trim_history(context)  # sets the timer
+
+    def __record_deletion(self, context: Context, history: History, keys: list[str]) -> None:
+        stored = self._items if self.__backlog is None else self.__backlog.stored
+        if len(keys) <= self._reclaimed_per_command:  # each `BulkDeletion` slows down all reads of the past
+            for key in keys:
+                self.__record_change(context, key, None, stored[key])
+            return
+        has_temporary = self._expiring or self.__lease_of
+        temporary = list(map(self.__is_temporary, keys)) if has_temporary else [False] * len(keys)
+        previous = list(map(stored.__getitem__, keys))
+        history.add_bulk(
+            BulkDeletion(self._version, context.log_time, context.left_out, keys, previous, temporary)
+        )
+        self.__trim_history(context)
+
+    def __trim_history(self, context: Context) -> None:
+        """Drop some versions that exceed the limits, and set the timer for the next."""
+        history = self.__history
+        if history is not None and not history.trim(5 * self._reclaimed_per_command, context.monotonic):
+            context.call_after(0, KeyValue.kv_trim_history, name=_HISTORY_TIMER)
+        elif history is not None and (expiry := history.next_expiry) is not None:
+            delay = max(expiry - context.monotonic, _MIN_TRIM_INTERVAL)
+            context.call_after(delay, KeyValue.kv_trim_history, name=_HISTORY_TIMER)
+        else:
+            context.cancel_timer(_HISTORY_TIMER)
 
     # Leases
 
@@ -966,7 +1084,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     # Bulk deletion
 
     def __delete_prefix(self, context: Context, prefix: str, reserved_bytes: int) -> int:
-        count = _count(self._keys, prefix)
+        count = count_keys(self._keys, prefix)
         if not self.__can_delete_now(
             context, count, islice(self._keys.irange(prefix), count), reserved_bytes
         ):
@@ -982,7 +1100,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         return count == 0 or (
             count <= self._reclaimed_per_command
             and context.entry_event_bytes <= _BUSY_ENTRY_BYTES
-            and sum(2 * len(key.encode()) + _OVERHEAD for key in keys) + reserved_bytes <= context.event_room
+            and sum(2 * len(key.encode()) + ITEM_OVERHEAD for key in keys) + reserved_bytes
+            <= context.event_room
         )
 
     def __delete_later(self, context: Context, runs: list[list[str]], prefix: str, *, whole: bool) -> int:
@@ -992,6 +1111,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                 context.call_after(0, KeyValue.kv_reclaim, name=_RECLAIM_TIMER)
             self.__add_to_backlog(runs)
             self._version += 1
+            if self.__history is not None:
+                self.__record_deletion(context, self.__history, list(chain.from_iterable(runs)))
             context.emit(BulkDeleted(prefix, whole, self._version), prefix)
         return sum(map(len, runs))
 
@@ -1005,7 +1126,23 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """Finish the deletion of a key, if it waits in the backlog."""
         if self.__backlog is not None and self.__backlog.is_deleted(key):
             self._keys.add(key)  # `_remove`, which a subclass may extend, expects a key that exists
-            self._remove(context, key)
+            self.__reclaiming, outer = key, self.__reclaiming
+            try:
+                self._remove(context, key)
+            finally:
+                self.__reclaiming = outer
+
+    def __replace(self, context: Context, key: str, value: bytes, ttl: int | None = None) -> int:
+        """Write a value, and end the key's earlier TTL, lease or session."""
+        self.__was_temporary = self.__is_temporary(key)
+        try:
+            if ttl is None:
+                self._cancel_expiry(context, key)
+            else:
+                self._expire_after(context, key, ttl)  # first: it raises while the cluster has no timers
+            return self._write(context, key, value)
+        finally:
+            self.__was_temporary = None
 
     # Single keys. Subclasses call and override these methods.
 
@@ -1030,26 +1167,34 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     def _set(self, context: Context, key: str, value: bytes | None) -> int:
         if value is not None:
-            self._cancel_expiry(context, key)
-            return self._write(context, key, value)
+            self.__require_room_for(context, key, value)
+            return self.__replace(context, key, value)
         if key in self._items:
             self._remove(context, key)
         return self._version
 
     def _write(self, context: Context, key: str, value: bytes) -> int:
-        if key not in self._items:  # an overwritten key is in the index already
+        if (old := self._items.get(key)) is None:  # an overwritten key is in the index already
             if self.__backlog is not None:
                 self.__reclaim(context, key)
+            elif not self._version:
+                self.__adopt_default_quota(context)
             self._keys.add(key)
         self._version = version = self._version + 1
         self._items[key] = Versioned(value, version)
+        self.__bytes += len(value) + (KEY_OVERHEAD + len(key) if old is None else -len(old.value))
+        if self.__history is not None:
+            self.__record_change(context, key, value, old)
         context.emit(Changed(key, value, version), key)
         return version
 
     def _remove(self, context: Context, key: str) -> None:
         self._version += 1
-        del self._items[key]
+        old = self._items.pop(key)
         self._keys.remove(key)
+        self.__bytes -= stored_size(key, old)
+        if self.__history is not None and key != self.__reclaiming:
+            self.__record_change(context, key, None, old)
         self._cancel_expiry(context, key)
         context.emit(Changed(key, None, self._version), key)
 
@@ -1061,23 +1206,25 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
 _LEVEL = 7
 """The first feature level with transactions, leases and bulk deletion."""
-_OVERHEAD = 64
-"""An upper bound of the bytes that an event or a returned item takes in addition to its key and value."""
-_MAX_BULK_EVENT = 2 * MAX_KEY + _OVERHEAD
+_HISTORY_LEVEL = 9
+"""The first feature level with past versions and quotas."""
+_DEFAULT_QUOTA = Quota(DEFAULT_QUOTA, is_default=True)
+_TIMER_OVERHEAD = 800
+"""The bytes that a TTL or a lease counts towards the quota."""
+_ERASURE_OVERHEAD = 120
+_MIN_TRIM_INTERVAL = 1_000_000
+_HISTORY_TIMER = "KeyValue.history"
+_MAX_BULK_EVENT = 2 * MAX_KEY + ITEM_OVERHEAD
 _BUSY_ENTRY_BYTES = 1 << 20
 """The size of an entry's events from which its commands delete keys in bulk, so that other clients do not wait."""
 _RECLAIM_TIMER = "KeyValue.reclaim"
 _LEASE_TIMER = "KeyValue.lease"
 _SHORT_KEY = MAX_KEY // 4
 """The key length in characters up to which no size check is needed, as UTF-8 uses at most 4 bytes each."""
-_COMPARE: Mapping[str, Callable[[Any, Any], bool]] = {
-    "==": operator.eq,
-    "!=": operator.ne,
-    "<": operator.lt,
-    ">": operator.gt,
-}
-_NUMBER = re.compile(rb"(?:\xef\xbb\xbf)?\s{0,8}([+-]?[0-9]{1,40})\s{0,8}")
-"""A decimal integer, also with the BOM and the line ending of a file."""
+
+
+def _digest(key: str) -> bytes:
+    return blake2b(key.encode(), digest_size=12).digest()
 
 
 def _check_key(key: str) -> None:
@@ -1085,193 +1232,11 @@ def _check_key(key: str) -> None:
         raise KeyTooLong(size, MAX_KEY)
 
 
-def _require_level(context: Context) -> None:
-    if context.level < _LEVEL:
+def _require_level(context: Context, level: int = _LEVEL) -> None:
+    if context.level < level:
         raise Unsupported(
-            f"this command needs feature level {_LEVEL}, and the cluster is at {context.level}: upgrade all its members"
+            f"this command needs feature level {level}, and the cluster is at {context.level}: upgrade all its members"
         )
-
-
-def _holds(condition: Condition, stored: Versioned | None) -> bool:
-    if isinstance(condition, IfVersion):
-        return _COMPARE[condition.op](0 if stored is None else stored.version, condition.version)
-    value = None if stored is None else stored.value
-    if (value is None or condition.value is None) and condition.op in ("<", ">"):
-        return False
-    return _COMPARE[condition.op](value, condition.value)
-
-
-def _add(key: str, stored: Versioned | None, amount: int) -> int:
-    """Return the sum of a stored number and `amount`. Raises `NotANumber` or `Overflow`."""
-    match = _NUMBER.fullmatch(b"0" if stored is None else stored.value)
-    if match is None or not -(2**63) <= (number := int(match[1])) < 2**63:
-        raise NotANumber(key)
-    if not -(2**63) <= number + amount < 2**63:
-        raise Overflow(key, number)
-    return number + amount
-
-
-def _count(index: "SortedList[str]", prefix: str) -> int:
-    last = end_of_prefix(prefix)
-    return (len(index) if last is None else index.bisect_left(last)) - index.bisect_left(prefix)
-
-
-def _page(keys: Iterable[str], find: Callable[[str], Versioned], prefix: str, limit: int) -> Page:
-    """Return the first page of the ascending `keys`, up to the first key without the prefix."""
-    items: list[Item] = []
-    size = 0
-    for key in keys:
-        if not key.startswith(prefix):
-            break
-        if len(items) == limit or size > PAGE_BYTES:
-            return Page(tuple(items), items[-1].key)
-        stored = find(key)
-        items.append(Item(key, stored.value, stored.version))
-        size += len(key) + len(stored.value)
-    return Page(tuple(items), None)
-
-
-def _walk(
-    index: "SortedList[str]", prefix: str, separator: str, after: str | None, *, reverse: bool
-) -> Iterator[tuple[str, bool]]:
-    """Yield the names in a folder that follow `after`, each with whether it is a subfolder, whose keys are skipped."""
-    start, stop = prefix, end_of_prefix(prefix)
-    if after is not None and reverse:
-        stop = after if stop is None else min(stop, after)
-    elif after is not None:
-        start = max(start, after)
-    while True:
-        for key in index.irange(start, stop, inclusive=(True, False), reverse=reverse):
-            if separator and (at := key.find(separator, len(prefix))) >= 0:
-                folder = key[: at + len(separator)]
-                break
-            if key != after:
-                yield key, False
-        else:
-            return
-        if after is None or reverse or folder > after:
-            yield folder, True
-        if reverse:
-            stop = folder
-        elif (end := end_of_prefix(folder)) is None:
-            return
-        else:
-            start = end
-
-
-class _DryRun:
-    """Runs operations on an overlay of the store, to find the errors that depend on earlier operations."""
-
-    def __init__(self, items: Mapping[str, Versioned], index: "SortedList[str]") -> None:
-        self._items = items
-        self._index = index
-        self._changed: dict[str, Versioned | None] = {}
-        self._deleted_prefixes: tuple[str, ...] = ()
-
-    def run(self, operations: Sequence[Operation]) -> None:
-        """Raise `NotANumber`, `Overflow` or `TooLarge` if running the operations would."""
-        size = 0
-        for operation in operations:
-            match operation:
-                case Put(key, value):
-                    self._changed[key] = Versioned(value, 0)
-                case Increment(key, by):
-                    self._changed[key] = Versioned(b"%d" % _add(key, self._find(key), by), 0)
-                case Delete(key):
-                    self._changed[key] = None
-                case DeletePrefix(prefix):
-                    self._deleted_prefixes += (prefix,)
-                    self._changed = {
-                        key: new for key, new in self._changed.items() if not key.startswith(prefix)
-                    }
-                case Get(key):
-                    stored = self._find(key)
-                    size += len(key.encode()) + (0 if stored is None else len(stored.value)) + _OVERHEAD
-                case Scan(prefix, after, limit):
-                    page = _page(self._keys_from(prefix, after), self._existing, prefix, limit)
-                    size += sum(len(item.key.encode()) + len(item.value) + _OVERHEAD for item in page.items)
-            if size > MAX_READ_BYTES:
-                raise TooLarge("result", MAX_READ_BYTES)
-
-    def _find(self, key: str) -> Versioned | None:
-        if key in self._changed:
-            return self._changed[key]
-        return None if key.startswith(self._deleted_prefixes) else self._items.get(key)
-
-    def _existing(self, key: str) -> Versioned:
-        return self._changed.get(key) or self._items[key]
-
-    def _keys_from(self, prefix: str, after: str | None) -> Iterator[str]:
-        start = prefix if after is None else max(prefix, after + "\0")
-        written = sorted(key for key, new in self._changed.items() if new is not None and key >= start)
-        return heapq.merge(written, self._unchanged_keys(start, prefix))
-
-    def _unchanged_keys(self, first: str, prefix: str) -> Iterator[str]:
-        start: str | None = first
-        while start is not None:
-            keys, start = self._index.irange(start), None
-            for key in takewhile(lambda key: key.startswith(prefix), keys):
-                if key.startswith(self._deleted_prefixes):
-                    start = end_of_prefix(min(filter(key.startswith, self._deleted_prefixes)))
-                    break
-                if key not in self._changed:
-                    yield key
-
-
-# Snapshots
-
-
-class _LeaseRecord(msgspec.Struct, array_like=True, tag="lease"):
-    """A lease with some of its keys."""
-
-    id: int
-    ttl: int
-    deadline: int
-    keys: list[str]
-
-
-class _BacklogRecord(msgspec.Struct, array_like=True, tag="backlog", gc=False):
-    """A key of the backlog. If the key was written again, the other chunks repeat its value and expiry."""
-
-    key: str
-    stored: Versioned | None
-    expiry: tuple[int, int] | None
-
-
-_CHUNK = 1 << 18
-_TIMES_IN_CHUNK = 4096
-_KEYS_IN_RECORD = 256
-_decode_chunk = msgspec.msgpack.Decoder(
-    list[tuple[str, bytes, int]] | dict[str, tuple[int, int]] | bytes
-).decode
-_decode_records = msgspec.msgpack.Decoder(list[_LeaseRecord | _BacklogRecord]).decode
-
-
-def _records(
-    items: Mapping[str, Versioned],
-    expiring: Mapping[str, tuple[int, int]],
-    leases: list[tuple[int, int, int, list[str]]],
-    backlog: list[list[str]],
-) -> Iterator[_LeaseRecord | _BacklogRecord]:
-    for id, ttl, deadline, keys in sorted(leases):
-        for start in range(0, len(keys) or 1, _KEYS_IN_RECORD):
-            yield _LeaseRecord(id, ttl, deadline, keys[start : start + _KEYS_IN_RECORD])
-    for key in chain.from_iterable(backlog):
-        yield _BacklogRecord(key, items.get(key), expiring.get(key))
-
-
-def _encode_records(records: Iterable[_LeaseRecord | _BacklogRecord]) -> Iterator[bytes]:
-    """Yield chunks of about 256 KiB, each a binary that holds a list of records."""
-    encode = msgspec.msgpack.encode
-    chunk: list[msgspec.Raw] = []
-    size = 0
-    for encoded in map(encode, records):
-        chunk.append(msgspec.Raw(encoded))
-        if (size := size + len(encoded)) >= _CHUNK:
-            yield encode(encode(chunk))
-            chunk, size = [], 0
-    if chunk:
-        yield encode(encode(chunk))
 
 
 # Subclasses

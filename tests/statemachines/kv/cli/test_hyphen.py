@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from statemachines.kv_cli import hyphen
+from statemachines.kv.cli import hyphen
 from tests.support.processes import TIMEOUT
 
 pytestmark = pytest.mark.real

@@ -4,7 +4,7 @@ import asyncio
 
 from raftlog import Client, parse_start
 from statemachines.kv import KeyValue
-from statemachines.kv_watch import Watch
+from statemachines.kv.watch import Watch
 from tests.support.cluster import SimulatedCluster, client_of, cluster_test
 
 

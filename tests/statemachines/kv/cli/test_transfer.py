@@ -3,13 +3,15 @@
 import asyncio
 import io
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
 from raftlog import Compacted, Position, Subscription
+from raftlog.client.methods import Calls
 from statemachines.kv import Delete, DeletePrefix, KeyValue, Put
-from statemachines.kv_cli import transfer
-from statemachines.kv_cli.transfer import Export, ExportFailed
+from statemachines.kv.cli import transfer
+from statemachines.kv.cli.transfer import Export, ExportFailed
 from tests.support.cluster import SimulatedCluster, client_of, run_cluster
 
 
@@ -26,15 +28,15 @@ def export_while_writing(seed: int) -> None:
         await asyncio.sleep(1)  # virtual time, in which the cluster reaches its feature level
         async with client_of(world, "reader") as reader, client_of(world, "writer") as writer:
             await writer.call(KeyValue.put_many, [Put(key, b"old") for key in keys])
-            read_page = reader.call_with_position
+            read_page = Calls.call_with_position
 
             async def write_then_read(*arguments, **keywords):
                 await writer.call(KeyValue.txn, [], [operation() for _ in range(4)])
                 return await read_page(*arguments, **keywords)
 
-            reader.call_with_position = write_then_read
             export = Export("k/", io.BytesIO())
-            await export.read(reader)
+            with patch.object(Calls, "call_with_position", write_then_read):
+                await export.read(reader)
             expected = (await writer.call(KeyValue.list_keys, "k/")).entries
         assert [(record.key, record.value, bool(record.ttl)) for record in export.records()] == [
             (entry.key, entry.value, bool(entry.ttl)) for entry in expected

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from sortedcontainers import SortedList
 
-from statemachines.kv_index import cut_keys, cut_prefix
+from statemachines.kv.index import cut_keys, cut_prefix
 
 
 @pytest.mark.parametrize("seed", range(4))

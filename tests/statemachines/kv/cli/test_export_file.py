@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from statemachines.kv_cli import export_file
-from statemachines.kv_cli.export_file import BadFile, FileReader, Record, consul_lines, own_lines
+from statemachines.kv.cli import export_file
+from statemachines.kv.cli.export_file import BadFile, FileReader, Record, consul_lines, own_lines
 
 RECORDS = [Record("app/", b""), Record("bin", b"\xff\0\n"), Record("größe", "wörld".encode())]
 OWN = b"".join(own_lines(RECORDS, "", "1.0.0")).decode()

@@ -263,3 +263,25 @@ async def test_a_watch_ends_when_its_node_has_lost_the_leader(tmp_path, monkeypa
         monkeypatch.setattr("raftlog.node.Node.is_group_serving", lambda node, group: False)
         await stream.read()
         assert stream.content.at_eof()
+
+
+async def test_the_past(tmp_path):
+    async with served(tmp_path, KeyValue) as http:
+        assert "NoHistory" in await (await http.get("/kv-history/a/1")).text()
+        assert (await http.post("/v1/keep_history", json={"limits": {}})).status == 200
+        for key, value in ("a/1", "old"), ("a/1", "new"), ("a/2", "x"):
+            await http.put(f"/kv/{key}", data=value)
+        assert await (await http.get("/kv/a/1?at=1")).text() == "old"
+        assert await (await http.get("/kv/a/1?at=now")).text() == "new"
+        assert "the oldest version is 0" in await (await http.get("/kv/a/1?at=1h+ago")).text()
+        assert len((await (await http.get("/kv?at=2")).json())["entries"]) == 1
+        assert len((await (await http.get("/kv-diff?since=1")).json())["differences"]) == 2
+        for query in "to=1", "prefix=a/", "prefix=a/&to=yesterday", "prefix=a/&to=1&dry_run":
+            assert (await http.post(f"/kv-rollback?{query}")).status == 400
+        async with http.get("/kv-changes?prefix=a/&since=0", headers={"Last-Event-ID": "3"}) as stream:
+            result = await (await http.post("/kv-rollback?prefix=a/&to=1")).json()
+            assert result == {"written": 1, "deleted": 1, "skipped": 0, "before": 3}
+            data = await anext(line async for line in stream.content if line.startswith(b"data: "))
+        assert [change["previous"]["version"] for change in json.loads(data[6:])["changes"]] == [2, 3]
+        assert await (await http.delete("/kv-history/a/1")).json() == {"count": 2}
+        assert len((await (await http.get("/kv-history/a/1")).json())["changes"]) == 1

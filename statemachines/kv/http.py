@@ -1,4 +1,4 @@
-"""The REST routes of `KeyValue`: `/kv/KEY` with raw values and ETags, `/kv` for prefixes, and `/kv-watch`.
+"""The REST routes of `KeyValue`: `/kv/KEY` with raw values and ETags, `/kv` for prefixes, watches, and the past.
 
 Each request is one call, so an `Idempotency-Key` covers it. A request uses `txn` only if no simpler command does the
 job, because the simple commands also work with subclasses that override them, and during an upgrade.
@@ -6,9 +6,10 @@ job, because the simple commands also work with subclasses that override them, a
 
 import re
 from collections.abc import AsyncGenerator, Mapping
-from contextlib import suppress
-from typing import Any, NamedTuple
-from urllib.parse import unquote
+from contextlib import aclosing, suppress
+from datetime import datetime
+from typing import Any, NamedTuple, TypeVar
+from urllib.parse import quote, unquote
 
 import msgspec
 from aiohttp import web
@@ -19,6 +20,7 @@ from raftlog import (
     FrontEndNode,
     FrontEndRoute,
     HttpRefused,
+    Level,
     Now,
     Position,
     parse_duration,
@@ -26,25 +28,35 @@ from raftlog import (
 from statemachines.kv import (
     MAX_OPERATIONS,
     MAX_TTL,
-    BulkDeleted,
+    Change,
     Changed,
+    ChangePage,
     Delete,
+    Diff,
     Get,
     Got,
     IfVersion,
+    KeyHistory,
     KeyValue,
     Listing,
     Mismatch,
+    NoHistory,
+    NotKept,
     Put,
+    RolledBack,
 )
-from statemachines.kv_watch import InitialScan
+from statemachines.kv.follower import Follower, as_changes
+from statemachines.kv.values import parse_moment
+from statemachines.kv.watch import change_pages
+
+P = TypeVar("P", Listing, Diff)
 
 _ENTITY_TAG = re.compile(r'[ \t,]*(?:(W/)?"([^"]*)"|([0-9]+))[ \t]*(?:,[ \t,]*|\Z)')
 """One item of a list of entity tags. A bare number counts too, as a shell strips unescaped quotes."""
 _VERSION = re.compile(r"[1-9][0-9]{0,18}")
 _AFTER_EMPTY_KEY = "empty-key-5f0c9e7d2b41a863"
 """The `after` of a page that ends with the empty key. An empty `after` asks for the first page."""
-_WATCHED: tuple[type[Changed | BulkDeleted], ...] = Changed, BulkDeleted
+_CHANGE_ID = re.compile(r"([0-9]{1,18})(?::([!-~]*))?")
 _RAW_HEADERS = {"Content-Security-Policy": "sandbox; default-src 'none'; frame-ancestors 'none'"}
 """Together with the content type and the port's `nosniff`, this keeps a value from running in the console's origin."""
 
@@ -57,7 +69,7 @@ class Stored(msgspec.Struct, frozen=True):
 
 
 class Removed(msgspec.Struct, frozen=True):
-    """The result of deleting a prefix."""
+    """The result of deleting a prefix, or of erasing a key's earlier values."""
 
     count: int
 
@@ -121,7 +133,11 @@ async def get_key(node: FrontEndNode, request: web.Request) -> web.Response:
         Precondition.if_match(request),
         Precondition.if_none_match(request),
     )
-    if (stored := await node.call(KeyValue.get, key)) is None:
+    if "at" in request.query:
+        stored = await node.call(KeyValue.get_as_of, key, _moment(request, "at"))
+    else:
+        stored = await node.call(KeyValue.get, key)
+    if stored is None:
         raise _not_found(key)
     if not must_match.allows(stored.version):
         raise _precondition_failed(request, key, stored.version)
@@ -183,19 +199,19 @@ async def delete_key(node: FrontEndNode, request: web.Request) -> web.Response:
 
 async def list_keys(node: FrontEndNode, request: web.Request) -> web.Response:
     """List one page of the keys with a prefix. Pass the response's `after` to get the next page, until it is null."""
-    after = request.query.get("after") or None
-    listing = await node.call(
-        KeyValue.list_keys,
-        request.query.get("prefix", ""),
-        separator=request.query.get("separator", ""),
-        after="" if after == _AFTER_EMPTY_KEY else after,
-        limit=_integer(request, "limit", 10_000) or 1000,
-        reverse=_flag(request, "reverse"),
-        keys_only=_flag(request, "keys_only"),
-    )
-    if listing.after == "":
-        listing = msgspec.structs.replace(listing, after=_AFTER_EMPTY_KEY)
-    return await node.json(listing)
+    prefix = request.query.get("prefix", "")
+    options: dict[str, Any] = {
+        "separator": request.query.get("separator", ""),
+        "after": _after(request),
+        "limit": _limit(request),
+        "reverse": _flag(request, "reverse"),
+        "keys_only": _flag(request, "keys_only"),
+    }
+    if "at" in request.query:
+        listing = await node.call(KeyValue.list_as_of, prefix, _moment(request, "at"), **options)
+    else:
+        listing = await node.call(KeyValue.list_keys, prefix, **options)
+    return await node.json(_with_after(listing))
 
 
 async def delete_prefix(node: FrontEndNode, request: web.Request) -> web.Response:
@@ -227,36 +243,95 @@ async def _watch_events(
     `Watch.batches` would hold the whole prefix in the node's memory, and yields nothing while no key changes.
     """
     while True:
-        scan, is_ready = InitialScan(), start is not None
-        while start is None:
-            page, position = await client.call_with_position(KeyValue.scan, prefix, after=scan.after)
-            if scan.start is None:
-                yield "reset", Marker(), ""
-            if values := scan.add(page, position):
-                yield "changes", Changes(tuple(values)), ""
-            start = scan.start if scan.whole else None
         with suppress(Compacted):
-            async with client.subscribe(*_WATCHED, start=start, prefix=prefix) as events:
+            async with Follower(client, prefix, start) as follower:
+                is_ready = has_begun = start is not None
+                while follower.has_pages:
+                    page = await follower.next_page()
+                    if not has_begun:
+                        has_begun = True
+                        yield "reset", Marker(), ""
+                    if page:
+                        yield "changes", Changes(as_changes(page)), ""
                 while True:
-                    if events.unavailable_shards:
+                    if follower.changes.unavailable_shards:
                         return  # the other shards' keepalives would hide the outage
-                    if not is_ready and (is_ready := scan.passed(events.position)):
-                        yield "ready", Marker(), str(events.position)
+                    if not is_ready and (is_ready := follower.is_caught_up):
+                        yield "ready", Marker(), str(follower.changes.position)
                     try:
-                        batch = await events.batch()
+                        step = await follower.next_step()
                     except StopAsyncIteration:  # the node is stopping
                         return
-                    changed = [event for event in batch.events if isinstance(event, Changed)]
-                    if len(changed) < len(batch.events):
+                    changes = tuple(event for event in step.events if isinstance(event, Changed))
+                    if len(changes) < len(step.events):
                         break  # a bulk deletion, whose single changes would arrive over many later commands
-                    pairs = zip(changed, batch.places, strict=True)
-                    changes = tuple(change for change, at in pairs if not scan.shows(change.key, at))
                     yield (
                         "changes" if changes else "",
                         Changes(changes),
-                        str(batch.position) if is_ready else "",
+                        str(step.position) if is_ready else "",
                     )
         start = None
+
+
+async def get_history(node: FrontEndNode, request: web.Request) -> web.Response:
+    """List one page of a key's kept changes, newest first. Pass the response's `before` to get the next page."""
+    before = _integer(request, "before", 2**63 - 1)
+    return await node.json(
+        await node.call(KeyValue.key_history, _key(request), before=before, limit=_limit(request))
+    )
+
+
+async def erase_history(node: FrontEndNode, request: web.Request) -> web.Response:
+    """Erase a key's earlier values. Its current value stays."""
+    return await node.json(Removed(await node.call(KeyValue.erase_history, _key(request))))
+
+
+async def diff(node: FrontEndNode, request: web.Request) -> web.Response:
+    """List one page of the keys that differ. For the next page, pass the response's `since`, `until` and `after`."""
+    prefix, since = request.query.get("prefix", ""), _moment(request, "since")
+    until = _moment(request, "until") if "until" in request.query else None
+    page = await node.call(
+        KeyValue.diff_keys, prefix, since, until, after=_after(request), limit=_limit(request)
+    )
+    return await node.json(_with_after(page))
+
+
+async def roll_back(node: FrontEndNode, request: web.Request) -> web.Response:
+    """Give the keys with a prefix their values of a version or a time, all or nothing. `/kv-diff` is its dry run."""
+    if not (prefix := request.query.get("prefix")):
+        raise HttpRefused(
+            400, "give a non-empty ?prefix=; for every key, call /v1/roll_back_keys with an empty one"
+        )
+    return await node.json(await node.call(KeyValue.roll_back_keys, prefix, _moment(request, "to")))
+
+
+async def watch_since(node: FrontEndNode, request: web.Request) -> web.StreamResponse:
+    """Stream the changes after a version or a time, with their previous values, as server-sent events.
+
+    The stream ends if it falls behind the store's history. Resuming then fails with `NotKept`.
+    """
+    prefix, last = request.query.get("prefix", ""), request.headers.get("Last-Event-ID")
+    since: int | datetime | Change
+    if not last:
+        since = _moment(request, "since")
+    elif found := _CHANGE_ID.fullmatch(last):
+        since = int(found[1]) if found[2] is None else Change(unquote(found[2]), None, int(found[1]), 0, None)
+    else:
+        raise HttpRefused(400, f"Last-Event-ID is {last!r}, which is no id of this stream")
+    # This call checks the caller's roles and the start, while the response can still be an error.
+    start, after = (since.version, since.key) if isinstance(since, Change) else (since, None)
+    await node.options(level=Level.LINEARIZABLE).call(
+        KeyValue.changes_since, prefix, start, after=after, limit=1
+    )
+
+    async def events() -> AsyncGenerator[tuple[str, object, str], None]:
+        with suppress(NoHistory, NotKept, Compacted):
+            async with aclosing(change_pages(node.client, prefix, since)) as pages:
+                async for page in pages:
+                    id = str(page.version) if page.after is None else f"{page.version}:{quote(page.after)}"
+                    yield "changes" if page.changes else "", page, id
+
+    return await node.stream(prefix, events())
 
 
 async def _run_if(node: FrontEndNode, precondition: Precondition, operation: Put | Delete) -> int:
@@ -322,6 +397,30 @@ def _ttl(request: web.Request) -> int | None:
     return round(ttl)
 
 
+def _moment(request: web.Request, name: str) -> int | datetime:
+    if not (text := request.query.get(name)):
+        raise HttpRefused(
+            400, f"give {name} as a version, or a time such as 10min ago", fields={"path": name}
+        )
+    try:
+        return parse_moment(text)
+    except ValueError as error:
+        raise HttpRefused(400, f"{name}: {error}. In a URL, write + as %2B", fields={"path": name}) from None
+
+
+def _after(request: web.Request) -> str | None:
+    after = request.query.get("after") or None
+    return "" if after == _AFTER_EMPTY_KEY else after
+
+
+def _with_after(page: P) -> P:
+    return msgspec.structs.replace(page, after=_AFTER_EMPTY_KEY) if page.after == "" else page
+
+
+def _limit(request: web.Request) -> int:
+    return _integer(request, "limit", 10_000) or 1000
+
+
 def _integer(request: web.Request, name: str, limit: int) -> int | None:
     if (text := request.query.get(name)) is None:
         return None
@@ -367,6 +466,12 @@ def _json(description: str, kind: type, **more: Mapping[str, Any]) -> dict[str, 
     return {"description": description, "content": {"application/json": {"schema": kind}}, **more}
 
 
+def _events(**kinds: type) -> dict[int, Any]:
+    content = {"text/event-stream": {"schema": {"type": "string"}, "x-events": kinds}}
+    return {200: {"description": "Server-sent events.", "content": content}}
+
+
+_LAST_EVENT = _parameter("Last-Event-ID", "The last id received, to resume at any node.", "header")
 _KEY_PATH = r"/kv/{key:[\s\S]*}"
 _TAGS = r'^(\*|(W/)?"[0-9]+"(, ?(W/)?"[0-9]+")*)$'
 _KEY_PARAMETERS = (
@@ -385,6 +490,13 @@ _KEY_PARAMETERS = (
     ),
 )
 _PREFIX = _parameter("prefix", "Only the keys that start with this text.")
+_AFTER = _parameter("after", "The `after` of the previous page.")
+_LIMIT = _parameter(
+    "limit", "The max size of the page; by default 1000.", type="integer", minimum=1, maximum=10_000
+)
+_MOMENT = "A version of the store, or a time such as `2026-05-01T14:04Z` or `10min ago`."
+_AT = _parameter("at", f"Read the past. {_MOMENT}")
+_HISTORY_PATH = _KEY_PATH.replace("/kv/", "/kv-history/")
 _RAW = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
 _ETAG = {
     "ETag": {"description": "The value's version, in quotes.", "required": True, "schema": {"type": "string"}}
@@ -400,13 +512,13 @@ ROUTES = (
         "read",
         get_key,
         name="kv.get",
-        parameters=_KEY_PARAMETERS,
+        parameters=[*_KEY_PARAMETERS, _AT],
         responses={
             200: {"description": "The value.", "headers": _ETAG, "content": _RAW},
             304: {"description": "If-None-Match has the value's ETag.", "headers": _ETAG},
             **_FAILED,
         },
-        calls=[KeyValue.get],
+        calls=[KeyValue.get, KeyValue.get_as_of],
     ),
     FrontEndRoute(
         "PUT",
@@ -452,18 +564,14 @@ ROUTES = (
             _parameter(
                 "separator", "List the keys that have this text after the prefix as folders, such as /."
             ),
-            _parameter("after", "The `after` of the previous page."),
-            _parameter(
-                "limit",
-                "The max size of the page; by default 1000.",
-                type="integer",
-                minimum=1,
-                maximum=10_000,
-            ),
+            _AT,
+            _AFTER,
+            _LIMIT,
             _parameter("reverse", "List in descending order.", type="boolean"),
             _parameter("keys_only", "Leave out the values.", type="boolean"),
         ],
         responses={200: _json("One page.", Listing)},
+        calls=[KeyValue.list_as_of],
     ),
     FrontEndRoute(
         "DELETE",
@@ -486,19 +594,73 @@ ROUTES = (
         parameters=[
             _PREFIX,
             _parameter("from", "A position, or `now`, to skip the current values."),
-            _parameter("Last-Event-ID", "The last id received, to resume at any node.", "header"),
+            _LAST_EVENT,
         ],
-        responses={
-            200: {
-                "description": "Server-sent events.",
-                "content": {
-                    "text/event-stream": {
-                        "schema": {"type": "string"},
-                        "x-events": {"reset": Marker, "changes": Changes, "ready": Marker},
-                    }
-                },
-            }
-        },
+        responses=_events(reset=Marker, changes=Changes, ready=Marker),
+        streams=True,
+    ),
+    FrontEndRoute(
+        "GET",
+        _HISTORY_PATH,
+        "read",
+        get_history,
+        name="kv.history",
+        parameters=[
+            _KEY_PARAMETERS[0],
+            _parameter("before", "Only changes before this version.", pattern=f"^{_VERSION.pattern}$"),
+            _LIMIT,
+        ],
+        responses={200: _json("One page.", KeyHistory)},
+        calls=[KeyValue.key_history],
+    ),
+    FrontEndRoute(
+        "DELETE",
+        _HISTORY_PATH,
+        "write",
+        erase_history,
+        name="kv.erase",
+        parameters=_KEY_PARAMETERS[:1],
+        responses={200: _json("The values were erased.", Removed)},
+        calls=[KeyValue.erase_history],
+    ),
+    FrontEndRoute(
+        "GET",
+        "/kv-diff",
+        "read",
+        diff,
+        name="kv.diff",
+        parameters=[
+            _PREFIX,
+            {**_parameter("since", _MOMENT), "required": True},
+            _parameter("until", f"{_MOMENT} By default now."),
+            _AFTER,
+            _LIMIT,
+        ],
+        responses={200: _json("One page.", Diff)},
+        calls=[KeyValue.diff_keys],
+    ),
+    FrontEndRoute(
+        "POST",
+        "/kv-rollback",
+        "write",
+        roll_back,
+        name="kv.rollback",
+        parameters=[
+            {**_parameter("prefix", "The start of the keys.", minLength=1), "required": True},
+            {**_parameter("to", _MOMENT), "required": True},
+        ],
+        responses={200: _json("The keys were rolled back.", RolledBack)},
+        calls=[KeyValue.roll_back_keys],
+    ),
+    FrontEndRoute(
+        "GET",
+        "/kv-changes",
+        "read",
+        watch_since,
+        name="kv.changes",
+        parameters=[_PREFIX, {**_parameter("since", _MOMENT), "required": True}, _LAST_EVENT],
+        responses=_events(changes=ChangePage),
+        calls=[KeyValue.changes_since],
         streams=True,
     ),
 )

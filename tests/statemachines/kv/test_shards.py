@@ -7,16 +7,28 @@ from random import Random
 
 import pytest
 
-from raftlog import NOW, CallFailed, Context, Ok, Position, decode_result, encode_call, shard_of_key
+from raftlog import (
+    NOW,
+    CallFailed,
+    Context,
+    Ok,
+    Position,
+    Subscription,
+    decode_result,
+    encode_call,
+    shard_of_key,
+)
 from raftlog.client.methods import Calls
 from raftlog.machine.sharding import merge_results
 from raftlog.server.services.routing import groups_of_call, running_machines
-from statemachines import kv, kv_watch
+from statemachines import kv
 from statemachines.kv import DeletePrefix, IfVersion, KeyValue, Put, Scan
-from statemachines.kv_cli import _warn_of_outages
-from statemachines.kv_cli.transfer import ExportFailed, StoreExport
-from statemachines.kv_copy import LiveCopy
-from statemachines.kv_watch import Watch, load_prefix
+from statemachines.kv import watch as kv_watch
+from statemachines.kv.cli import _warn_of_outages
+from statemachines.kv.cli.transfer import ExportFailed, StoreExport
+from statemachines.kv.follower import Follower
+from statemachines.kv.live_copy import LiveCopy
+from statemachines.kv.watch import Watch, load_prefix
 from tests.support.cluster import SMALL, client_of, cluster_test, leader_of
 from tests.support.placement import add_placed, change_placement, group_leader, hosts_of, wait_until_balanced
 from tests.support.polling import until
@@ -26,7 +38,8 @@ KEYS = [f"k/{number:02}" for number in range(20)]
 
 @pytest.mark.parametrize("seed", range(5))
 def test_merged_pages_equal_those_of_a_single_store(seed, monkeypatch):
-    monkeypatch.setattr(kv, "PAGE_BYTES", 40)
+    for module in kv, kv.paging, kv.sharding:
+        monkeypatch.setattr(module, "PAGE_BYTES", 40)
     random, single, shards = Random(seed), KeyValue(), [KeyValue() for _ in range(3)]
     for _ in range(60):
         key, value = "".join(random.choices("ab/é", k=random.randrange(5))), bytes(random.randrange(30))
@@ -214,16 +227,21 @@ def after_first_page(monkeypatch, action):
 @cluster_test()
 async def test_a_load_fails_if_a_shard_dies_after_the_last_page(world, monkeypatch):
     monkeypatch.setattr(kv_watch, "PAGE_KEYS", 10)
-    groups, replay = await add_placed(world, "kv", KeyValue, shards=3, replicas=1), kv_watch._replay
+    groups, replay = await add_placed(world, "kv", KeyValue, shards=3, replicas=1), Follower._catch_up
+
+    # No change arrives during the scan, so the load needs the dead shard.
+    batch = Subscription.batch
+    monkeypatch.setattr(Subscription, "batch", lambda _: asyncio.sleep(60))
 
     async def crash_and_replay(*args):
+        monkeypatch.setattr(Subscription, "batch", batch)
         await group_leader(world, groups[0]).crash()
         return await replay(*args)
 
     async with client_of(world, "c") as client:
         await client.call_many(KeyValue.increment, [*zip(KEYS)])
         after_first_page(monkeypatch, lambda: client.call_many(KeyValue.increment, [*zip(KEYS)]))
-        monkeypatch.setattr(kv_watch, "_replay", crash_and_replay)
+        monkeypatch.setattr(Follower, "_catch_up", crash_and_replay)
         with pytest.raises(CallFailed):
             async with asyncio.timeout(60):
                 await load_prefix(client, "")

@@ -10,18 +10,16 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import NamedTemporaryFile, TemporaryFile
-from typing import TYPE_CHECKING, Any, BinaryIO, cast
+from typing import Any, BinaryIO, cast
 
 import click
 
 from raftlog import Client, Invocation, Seconds, printable, sync_file
 from statemachines.cli_arguments import KEY, TextCommand, milliseconds
 from statemachines.kv import MAX_TTL, KeyValue
-from statemachines.kv_cli.export_file import BadFile, FileReader, Record, consul_lines, own_lines
-from statemachines.kv_cli.transfer import INVALID, WARNINGS, ExportFailed, Import, StoreExport
-
-if TYPE_CHECKING:
-    from rich.progress import Progress
+from statemachines.kv.cli.export_file import BadFile, FileReader, Record, consul_lines, own_lines
+from statemachines.kv.cli.output import keys_text, progress_bar
+from statemachines.kv.cli.transfer import INVALID, WARNINGS, ExportFailed, Import, StoreExport
 
 
 @click.command(cls=TextCommand)
@@ -49,7 +47,7 @@ def export(raftlog: Invocation, prefix: str, output: str, format_: str) -> None:
     if raftlog.json and output == "-":
         raise click.UsageError("--json prints a summary, so name a file for the keys with --output")
     counts = Counter[str]()
-    with TemporaryFile() as scratch, _output(raftlog, output) as file, _progress() as bar:
+    with TemporaryFile() as scratch, _output(raftlog, output) as file, progress_bar() as bar:
         state = StoreExport(prefix, scratch)
         with raftlog.connect(KeyValue) as client:
             total = client.call(KeyValue.count, prefix)
@@ -86,7 +84,7 @@ def export(raftlog: Invocation, prefix: str, output: str, format_: str) -> None:
     _warn(warnings)
     if output != "-":
         summary = {"file": printable(output), "keys": counts["keys"], "position": str(state.position)}
-        raftlog.answer({**summary, "warnings": warnings}, f"exported {_keys(counts['keys'])}")
+        raftlog.answer({**summary, "warnings": warnings}, f"exported {keys_text(counts['keys'])}")
 
 
 @click.command("import", cls=TextCommand)
@@ -122,7 +120,7 @@ def import_(
     with ExitStack() as stack:
         client = None if dry_run else stack.enter_context(raftlog.connect(KeyValue))
         name = getattr(file, "name", "<stdin>")
-        with _progress() as bar:
+        with progress_bar() as bar:
             if not file.seekable():
                 task = bar.add_task("receiving", total=None)
                 pipe, file = file, stack.enter_context(TemporaryFile())
@@ -140,17 +138,17 @@ def import_(
         _warn(warnings := [*(f"skipped {text}" for text in invalid), *keys.describe(WARNINGS)])
         if client is not None:
             try:
-                with _progress() as bar:
+                with progress_bar() as bar:
                     task = bar.add_task("writing", total=keys.keys)
                     keys.write(client, lambda written: bar.update(task, completed=written))
             except BaseException:
-                progress = f"{keys.written:,} of {_keys(keys.keys)} are confirmed"
+                progress = f"{keys.written:,} of {keys_text(keys.keys)} are confirmed"
                 click.echo(f"{progress}; you can safely run the same import again", err=True)
                 raise
     summary = {"format": reader.format, "keys": keys.keys, "bytes": keys.bytes, "dry_run": dry_run}
     raftlog.answer(
         {**summary, "counts": keys.counts, "warnings": warnings},
-        f"{'would import' if dry_run else 'imported'} {_keys(keys.keys)}",
+        f"{'would import' if dry_run else 'imported'} {keys_text(keys.keys)}",
     )
 
 
@@ -191,19 +189,6 @@ def _output(raftlog: Invocation, name: str) -> Iterator[BinaryIO]:
             Path(temporary.name).unlink(missing_ok=True)
 
 
-def _progress() -> "Progress":
-    # Imported lazily: importing `rich` takes longer than `raftlog kv get`.
-    from rich.console import Console
-    from rich.progress import Progress
-
-    console = Console(stderr=True)
-    return Progress(console=console, transient=True, redirect_stdout=False, disable=not console.is_terminal)
-
-
 def _warn(warnings: list[str]) -> None:
     for warning in warnings:
         click.echo(f"warning: {printable(warning)}", err=True)
-
-
-def _keys(count: int) -> str:
-    return f"{count:,} key{'s' * (count != 1)}"

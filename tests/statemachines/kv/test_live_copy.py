@@ -10,8 +10,8 @@ import pytest
 from raftlog import NOW, Compacted, LocalCluster
 from raftlog.node.snapshots.retention import Retention
 from statemachines.kv import BulkDeleted, Changed, Delete, KeyValue, Put
-from statemachines.kv_copy import LiveCopy
-from statemachines.kv_watch import Watch, load_prefix
+from statemachines.kv.live_copy import LiveCopy
+from statemachines.kv.watch import Watch, load_prefix
 from tests.support.cluster import SimulatedCluster, client_of, cluster_test
 
 
@@ -114,7 +114,7 @@ FORKING = """
 import os, sys
 from raftlog import BlockingClient
 from statemachines.kv import KeyValue
-from statemachines.kv_copy import BlockingLiveCopy
+from statemachines.kv.live_copy import BlockingLiveCopy
 
 client = BlockingClient(sys.argv[1:], deadline=60)
 flags = BlockingLiveCopy(client, "flags/")

@@ -11,7 +11,7 @@ from raftlog.server.access import Access, AccessRole, Permit, identify_caller
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.tls import TlsFiles
 from statemachines.kv import Changed, Delete, DeletePrefix, Get, IfValue, Increment, KeyValue, Put, Scan
-from statemachines.kv_copy import LiveCopy
+from statemachines.kv.live_copy import LiveCopy
 from tests.raftlog.server.access.test_access_control import (
     change_list,
     client_of,
@@ -45,12 +45,23 @@ def test_a_key_or_prefix_must_lie_within_a_role(allows, key, may_read, may_write
         allows(method, key) for method in (KeyValue.get, KeyValue.scan, KeyValue.list_keys, KeyValue.count)
     ]
     reads += [
+        allows(KeyValue.key_history, key),
+        *(
+            allows(method, key, 1)
+            for method in (
+                KeyValue.get_as_of,
+                KeyValue.list_as_of,
+                KeyValue.changes_since,
+                KeyValue.diff_keys,
+            )
+        ),
         allows(KeyValue.get_many, ["shop/a", key]),
         allows(KeyValue.txn, [IfValue(key, "==", None)]),
         *(allows(KeyValue.txn, [], [], [operation]) for operation in (Get(key), Scan(key))),
     ]
     writes = [allows(method, key) for method in (KeyValue.delete, KeyValue.delete_prefix, KeyValue.increment)]
     writes += [allows(KeyValue.put, key, b""), allows(KeyValue.put_many, [Put("shop/a", b""), Put(key, b"")])]
+    writes += [allows(KeyValue.erase_history, key), allows(KeyValue.roll_back_keys, key, 1)]
     for operation in (Put(key, b""), Delete(key), DeletePrefix(key), Increment(key)):
         writes += [allows(KeyValue.txn, [], [operation]), allows(KeyValue.txn, [], [], [operation])]
     assert (set(reads), set(writes)) == ({may_read}, {may_write})

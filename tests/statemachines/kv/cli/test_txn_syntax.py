@@ -3,7 +3,7 @@
 import pytest
 
 from statemachines.kv import IfValue, Put
-from statemachines.kv_cli.txn_syntax import parse_condition, parse_operation
+from statemachines.kv.cli.txn_syntax import parse_condition, parse_operation
 
 
 @pytest.mark.parametrize(

@@ -165,7 +165,7 @@ def test_the_encoding_of_commands_and_snapshots_stays_the_same() -> None:
     assert encode_call(KeyValue.get, "k") == b"\x92\xa3get\xa1k"
     assert encode_call(KeyValue.scan, "k") == b"\x94\xa4scan\xa1k\xc0\xcd\x03\xe8"
     store = KeyValue()
-    store.put(Context(), "b", b"2")
+    store.put(Context(level=7), "b", b"2")  # a newer store also has a quota
     store.put(Context(), "a", b"1")
     assert list(store.write(store.capture())) == [
         b"\x02",

@@ -5,6 +5,8 @@ that the user named, and its `answer` method prints a result as text or JSON. `r
 prints errors as one sentence, and maps them to exit codes.
 
 - `hyphen`: whether the value `-` stands for standard input.
+- `past_commands`, `limit_commands`: the commands for past versions, and for the quota and the history's limits.
+- `output`: shared text and progress bars.
 - `txn_syntax`: the conditions and operations of `kv txn`.
 - `transfer_commands`, `transfer`, `export_file`: `kv export` and `kv import`, their work, and their file formats.
 """
@@ -13,7 +15,8 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
-from typing import BinaryIO
+from datetime import datetime
+from typing import Any, BinaryIO
 
 import click
 
@@ -28,7 +31,6 @@ from raftlog import (
     decode_text,
     format_duration,
     parse_start,
-    printable,
 )
 from statemachines.cli_arguments import (
     KEY,
@@ -61,11 +63,22 @@ from statemachines.kv import (
     Unsupported,
     Written,
 )
-from statemachines.kv_cli.export_file import value_as_json
-from statemachines.kv_cli.hyphen import means_input
-from statemachines.kv_cli.transfer_commands import export, import_
-from statemachines.kv_cli.txn_syntax import parse_condition, parse_operation, parse_script
-from statemachines.kv_watch import Watch
+from statemachines.kv.cli.export_file import value_as_json
+from statemachines.kv.cli.hyphen import means_input
+from statemachines.kv.cli.limit_commands import quota, retention
+from statemachines.kv.cli.output import as_line
+from statemachines.kv.cli.past_commands import (
+    MOMENT,
+    diff,
+    erase,
+    history,
+    listing_as_of,
+    print_changes,
+    rollback,
+)
+from statemachines.kv.cli.transfer_commands import export, import_
+from statemachines.kv.cli.txn_syntax import parse_condition, parse_operation, parse_script
+from statemachines.kv.watch import Watch
 
 
 class _Commands(click.Group):
@@ -78,6 +91,9 @@ _MAX_VALUE_BYTES = 1 << 20
 _TTL = Seconds(0.001, MAX_TTL / 1000, destructive=True)
 _LEASE = click.IntRange(1, 2**63 - 1)
 _OPERATION = ParsedType("operation", parse_operation)
+_at_option = click.option(
+    "--at", type=MOMENT, help="Read the past: a version, or a time such as '10min ago'."
+)
 _ttl_option = click.option(
     "--ttl",
     type=_TTL,
@@ -128,12 +144,14 @@ def put(
 
 @kv.command(context_settings=_UNKNOWN_FLAGS_AS_TEXT)
 @click.argument("key", type=KEY)
+@_at_option
 @level_option
 @click.pass_obj
-def get(raftlog: Invocation, key: str, level: Level) -> None:
+def get(raftlog: Invocation, key: str, level: Level, at: int | datetime | None = None) -> None:
     """Print the value of KEY, byte for byte. Exit code 1: the key does not exist."""
     with raftlog.connect(KeyValue) as client:
-        stored = client.at(level).call(KeyValue.get, key)
+        call = client.at(level).call
+        stored = call(KeyValue.get, key) if at is None else call(KeyValue.get_as_of, key, at)
     if stored is None:
         raise raftlog.refuse(f"there is no key {key!r}")
     raftlog.answer({"key": key, **value_as_json(stored.value), "version": stored.version}, None)
@@ -363,6 +381,7 @@ def revoke(raftlog: Invocation, lease: int) -> None:
 )
 @click.option("--keys-only", is_flag=True, help="Leave out the values.")
 @click.option("--reverse", is_flag=True, help="List in descending order.")
+@_at_option
 @level_option
 @click.pass_obj
 def range_(
@@ -374,32 +393,37 @@ def range_(
     folders: bool = False,
     keys_only: bool = False,
     reverse: bool = False,
+    at: int | datetime | None = None,
 ) -> None:
     """List the keys that start with PREFIX and their values, in order, one per line.
 
     Control characters and non-text bytes are escaped as in Python. Use `get` or --json for the exact bytes.
     """
     with raftlog.connect(KeyValue) as client:
-        if folders or keys_only or reverse:
-            page = client.at(level).call(
-                KeyValue.list_keys,
-                prefix,
-                separator="/" * folders,
-                after=after,
-                limit=limit,
-                reverse=reverse,
-                keys_only=keys_only,
-            )
+        if folders or keys_only or reverse or at is not None:
+            options: dict[str, Any] = {
+                "separator": "/" * folders,
+                "limit": limit,
+                "reverse": reverse,
+                "keys_only": keys_only,
+            }
+            if at is None:
+                page = client.at(level).call(KeyValue.list_keys, prefix, after=after, **options)
+            else:
+                page = listing_as_of(client.at(level), prefix, at, after, options)
+                at = page.version
             entries, names, after = list[Entry | Item](page.entries), page.folders, page.after
         else:  # nodes of earlier releases have only `scan`
             scanned = client.at(level).call(KeyValue.scan, prefix, after=after, limit=limit)
             entries, names, after = list(scanned.items), (), scanned.after
     rows = {item.key: item.value for item in entries} | dict.fromkeys(names)
-    lines = [_as_line(key, rows[key]) for key in sorted(rows, reverse=reverse)]
-    listing = {"items": list(map(_item_as_json, entries)), "after": after}
+    lines = [as_line(key, rows[key]) for key in sorted(rows, reverse=reverse)]
+    listing = {"items": list(map(_item_as_json, entries)), "after": after} | (
+        {} if at is None else {"version": at}
+    )
     raftlog.answer({**listing, "folders": names} if folders else listing, "\n".join(lines) or None)
     if after is not None:
-        click.echo(f"more: --after {after!r}", err=True)
+        click.echo(f"more: --after {after!r}{'' if at is None else f' --at {at}'}", err=True)
 
 
 @kv.command()
@@ -410,12 +434,22 @@ def range_(
     type=ParsedType("position", parse_start),
     help="Print only changes, starting at a previously printed position or at `now`.",
 )
+@click.option(
+    "--since", type=MOMENT, help="Print the changes after a kept version or time, as `history` does."
+)
 @click.pass_obj
-def watch(raftlog: Invocation, prefix: str, start: Position | Now | None) -> None:
+def watch(
+    raftlog: Invocation, prefix: str, start: Position | Now | None, since: int | datetime | None = None
+) -> None:
     """Print the current values of the keys that start with PREFIX, then every change, until interrupted.
 
     Each line shows the position to resume from, the key and its value. A removed key has no value.
     """
+    if since is not None:
+        if start is not None:
+            raise click.UsageError("give --from or --since, not both")
+        print_changes(raftlog, prefix, since)
+        return
     watches: list[Watch] = []
 
     def watch(client: Client) -> AsyncIterator[Changed]:
@@ -428,7 +462,7 @@ def watch(raftlog: Invocation, prefix: str, start: Position | Now | None) -> Non
             value = {"removed": True} if change.value is None else value_as_json(change.value)
             answer = {"key": change.key, **value, "version": change.version}
             answer["next"] = position and str(position)
-            raftlog.answer(answer, f"{position or '-'}\t{_as_line(change.key, change.value)}")
+            raftlog.answer(answer, f"{position or '-'}\t{as_line(change.key, change.value)}")
 
 
 @kv.command()
@@ -442,8 +476,8 @@ def count(raftlog: Invocation, prefix: str, level: Level) -> None:
     raftlog.answer({"prefix": prefix, "count": keys}, str(keys))
 
 
-kv.add_command(export)
-kv.add_command(import_)
+for _command in (export, import_, history, diff, rollback, erase, retention, quota):
+    kv.add_command(_command)
 
 
 async def _warn_of_outages(watch: Watch) -> AsyncIterator[Changed]:
@@ -498,9 +532,9 @@ def _describe_result(result: OperationResult) -> tuple[dict[str, object], list[s
         case Incremented(total, version):
             return {"value": total, "version": version}, [str(total)]
         case Got(key, value, version):
-            return _item_as_json(result), [_as_line(key, value)]
+            return _item_as_json(result), [as_line(key, value)]
         case Scanned(items, after):
-            lines = [_as_line(item.key, item.value) for item in items]
+            lines = [as_line(item.key, item.value) for item in items]
             more = [] if after is None else [f"more: --after {after!r}"]
             return {"items": list(map(_item_as_json, items)), "after": after}, lines + more
 
@@ -524,12 +558,6 @@ def _read_value(raftlog: Invocation, key: str, argument: str, file: BinaryIO | N
     if len(content) > _MAX_VALUE_BYTES:
         raise raftlog.refuse("the value is over the limit of 1 MiB for a call; nothing was written")
     return content
-
-
-def _as_line(key: str, value: bytes | None) -> str:
-    """Format a key and value as one tab-separated line, with control characters escaped."""
-    contents = [key.encode()] if value is None else [key.encode(), value]
-    return "\t".join(printable(content.decode("utf-8", "backslashreplace")) for content in contents)
 
 
 def _print_bytes(value: bytes) -> None:

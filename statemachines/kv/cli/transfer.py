@@ -6,7 +6,7 @@ Both keep the keys in a temporary file, so their memory does not grow with the s
 import asyncio
 import heapq
 import os
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
@@ -18,17 +18,16 @@ from raftlog import (
     BlockingClient,
     Client,
     Compacted,
-    Event,
     Ok,
     Portable,
     Position,
-    Subscription,
     encode_call,
     has_shard_tag,
     shard_of_key,
 )
-from statemachines.kv import MAX_KEY, BulkDeleted, Changed, Entry, KeyValue, Put
-from statemachines.kv_cli.export_file import BadFile, Record
+from statemachines.kv import MAX_KEY, BulkDeleted, Entry, Item, KeyValue, Put
+from statemachines.kv.cli.export_file import BadFile, Record
+from statemachines.kv.follower import Follower, KeyEvent, ScanAgain, is_deleted_by
 
 T = TypeVar("T")
 
@@ -40,15 +39,12 @@ BATCH_KEYS = 1000
 _BATCH_BYTES = 256 << 10
 _COMMAND_BYTES = 1 << 20
 _EXPORT_ATTEMPTS = 3
+_SILENT = "no node sends the changes that were made during the export: export again"
 _REPLACED = "the store was restored or replaced during the export: export again"
 
 
 class ExportFailed(Portable, Exception):
     """The state of one instant could not be read. The message names the cause."""
-
-
-class _LeaseEnded(Exception):
-    """A large lease ended during an export. The events do not say yet which keys it had."""
 
 
 class _Spool(Generic[T]):
@@ -106,9 +102,6 @@ class StoreExport:
 class Export:
     """The keys with a prefix as they were at one position of the log, although other clients write meanwhile.
 
-    Each page of a scan shows a later position than the page before. The export therefore follows the changes from the
-    first page's position to that of the last page, and lays them over the pages.
-
     Events do not carry TTLs, so the TTL of a key that was written during the scan is read just after the scan.
     """
 
@@ -127,11 +120,10 @@ class Export:
         """The number of keys that were written during the scan, and removed before their TTL could be read."""
         self._scratch.truncate(self._start)
         self._pages = _Spool(self._scratch, Entry)
-        self._pending: deque[tuple[Position, Event]] = deque()
         self._changed: dict[str, Entry] = {}
         """The last change of each key before `position`. A removed key has the value None."""
-        self._deleted_prefixes: dict[str, int] = {}
-        """The version of the last bulk deletion of each prefix."""
+        self._deletions: dict[str, BulkDeleted] = {}
+        """The last bulk deletion of each prefix."""
 
     async def read(self, client: Client, report: Callable[[int], None] = lambda keys: None) -> None:
         """Read the keys from the cluster, and call `report` with their number so far.
@@ -143,7 +135,9 @@ class Export:
         for _ in range(_EXPORT_ATTEMPTS):
             try:
                 await self._scan(client, report)
-            except _LeaseEnded:
+            except ScanAgain as error:
+                if error.cause != "deletion":
+                    raise ExportFailed(_REPLACED if error.cause == "restore" else _SILENT) from None
                 self._reset()
             except Compacted as error:
                 raise ExportFailed(
@@ -161,77 +155,26 @@ class Export:
         changed = sorted(self._changed.values(), key=by_key)
         for key, entries in groupby(heapq.merge(self._pages, changed, key=by_key), by_key):
             entry = max(entries, key=attrgetter("version"))  # in a tie, the page wins with its exact TTL
-            is_deleted = self._deleted_prefixes and any(
-                key.startswith(prefix) and entry.version < version
-                for prefix, version in self._deleted_prefixes.items()
-            )
+            is_deleted = any(is_deleted_by(deletion, entry) for deletion in self._deletions.values())
             if entry.value is not None and not is_deleted:
                 leased = entry.lease is not None or entry.session
                 yield Record(key, entry.value, None if leased else entry.ttl, leased)
 
     async def _scan(self, client: Client, report: Callable[[int], None]) -> None:
-        page, self.position = await client.call_with_position(
-            KeyValue.list_keys, self._prefix, limit=BATCH_KEYS
-        )
-        self._pages.append(page.entries)
-        self.keys = len(page.entries)
-        if page.after is None:
-            return
-        after = cast("str | None", page.after)
-        first_version = page.version
-        async with client.subscribe(
-            Changed, BulkDeleted, start=self.position, prefix=self._prefix
-        ) as changes:
-            # Receive the changes during the scan: the nodes retain only the newest events.
-            scanned = asyncio.Event()
-            receiver = asyncio.create_task(self._receive(changes, scanned))
-            try:
-                while after is not None and not receiver.done():
-                    history = self.position.history
-                    page, self.position = await client.call_with_position(
-                        KeyValue.list_keys, self._prefix, after=after, limit=BATCH_KEYS
-                    )
-                    if self.position.history != history:
-                        raise ExportFailed(_REPLACED)
-                    self._pages.append(page.entries)
-                    self._apply_pending()
-                    after = page.after
-                    self.keys += len(page.entries)
-                    report(self.keys)
-                scanned.set()
-                if after is not None or page.version != first_version:
-                    await self._catch_up(receiver, changes, client.deadline)
-            finally:
-                receiver.cancel()
-                await asyncio.gather(receiver, return_exceptions=True)
-        self._apply_pending()
+        def add_page(page: Sequence[Item | Entry]) -> None:
+            self._pages.append(cast("Sequence[Entry]", page))
+            self.keys += len(page)
+            report(self.keys)
 
-    async def _receive(self, changes: Subscription[Event], scanned: asyncio.Event) -> None:
-        while not (scanned.is_set() and changes.position >= self.position):
-            batch = await changes.batch()
-            self._pending.extend(zip(batch.places, batch.events, strict=True))
+        async with Follower(client, self._prefix, page_keys=BATCH_KEYS, with_ttls=True) as follower:
+            await follower.read_instant(add_page, self._apply)
+            self.position = follower.changes.position
 
-    async def _catch_up(
-        self, receiver: asyncio.Task[None], changes: Subscription[Event], timeout: float
-    ) -> None:
-        """Wait until the changes up to `position` have arrived. A subscription has no deadline of its own."""
-        while not receiver.done():
-            if (before := changes.position) >= self.position:
-                return
-            await asyncio.wait([receiver], timeout=timeout + 5)  # an idle stream reports every few seconds
-            if not receiver.done() and changes.position == before:
-                raise ExportFailed("no node sends the changes that were made during the export: export again")
-        receiver.result()
-
-    def _apply_pending(self) -> None:
-        while self._pending and self._pending[0][0] < self.position:
-            match self._pending.popleft()[1]:
-                case Changed(key, value, version):
-                    self._changed[key] = Entry(key, value, version, len(value or b""))
-                case BulkDeleted(prefix, True, version):
-                    self._deleted_prefixes[prefix] = version
-                case _:
-                    raise _LeaseEnded
+    def _apply(self, event: KeyEvent) -> None:
+        if isinstance(event, BulkDeleted):
+            self._deletions[event.prefix] = event
+        else:
+            self._changed[event.key] = Entry(event.key, event.value, event.version, len(event.value or b""))
 
     async def _read_ttls(self, client: Client) -> None:
         written = [entry for entry in self._changed.values() if entry.value is not None]

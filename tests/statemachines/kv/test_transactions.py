@@ -278,7 +278,7 @@ def test_new_commands_wait_for_the_feature_level() -> None:
 
 def test_a_snapshot_without_new_features_has_the_released_layout() -> None:
     store = KeyValue()
-    store.put_with_ttl(Context(), "k", b"v", 1)
+    store.put_with_ttl(Context(level=7), "k", b"v", 1)
     assert [*map(msgspec.msgpack.decode, store.write(store.capture()))] == [
         1,
         [["k", b"v", 1]],

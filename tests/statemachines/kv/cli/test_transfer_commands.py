@@ -11,7 +11,7 @@ import pytest
 from bench.etcd import EtcdNodes
 from raftlog import BlockingClient, encode_call
 from statemachines.kv import KeyValue
-from tests.statemachines.kv_cli.test_commands import FAILED, kv, node  # noqa: F401
+from tests.statemachines.kv.cli.test_commands import FAILED, kv, node  # noqa: F401
 
 pytestmark = [pytest.mark.real, pytest.mark.medium]
 

@@ -1,0 +1,63 @@
+"""Warns when a node's memory runs out, and lowers default quotas that the memory could not hold."""
+
+import asyncio
+
+from raftlog.core.entry import Command
+from raftlog.machine.calls import encode_call, version_of
+from raftlog.machine.protocols import HasQuota
+from raftlog.machine.state_machine import MACHINE
+from raftlog.node import Node
+from raftlog.server.context import ServerContext
+from raftlog.util.units import format_size
+
+_POLL_SECONDS = 0.25
+_COMMAND_SECONDS = 5.0
+_WARNING_SHARE = 0.7
+_QUOTA_SHARE = 0.25
+"""The share of the memory for all stores with a default quota. Installing a snapshot needs a second copy."""
+
+
+def memory_warning(context: ServerContext) -> str:
+    """Return a warning if the process approaches the memory limit of its host or container, or else ""."""
+    if (use := context.ports.memory_use()) is None or use.used < _WARNING_SHARE * use.limit:
+        return ""
+    return (
+        f"it uses {format_size(use.used)} of {format_size(use.limit)} of memory, and all replicas grow alike: "
+        "delete data, or give the nodes more memory"
+    )
+
+
+async def fit_default_quotas(context: ServerContext, node: Node) -> None:
+    """Once the stores with a default quota fill half of their share of the memory, divide the rest among them.
+
+    A state machine cannot ask for the memory, which differs between nodes. So the smallest node sends a command.
+    """
+    while True:
+        await asyncio.sleep(_POLL_SECONDS)
+        if (use := context.ports.memory_use()) is None or 2 * use.used < (
+            budget := int(_QUOTA_SHARE * use.limit)
+        ):
+            continue
+        usages = {
+            group: usage
+            for group in node.groups()
+            if (usage := node.replica(group).quota) and usage.is_default
+        }
+        used = sum(usage.used for usage in usages.values())
+        if 2 * used < budget or sum(usage.limit for usage in usages.values()) <= budget:
+            continue
+        room, results = max(0, budget - used) // len(usages), []
+        for group, usage in usages.items():
+            machine = node.replica(group).applier.machine
+            if (
+                usage.used + room < usage.limit
+                and node.is_group_serving(group)
+                and isinstance(machine, HasQuota)
+            ):
+                method = type(machine).lower_default_quota
+                body = encode_call(method, usage.used + room)
+                results.append(
+                    context.dispatcher.submit(group, Command(0, 0, 0, MACHINE, version_of(method), body))
+                )
+        if results:
+            await asyncio.wait(results, timeout=_COMMAND_SECONDS)

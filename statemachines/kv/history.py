@@ -1,0 +1,264 @@
+"""`History`: the recent changes of a store, each with the value that it replaced. `past` reads from it."""
+
+from bisect import bisect_left, bisect_right
+from collections import deque
+from collections.abc import Iterator, Mapping, MutableSequence
+from operator import attrgetter
+from typing import TypeAlias
+
+import msgspec
+from msgspec.structs import replace
+from sortedcontainers import SortedList
+
+from statemachines.kv.values import HistoryLimits, Versioned
+
+VERSION_OVERHEAD = 300
+"""The bytes that a kept version counts in addition to its key and value."""
+_LONG_CHAIN = 256
+"""The length from which a chain becomes a deque, which needs more memory than a list but drops its head at once."""
+_KEYS_IN_RECORD = 8
+"""Few enough that a snapshot's chunk stays small with values of 1 MiB."""
+version_of = attrgetter("version")
+
+
+class Write(msgspec.Struct, frozen=True, array_like=True, tag="write", gc=False):
+    """A change of one key. If `previous` has the change's own version, the key's earlier values were erased."""
+
+    version: int
+    time: int
+    left_out: int
+    """`time` minus the monotonic time. Unlike that time, this number is one object for all changes of a term."""
+    key: str
+    value: bytes | None
+    previous: Versioned | None
+    was_temporary: bool
+    """Whether the previous value had a TTL, a lease or a session when it was replaced."""
+
+
+class BulkDeletion(msgspec.Struct, frozen=True, array_like=True, tag="bulk", gc=False):
+    """The deletion of many keys at one version, as parallel lists in key order. A `Write` each would stall the node."""
+
+    version: int
+    time: int
+    left_out: int
+    keys: list[str]
+    previous: list[Versioned]
+    was_temporary: list[bool]
+
+    @property
+    def size(self) -> int:
+        values = map(attrgetter("value"), self.previous)
+        return sum(map(len, self.keys)) + sum(map(len, values)) + VERSION_OVERHEAD * len(self.keys)
+
+    def write_at(self, at: int) -> Write:
+        return Write(
+            self.version,
+            self.time,
+            self.left_out,
+            self.keys[at],
+            None,
+            self.previous[at],
+            self.was_temporary[at],
+        )
+
+    def find(self, key: str) -> Write | None:
+        at = bisect_left(self.keys, key)
+        return self.write_at(at) if at < len(self.keys) and self.keys[at] == key else None
+
+    def part(self, start: int, stop: int | None) -> "BulkDeletion":
+        """Return a copy with a slice of the keys."""
+        cut = slice(start, stop)
+        return replace(
+            self, keys=self.keys[cut], previous=self.previous[cut], was_temporary=self.was_temporary[cut]
+        )
+
+    def extend(self, other: "BulkDeletion") -> None:
+        self.keys.extend(other.keys)
+        self.previous.extend(other.previous)
+        self.was_temporary.extend(other.was_temporary)
+
+
+class Bounds(msgspec.Struct, array_like=True, tag="history"):
+    """The limits of a history, and the versions at which it can be read."""
+
+    limits: HistoryLimits
+    oldest: int
+    oldest_time: int
+    erased_to: int = 0
+    """The latest version whose change was erased. The changes up to it are incomplete."""
+    gaps: tuple[tuple[int, int], ...] = ()
+    """The versions before and after each restore. Those in between belong to a lost history."""
+
+
+HistoryRecord: TypeAlias = Bounds | Write | BulkDeletion
+HistoryView: TypeAlias = tuple[Bounds, list[Write | BulkDeletion]]
+_DROPPED = Write(0, 0, 0, "", None, None, False)
+
+
+class History:
+    """An undo log: a key's value at some version is what its next change replaced, or else its current value.
+
+    Invariants:
+
+    - From `start` on, `log` has every change after `bounds.oldest` that was not erased, ordered by version and key.
+    - `chains` has the writes of `log` by key, and `bulks` has its other items. Snapshots share the items.
+    - `removed` has exactly the keys whose chain ends with a deletion.
+    """
+
+    def __init__(self, bounds: Bounds) -> None:
+        self.bounds = bounds
+        self.log: list[Write | BulkDeletion] = []
+        self.start = 0
+        self.chains: dict[str, MutableSequence[Write]] = {}
+        self.bulks: list[BulkDeletion] = []
+        self.removed: SortedList[str] = SortedList()
+        self.versions = self.bytes = 0
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, History) and self.capture() == other.capture()
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def add(self, write: Write) -> None:
+        key, previous = write.key, write.previous
+        if (chain := self.chains.get(key)) is None:
+            self.chains[key] = [write]
+        else:
+            if chain[-1].value is None:
+                self.removed.remove(key)
+            chain.append(write)
+        if write.value is None:
+            self.removed.add(key)
+        self.log.append(write)
+        self.versions += 1
+        self.bytes += _size(key, previous)
+
+    def add_bulk(self, bulk: BulkDeletion) -> None:
+        """Record a bulk deletion, or a further part of it from a snapshot."""
+        if self.bulks and self.bulks[-1].version == bulk.version:
+            self.bulks[-1].extend(bulk)
+        else:
+            self.bulks.append(bulk)
+            self.log.append(bulk)
+        self.versions += len(bulk.keys)
+        self.bytes += bulk.size
+
+    @property
+    def next_expiry(self) -> int | None:
+        """The monotonic time at which the oldest change is too old, or None."""
+        if (age := self.bounds.limits.age) is None or self.start == len(self.log):
+            return None
+        return self.log[self.start].time - self.log[self.start].left_out + age * 1000
+
+    def trim(self, max_versions: int, now: int | None = None) -> bool:
+        """Drop about `max_versions` at most, and return whether the limits hold. Age counts only with `now`."""
+        bounds, log, floor = self.bounds, self.log, self.versions - max_versions
+        while (
+            self.versions > bounds.limits.versions
+            or self.bytes > bounds.limits.bytes
+            or (now is not None and (expiry := self.next_expiry) is not None and expiry <= now)
+        ):
+            if self.versions <= floor:
+                return False
+            oldest, log[self.start] = log[self.start], _DROPPED
+            self.start += 1
+            if 2 * self.start > len(log):
+                del log[: self.start]
+                self.start = 0
+            bounds.oldest, bounds.oldest_time = oldest.version, oldest.time
+            if isinstance(oldest, BulkDeletion):
+                del self.bulks[0]
+                self.versions -= len(oldest.keys)
+                self.bytes -= oldest.size
+                continue
+            self.versions -= 1
+            self.bytes -= _size(oldest.key, oldest.previous)
+            chain = self.chains[oldest.key]
+            del chain[0]
+            if not chain:
+                del self.chains[oldest.key]
+                if oldest.value is None:
+                    self.removed.remove(oldest.key)
+            elif len(chain) > _LONG_CHAIN and isinstance(chain, list):
+                self.chains[oldest.key] = deque(chain)
+        return True
+
+    def erase(self, key: str, current: Versioned | None) -> int:
+        """Remove every trace of a key except its current value, and return the number of earlier values."""
+        erased, kept = list(self.chains.pop(key, ())), list[Write]()
+        self.removed.discard(key)
+        if erased:
+            start = bisect_left(self.log, erased[0].version, self.start, key=version_of)
+            stop = bisect_right(self.log, erased[-1].version, self.start, key=version_of)
+            if current is not None and current.version == erased[-1].version:
+                kept = self.chains[key] = [replace(erased[-1], previous=current, was_temporary=False)]
+            others = (
+                item for item in self.log[start:stop] if not (isinstance(item, Write) and item.key == key)
+            )
+            self.log[start:stop] = [*others, *kept]
+        for number, bulk in enumerate(self.bulks):
+            if (write := bulk.find(key)) is not None:
+                erased.append(write)
+                rest = bulk.part(0, at := bisect_left(bulk.keys, key))
+                rest.extend(bulk.part(at + 1, None))
+                self.bulks[number] = self.log[
+                    bisect_left(self.log, bulk.version, self.start, key=version_of)
+                ] = rest
+        self.versions += len(kept) - len(erased)
+        self.bytes += len(kept) * _size(key, current) - sum(_size(key, write.previous) for write in erased)
+        self.bounds.erased_to = max([self.bounds.erased_to, *map(version_of, erased)])
+        return sum(write.previous is not None and write.previous.version < write.version for write in erased)
+
+    def capture(self) -> HistoryView:
+        return replace(self.bounds), self.log[self.start :]
+
+    def restore(self, record: Write | BulkDeletion, items: Mapping[str, Versioned]) -> None:
+        """Add a record of `snapshot_records`, so that equal values share their memory again."""
+        if isinstance(record, BulkDeletion):
+            record.previous[:] = map(self._whole, record.keys, record.previous)
+            self.add_bulk(record)
+            return
+        current = items.get(record.key)
+        value = current.value if current is not None and current.value == record.value else record.value
+        self.add(
+            replace(
+                record, value=value, previous=record.previous and self._whole(record.key, record.previous)
+            )
+        )
+
+    def _whole(self, key: str, previous: Versioned) -> Versioned:
+        if previous != _AS_LAST_WRITTEN:
+            return previous
+        last = self.chains[key][-1]
+        assert last.value is not None, "a snapshot refers only to values that it has"
+        return Versioned(last.value, last.version)
+
+
+_AS_LAST_WRITTEN = Versioned(b"", -1)
+"""In a snapshot, the previous value that the key's preceding record has."""
+
+
+def snapshot_records(view: HistoryView) -> Iterator[HistoryRecord]:
+    """Yield the records of a captured history, which have each value once."""
+    bounds, log = view
+    last_writes: dict[str, Write] = {}
+
+    def shortened(key: str, previous: Versioned) -> Versioned:
+        last = last_writes.get(key)
+        is_known = last is not None and last.version == previous.version and last.value == previous.value
+        return _AS_LAST_WRITTEN if is_known else previous
+
+    yield bounds
+    for item in log:
+        if isinstance(item, Write):
+            yield replace(item, previous=item.previous and shortened(item.key, item.previous))
+            last_writes[item.key] = item
+            continue
+        for start in range(0, len(item.keys) or 1, _KEYS_IN_RECORD):
+            part = item.part(start, start + _KEYS_IN_RECORD)
+            part.previous[:] = map(shortened, part.keys, part.previous)
+            yield part
+
+
+def _size(key: str, previous: Versioned | None) -> int:
+    return VERSION_OVERHEAD + len(key) + (0 if previous is None else len(previous.value))

@@ -1,0 +1,1 @@
+"""Tests of the ready-made state machines, in folders that mirror `statemachines`."""
