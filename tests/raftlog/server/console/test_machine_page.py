@@ -284,9 +284,10 @@ async def test_a_change_is_rolled_back_and_erased(console):
         await page.shows("A rollback")
         await act(page, "Roll back", "begin with 'past'")
         await page.shows("None.")
-        assert (await client.call(KeyValue.get, "past")).value == b"good"
+        assert (stored := await client.call(KeyValue.get, "past")).value == b"good"
     async with opened(console, "kv?key=past") as (page, client, _):
         await act(page, "Erase the history", "cannot be undone")
+        await page.shows(f"{stored.version} good Changes since")
         assert len((await client.call(KeyValue.key_history, "past")).changes) == 1
         await client.call(KeyValue.keep_history, None)
         await client.call(KeyValue.delete, "past")
